@@ -180,10 +180,11 @@ class Answers:
         # All numbers kept lie in the window, so the walk is bounded even where `low` leaps; where
         # little is kept it ends early, or each restart of a gateway would cost a millisecond.
         freed, stored = 0, self._sizes.get(gateway) or 0
+        rows = self.answers.rows
         for seq in range(low, min(end, low + bounds.STORED_ANSWERS)):
             if freed == stored:
                 break
-            answer = self.answers.get((gateway, seq))
+            answer = rows.get((gateway, seq))
             if answer is not None:
                 freed += len(answer)
                 self._ledger.delete(self.answers, (gateway, seq))

@@ -67,15 +67,15 @@ class Execution:
         self._handlers = handlers
         self._due = due
 
-    def run_due(self, index: int) -> None:
-        """End what is due at the clock, within the limits above."""
+    def run_due(self, index: int) -> bool:
+        """Expire what has timed out, within the limits above; return whether nothing is left."""
         ledger = self._ledger
         for _ in range(EXPIRIES_PER_ENTRY):
             entry = self._deadlines.first()
             if entry is None or entry[0] > ledger.clock:
-                return
+                return True
             if ledger.changed() >= CHANGES_PER_ENTRY:
-                return
+                break
             (kind, which), events = entry[2], len(ledger.events)
             mark = ledger.mark()
             try:
@@ -89,6 +89,7 @@ class Execution:
             except Exception as error:  # noqa: BLE001 - a bug must not stop what others wait for
                 self._undo(mark, index, f"{kind} {which}", error)
                 self._deadlines.disarm(entry[2])
+        return False
 
     def answer(self, index: int, envelope: Envelope) -> Reply | RaftcoordError:
         """Carry out a command that is an entry of its own."""
@@ -127,9 +128,10 @@ class Execution:
         while (at := len(replies)) < len(parts):
             if ledger.clock < ledger.time and not parts[at].command.priority:
                 ledger.clock = ledger.time  # those with priority, which come first, are done
-            self.run_due(index)
-            self._plain.carry_out(envelope.gateway, envelope.boot, low, parts, replies, ends)
-            if len(replies) > at:
+            # The fast path expires nothing between its commands, so no expiry may be pending.
+            if self.run_due(index) and (fast := self._plain.apply(envelope, low, parts[at:])):
+                replies += fast.replies
+                ends += fast.ends
                 continue
             part = parts[at]
             single = envelope.single(part)

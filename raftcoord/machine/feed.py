@@ -56,24 +56,31 @@ class Feed:
         Args:
             ends: for each of several revisions, how many events there were after it.
         """
-        last = revision + len(ends) - 1
-        for number, event in enumerate(events):
-            while revision < last and number >= ends[revision - last - 1]:
-                revision += 1
-            if event[0] in _data and event[1] >= " ":  # as `path` says, without a call
-                data = _encode(event)
-                self._revisions.append(revision)
-                self._events.append(data)
-                self._bytes += len(data)
+        # The condition is that of `path`, without a call for each event.
+        shown = [_encode(event) for event in events if event[0] in _data and event[1] >= " "]
+        if len(ends) < 2:
+            self._revisions += [revision] * len(shown)
+        elif len(shown) == len(events) and ends == tuple(range(1, len(events) + 1)):
+            self._revisions += range(revision, revision + len(ends))  # one event for each command
+        else:
+            self._revisions += [
+                revision + bisect_right(ends, number, hi=len(ends) - 1)
+                for number, event in enumerate(events)
+                if path(event) is not None
+            ]
+        self._events += shown
+        self._bytes += sum(map(len, shown))
         if self._bytes > bounds.FEED_BYTES or len(self._events) - self._first > bounds.FEED:
             self._forget()
 
     def _forget(self) -> None:
-        first, events = self._first, self._events
-        while self._bytes > bounds.FEED_BYTES or len(events) - first > bounds.FEED:
+        events = self._events
+        first = max(self._first, len(events) - bounds.FEED)
+        self._bytes -= sum(map(len, events[self._first : first]))
+        while self._bytes > bounds.FEED_BYTES:
             self._bytes -= len(events[first])
-            events[first] = b""
             first += 1
+        events[self._first : first] = [b""] * (first - self._first)
         self.forgotten = self._revisions[first - 1]
         if first >= DROPPED_AT_ONCE:
             del self._revisions[:first], events[:first]

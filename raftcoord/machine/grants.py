@@ -13,6 +13,7 @@ the grants of each holder.
 """
 
 from collections.abc import Iterator
+from itertools import groupby
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from raftcoord.commands import Granted, Meta
 from raftcoord.machine.deadlines import Deadlines
 from raftcoord.machine.events import SIMPLE_OWNER, LockGranted, LockReleased, Request
-from raftcoord.machine.ledger import Ledger, PackedTable, Record, Table
+from raftcoord.machine.ledger import Ledger, PackedTable, Record
 from raftcoord.machine.queue import Holder, Lock
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.terms import WHOLE, Terms, mode
@@ -80,7 +81,7 @@ class Grants:
         self._ledger = ledger
         self._deadlines = deadlines
         self._sessions = sessions
-        self.table: Table[int, Grant] = PackedTable("grants", int, Grant)
+        self.table: PackedTable[int, Grant] = PackedTable("grants", int, Grant)
         self._several: dict[str, tuple[dict[int, bool], dict[int, bool]]] = {}
         self._tokens: dict[tuple[str, Holder], int] = {}
         self.held: dict[Holder, int] = {}
@@ -273,21 +274,18 @@ class Grants:
         """Make the indexes, and what the sessions hold, from the table; by steps."""
         self._several, self._tokens, self.held = {}, {}, {}
         held, holdings = self.held, self._sessions.holdings
-        for batch in self.table.scan():
+        for tokens, grants in self.table.scan():
             yield
-            tokens_of: dict[Holder, list[int]] = {}
-            for token, grant in batch:
+            for token, grant in zip(tokens, grants, strict=True):
                 holder = grant.holder
-                if not grant.closed:
-                    tokens_of.setdefault(holder, []).append(token)
                 if grant.terms.permits != WHOLE:
                     self._several.setdefault(grant.name, ({}, {}))[grant.closed][token] = True
                     if not grant.closed:
                         self._tokens[grant.name, holder] = token
-            for holder, tokens in tokens_of.items():
-                held[holder] = held.get(holder, 0) + len(tokens)
-                if holder.session is not None:
-                    holdings[holder.session].update(dict.fromkeys(tokens, True))
+                if holder.session is not None and not grant.closed:
+                    holdings[holder.session][token] = True
+            for holder, same in groupby([grant.holder for grant in grants if not grant.closed]):
+                held[holder] = held.get(holder, 0) + len(list(same))
 
 
 def _end(now: int, since: int, ttl: int | None, terms: Terms) -> int | None:

@@ -84,12 +84,6 @@ class Table(Generic[K, R]):
         """Every key and record, in the table's order."""
         return self.rows.items()
 
-    def scan(self) -> Iterator[list[tuple[K, R]]]:
-        """Yield every key and record in batches of `STEP`, in the table's order."""
-        rows = iter(self.rows.items())
-        while batch := list(islice(rows, STEP)):
-            yield batch
-
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
         """All rows, as a snapshot writes them."""
         rows = iter(self.rows.items())
@@ -166,20 +160,23 @@ class PackedTable(Table[K, R]):
         rows: Any = self.rows
         return ((key, self._unpack(data)) for key, data in rows.items())
 
-    def scan(self) -> Iterator[list[tuple[K, R]]]:
-        """Yield every key and record in batches of `STEP`, in the table's order.
+    def scan(self) -> Iterator[tuple[list[K], list[R]]]:
+        """Yield all keys and their records in batches of `STEP`, in the table's order.
 
         A batch is decoded as one MessagePack array: one call per record takes twice as long.
         """
-        for batch in super().scan():
-            rows: Any = batch
-            data = ARRAY + len(rows).to_bytes(2) + b"".join([row for _, row in rows])
-            yield list(zip([key for key, _ in rows], self._unpack_all(data), strict=True))
+        rows: Any = self.rows
+        keys, values = iter(rows), iter(rows.values())
+        while batch := list(islice(keys, STEP)):
+            data = ARRAY + len(batch).to_bytes(2) + b"".join(islice(values, STEP))
+            yield batch, self._unpack_all(data)
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
         """All rows, as a snapshot writes them."""
-        for batch in super().batches(size):
-            yield [(key, msgspec.Raw(data)) for key, data in batch]
+        rows: Any = self.rows
+        pairs = zip(rows, map(msgspec.Raw, rows.values()), strict=True)
+        while batch := list(islice(pairs, size)):
+            yield batch
 
     def read(self, data: msgspec.Raw) -> list[tuple[K, Any]]:
         """Rows that a snapshot wrote; whether they hold records is seen when these are read."""

@@ -34,7 +34,7 @@ from raftcoord.machine.grants import Grant, Grants, HolderView
 from raftcoord.machine.ledger import Ledger, Table
 from raftcoord.machine.queue import Holder, Lock, Queues, Waiter
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.terms import PLAIN, WHOLE, Terms
+from raftcoord.machine.terms import WHOLE, Terms
 
 GRANTS: Final = 256
 CHANGES: Final = 4_096
@@ -58,8 +58,8 @@ class LockTable(Table[str, Lock]):
         """Rows that a snapshot wrote. Those of one holder share their numbers, as `_with` makes
         them: each would have 64 bytes of its own."""
         return [
-            (name, _with(lock, lock.token, PLAIN) if lock.token else lock)
-            for name, lock in super().read(data)
+            (name, Lock(it.token, it.head, it.tail, it.waiting, WHOLE, WHOLE) if it.token else it)
+            for name, it in super().read(data)
         ]
 
 

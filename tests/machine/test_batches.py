@@ -1,5 +1,4 @@
-"""Several commands in one entry: each does what it does alone, and the quick way what the general
-way does."""
+"""Batches: each command has the effect that it has as an entry of its own."""
 
 from __future__ import annotations
 
@@ -30,36 +29,8 @@ from raftcoord.errors import InternalError, LockHeld, Stale, WaitCancelled
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.answers import Answers
 from raftcoord.machine.grants import Grants
-from raftcoord.machine.plain import Plain
 from tests.machine.logs import LogMaker
 from tests.machine.test_properties import check_inside, packed
-
-
-class General(Plain):
-    """Leaves everything to the general way."""
-
-    def carry_out(self, *arguments: Any) -> None:
-        return
-
-
-def general(machine: Machine) -> Machine:
-    machine._execution._plain = General.__new__(General)
-    return machine
-
-
-@pytest.mark.parametrize("seed", range(60))
-def test_the_quick_way_does_what_the_general_way_does(seed: int) -> None:
-    machine, other = Machine(), general(Machine())
-    maker = LogMaker(Random(seed), machine)
-    raised = maker.raised()
-    machine.apply(*raised)
-    other.apply(*raised)
-    for _ in range(80):
-        entry, _ = maker.batch()
-        assert machine.apply(*entry) == other.apply(*entry)
-        assert machine.digest() == other.digest()
-    assert packed(machine) == packed(other)
-    check_inside(machine)
 
 
 def rows(machine: Machine) -> dict[str, Any]:
@@ -87,6 +58,7 @@ def test_a_batch_does_what_its_commands_do_one_by_one(seed: int) -> None:
         assert [one.revision for one in each] == [one.revision for one in single]
         assert [one.envelope for one in each] == [one.envelope for one in single]
         assert rows(machine) == rows(other)
+    assert list(machine.feed.batches(100)) == list(other.feed.batches(100))
     assert machine.revision == other.revision == other.applied > machine.applied
 
 
@@ -168,7 +140,7 @@ def test_a_cancel_that_overtook_its_acquire_forbids_it() -> None:
 
 def test_a_command_whose_caller_was_told_already_is_not_carried_out() -> None:
     caller = Caller()
-    caller.send(OpenSession(5_000), seq=9, low=2)
+    caller.send(AcquireLock("c", "x", ttl=5_000), seq=9, low=2)
     late, taken = replies(
         caller.send(AcquireLock("a", "x", ttl=5_000), AcquireLock("b", "x", ttl=5_000), seq=1)
     )

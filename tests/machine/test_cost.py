@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import gc
 import sys
-from time import process_time
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -27,6 +27,7 @@ from raftcoord.errors import Deadlock, LimitReached, LockHeld
 from raftcoord.machine import Machine
 from raftcoord.machine.grants import Grant
 from raftcoord.machine.queue import Waiter
+from raftcoord.machine.sessions import Sessions
 
 HOUR = 3_600_000
 
@@ -136,14 +137,11 @@ def test_a_semaphore_is_released_by_force_at_once() -> None:
     session = caller.do(OpenSession(HOUR)).id
     for number in range(1_000):
         caller.do(AcquireLock("a", f"w{number}", session, limit=1_000))
-    start = process_time()
-    tokens = caller.do(ForceRelease("a")).tokens
-    spent = process_time() - start
-    assert len(caller.machine.sessions.revoked_from(session) or ()) == len(tokens) == 1_000
-    start = process_time()
-    for token in range(1_000):
-        caller.do(AcquireLock(str(token), "w", session))
-    assert spent < process_time() - start, "a list of all for each would take twice as long"
+    sessions = caller.machine.sessions
+    with patch.object(Sessions, "revoke", autospec=True, side_effect=Sessions.revoke) as revoke:
+        tokens = caller.do(ForceRelease("a")).tokens
+    assert len(sessions.revoked_from(session) or ()) == len(tokens) == 1_000
+    assert revoke.call_count == 1, "each call copies the session's whole list"
 
 
 def test_a_search_for_deadlocks_looks_once_at_those_who_share(
