@@ -23,6 +23,9 @@ MOST = 1_000
 """Requests under way on one connection; a node takes 1,024."""
 MAX_FRAME = (1 << 20) - 16
 MORE = 100
+SLICE = 32
+"""Responses handed out in one turn of the loop. The next requests of these callers then leave
+early, and the node works on them while this process handles the remaining responses."""
 TICK = 1.0
 """Seconds between two looks for requests whose time is over: one timer for all of them."""
 HEADERS = {"User-Agent": f"raftcoord/{__version__}", "Accept-Encoding": "identity"}
@@ -292,7 +295,9 @@ class Stream:
         """Take answers until there are no more; why."""
         try:
             while (message := await self._socket.receive()).type is aiohttp.WSMsgType.BINARY:
-                for row in _decode(message.data):
+                for number, row in enumerate(_decode(message.data)):
+                    if number and not number % SLICE:
+                        await asyncio.sleep(0)
                     self._take(*row)
         except ValueError as error:
             return f"the node sent what is no answer: {error}"

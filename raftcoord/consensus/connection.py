@@ -84,6 +84,8 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.unsent = 0
         self.bytes_in = 0
         self.problem = ""
+        self.is_linked = False
+        """Whether frames may be sent and are delivered."""
         self._owner = owner
         self._handshake: Handshake | None = handshake
         self._timeout = timeout
@@ -110,11 +112,6 @@ class PeerConnection(asyncio.BufferedProtocol):
         """Whether anything may still come of this connection."""
         return self._stage != _CLOSED
 
-    @property
-    def is_linked(self) -> bool:
-        """Whether frames may be sent and are delivered."""
-        return self._stage == _LINKED
-
     def measure(self) -> None:
         """Take down in `unsent` how many bytes the socket has not taken yet."""
         transport = self._transport
@@ -129,7 +126,7 @@ class PeerConnection(asyncio.BufferedProtocol):
 
     def close(self) -> None:
         """End it at once; what was not sent or not read yet is dropped."""
-        self._stage = _CLOSED
+        self._stage, self.is_linked = _CLOSED, False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -216,7 +213,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         assert self._timer is not None
         self._timer.cancel()
         self._timer = self._handshake = None
-        self._stage = _LINKED
+        self._stage, self.is_linked = _LINKED, True
         self._reader = FrameReader(self._shape)
         self._buffer = memoryview(b"")
         self._owner.linked(self)

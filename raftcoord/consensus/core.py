@@ -15,8 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
-from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 import pysyncobj
 from pysyncobj import SyncObj, SyncObjConf
@@ -108,6 +107,9 @@ class Host(Protocol):
     def wake(self) -> None:
         """Call `tick` in this turn of the loop."""
 
+    def has_waiters(self) -> bool:
+        """Return whether a client of this node waits for a change of the state."""
+
 
 @dataclass(frozen=True)
 class CoreSettings:
@@ -116,7 +118,9 @@ class CoreSettings:
     election_min, election_max: a follower that heard no leader for a random time between them
         campaigns. A leader that a quorum did not answer for `election_max` steps down.
     batch, window: the size of one append, and how many may be unanswered per follower.
-    backlog: entries that may be appended and not committed; more are refused.
+    backlog, backlog_bytes: uncommitted entries, and their size, from which on proposals are
+        rejected. Priority proposals may use twice the bytes.
+    deferral: how long appends to followers beyond the quorum may wait (`deferral`); 0: not at all.
     promote_within: entries a learner may be behind when it becomes a voter.
     advance: makes the command that only moves the clock, given the leader's term.
     features: which commands the log may contain; without it nobody asks.
@@ -134,6 +138,8 @@ class CoreSettings:
     batch: int = 256 << 10
     window: int = 16
     backlog: int = 100_000
+    backlog_bytes: int = 64 << 20
+    deferral: float = 0.0
     keep_behind: int = 10_000
     snapshot_bytes: int = 8 << 20
     promote_within: int = 1_000
@@ -147,10 +153,25 @@ class CoreSettings:
     carried: Callable[[str, float, float, int], None] | None = None
 
 
-def _field(name: str) -> Any:
-    """A private field of the library under a name of ours, read without a call of Python's."""
-    private = f"_SyncObj__{name}"
-    return property(attrgetter(private), lambda core, value: setattr(core, private, value))
+_LIBRARY_FIELDS: Final = {
+    "term": "raftCurrentTerm",
+    "voted_for": "votedForNodeId",
+    "role": "raftState",
+    "leader": "raftLeader",
+    "log": "raftLog",
+    "commit": "raftCommitIndex",
+    "applied": "raftLastApplied",
+    "next_index": "raftNextIndex",
+    "match_index": "raftMatchIndex",
+    "heard": "lastResponseTime",
+    "others": "otherNodes",
+    "linked": "connectedNodes",
+    "deadline": "raftElectionDeadline",
+    "beat_due": "newAppendEntriesTime",
+    "own_first": "noopIDx",
+}
+"""Our name → the library's private name, for every field that both use. The two names refer to one
+slot (see the end of this file): properties would slow down every step of Raft."""
 
 
 class Core(SyncObj):
@@ -159,22 +180,23 @@ class Core(SyncObj):
     Times are seconds of the edges' monotonic clock.
     """
 
-    # The library's fields that are read or written: all of them.
-    term: int = _field("raftCurrentTerm")
-    voted_for: str | None = _field("votedForNodeId")
-    role: int = _field("raftState")
-    leader: PeerNode | None = _field("raftLeader")
-    log: Journal = _field("raftLog")
-    commit: int = _field("raftCommitIndex")
-    applied: int = _field("raftLastApplied")
-    next_index: dict[PeerNode, int] = _field("raftNextIndex")
-    match_index: dict[PeerNode, int] = _field("raftMatchIndex")
-    heard: dict[PeerNode, float] = _field("lastResponseTime")
-    others: set[PeerNode] = _field("otherNodes")
-    linked: set[PeerNode] = _field("connectedNodes")
-    deadline: float = _field("raftElectionDeadline")
-    beat_due: float = _field("newAppendEntriesTime")
-    own_first: int | None = _field("noopIDx")
+    __slots__ = tuple(_LIBRARY_FIELDS)
+
+    term: int
+    voted_for: str | None
+    role: int
+    leader: PeerNode | None
+    log: Journal
+    commit: int
+    applied: int
+    next_index: dict[PeerNode, int]
+    match_index: dict[PeerNode, int]
+    heard: dict[PeerNode, float]
+    others: set[PeerNode]
+    linked: set[PeerNode]
+    deadline: float
+    beat_due: float
+    own_first: int | None
 
     now: Callable[[], float]
     """Seconds of the monotonic clock: the edges' own function, a turn asks it often."""
@@ -272,8 +294,9 @@ class Core(SyncObj):
 
     def term_at(self, index: int) -> int | None:
         """The term of the entry at a log index."""
-        entry = self.entry_at(index)
-        return None if entry is None else entry[2]
+        entries = self._entries
+        at = index - entries[0][1]
+        return entries[at][2] if 0 <= at < len(entries) else None
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:
         """Append; a configuration is in force from here on (finding 13)."""
@@ -505,3 +528,7 @@ class Core(SyncObj):
     def apply_committed(self) -> None:
         """Hand committed entries to the machine."""
         raise AssertionError
+
+
+for _ours, _private in _LIBRARY_FIELDS.items():
+    setattr(Core, f"_SyncObj__{_private}", vars(Core)[_ours])

@@ -34,6 +34,8 @@ class Electing(Core):
     _votes: frozenset[str] = frozenset()
     _stood_at: int = 0
     _forced: bool = False
+    _staggered: float | None = None
+    """The election deadline that was set when the leader's connection closed."""
 
     def __init__(self, *args: object, **options: object) -> None:
         self._spoke: dict[str, float] = {}
@@ -149,7 +151,7 @@ class Electing(Core):
         self._pre_vote_term = None
         if not self._forced:
             self.rearm()
-        if self.role != FOLLOWER or self.leader != node:
+        if self.role != FOLLOWER or self.leader is not node:
             self.follow(term, node)
         return True
 
@@ -158,7 +160,7 @@ class Electing(Core):
         self.set_leader(None)
         self.leader_heard_at = _NEVER
         wait = stagger(self.me, self.voters, node.id, self.settings.stagger)
-        self.deadline = self.now() + wait
+        self.deadline = self._staggered = self.now() + wait
 
     def on_pre_vote_request(self, node: PeerNode, m: msg.PreVoteRequest) -> None:
         """The answer carries this node's term also where it is no: a node whose log is longer
@@ -172,6 +174,9 @@ class Electing(Core):
             theirs=LogEnd(m.last_term, m.last_index),
             leader_heard=self.role == LEADER or quiet < self.settings.election_min,
         )
+        if not granted and self.deadline == self._staggered:
+            # The follower in front has the shorter log and cannot win: do not wait for it.
+            self.deadline = self.now()
         answer = msg.PreVote(term=self.term, next_term=m.next_term, granted=granted)
         self.send_durable(node, answer)
 

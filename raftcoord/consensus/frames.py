@@ -73,14 +73,8 @@ class FrameWriter:
         """All that was gathered, framed, for one write."""
         parts: list[bytes] = []
         for body in self._bodies:
-            head = _array_head(len(body))
-            length, crc = len(head), zlib.crc32(head)
-            for packed in body:
-                length += len(packed)
-                crc = zlib.crc32(packed, crc)
-            parts.append(HEADER.pack(length, check(length), crc))
-            parts.append(head)
-            parts.extend(body)
+            data = _array_head(len(body)) + b"".join(body)
+            parts += (HEADER.pack(len(data), check(len(data)), zlib.crc32(data)), data)
         self.frames += len(self._bodies)
         self._bodies = []
         self._room = self.size = 0

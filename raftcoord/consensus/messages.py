@@ -88,7 +88,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
     counts: whether the sender's copies may be counted (not after it lost the end of its log).
     full: its disk is. digest: (applied index, state digest) at the last checkpoint.
     matched is False where the answer says nothing of the log (to a heartbeat); carried: the
-    append had entries.
+    append had entries. idle: no client waits at the sender, so its entries may be deferred.
     """
 
     round: Number
@@ -99,6 +99,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
     digest: tuple[Number, Number] | None
     matched: bool = True
     carried: bool = False
+    idle: bool = False
 
 
 class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):

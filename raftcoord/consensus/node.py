@@ -71,6 +71,7 @@ class Node:
             after its caller was told.
         on_installed: a snapshot replaced the state; entries were passed over.
         on_leader: the leader, this node's role or its readiness changed.
+        has_waiters: returns whether a client of this node waits for a change of the state.
         tls: this node's certificate; None where members speak plain text.
     """
 
@@ -83,12 +84,14 @@ class Node:
         on_installed: Callable[[], None] | None = None,
         on_leader: Callable[[], None] | None = None,
         tls: Contexts | None = None,
+        has_waiters: Callable[[], bool] = lambda: True,
     ) -> None:
         self.settings = settings
         self.machine = machine
         self.on_applied = on_applied
         self.on_installed = on_installed
         self.on_leader = on_leader
+        self.has_waiters = has_waiters
         self._tls = tls
         self._edges = edges
         self._scheduled = False
@@ -477,12 +480,13 @@ class Node:
         if self._drained is not None:
             self._drained.set_result(None)
             return
+        raft = self.raft
         try:
-            self.raft.log.taken(error)
-            self.raft.synced()
+            raft.log.taken(error)
+            raft.synced()
             self._net.flush()
-            self._start_sync(self.raft.log)
-            idle = self.raft.is_idle()
+            self._start_sync(raft.log)
+            idle = raft.is_idle()
         except Exception as failure:  # noqa: BLE001  # never tried again
             self._edges.stop(f"{self.settings.id} stops: the journal cannot be synced: {failure}")
         if not idle:

@@ -4,7 +4,6 @@ import ipaddress
 import zlib
 from dataclasses import dataclass
 from functools import lru_cache
-from operator import attrgetter
 
 from pysyncobj.node import Node
 
@@ -42,23 +41,17 @@ class PeerNode(Node):
     every process, whatever PYTHONHASHSEED is, and so is a simulated run.
     """
 
+    # Raft reads the id and the hash about 50 times for each entry. As slots they need no call of a
+    # Python function.
+    __slots__ = ("__hash__", "id")
+
     def __init__(self, id: str) -> None:  # noqa: A002 - the library's word
         super().__init__(id)
-        self._name = id
-        self._hash = zlib.crc32(id.encode())
-
-    id = property(attrgetter("_name"))  # read at every turn: without a call of Python's
-
-    def __eq__(self, other: object) -> bool:
-        return self is other or (isinstance(other, Node) and self._name == other.id)
-
-    __ne__ = object.__ne__
-
-    def __hash__(self) -> int:
-        return self._hash
+        object.__setattr__(self, "id", id)
+        object.__setattr__(self, "__hash__", zlib.crc32(id.encode()).__int__)
 
     def __repr__(self) -> str:
-        return f"PeerNode({self._name!r})"
+        return f"PeerNode({self.id!r})"
 
 
 @lru_cache(maxsize=4096)

@@ -85,7 +85,7 @@ def unknown(why: str) -> Outcome:
     return Outcome("unknown", error=OutcomeUnknown(why))
 
 
-class Origin(NamedTuple):
+class Origin(msgspec.Struct, frozen=True):
     """Who forwarded a proposal: the node and its request id."""
 
     node: str
@@ -99,7 +99,7 @@ class Mark(NamedTuple):
     came: float
 
 
-class Proposal(NamedTuple):
+class Proposal(msgspec.Struct, frozen=True):
     """One command on its way into the log: of a caller here (`done`) or elsewhere (`origin`).
 
     gather: it may wait for others, to be one entry with them. parts: those that it was made of.
@@ -162,7 +162,31 @@ class ProposalQueue:
                 yield queue.popleft()
 
 
-class Waiting(NamedTuple):
+class Backlog:
+    """Sizes of the entries that a leader has appended for clients and not yet committed.
+
+    An entry holds up to 256 commands, so the number of entries alone does not bound the memory.
+
+    Attributes:
+        size: bytes of all these entries.
+    """
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._entries: deque[tuple[int, int]] = deque()
+
+    def add(self, index: int, size: int) -> None:
+        """Count a new entry."""
+        self._entries.append((index, size))
+        self.size += size
+
+    def commit(self, index: int) -> None:
+        """Stop counting the entries up to `index`."""
+        while self._entries and self._entries[0][0] <= index:
+            self.size -= self._entries.popleft()[1]
+
+
+class Waiting(msgspec.Struct, frozen=True):
     """A caller whose entry was appended in `term` and is not applied yet."""
 
     term: int
@@ -228,7 +252,7 @@ class WaitingCallers:
         return [(caller.done, outcome) for known in cut for caller in self._by_index.pop(known)]
 
 
-class _Asked(NamedTuple):
+class _Asked(msgspec.Struct, frozen=True):
     done: Done
     until: float
 

@@ -79,19 +79,20 @@ class Raft(Packing):
         """Whether `tick` would do nothing before something new comes or a time is over."""
         if self.role == LEADER:
             self.count_copies()
-            last = self.last_index()
-            has_all = min(self.next_index.values(), default=last + 1) > last
-            if self._transfer is not None or self.reads.fresh or not has_all:
+            if self._transfer is not None or self.reads.fresh or self.has_unsent(self.last_index()):
                 return False
-        asked = len(self._queue) + len(self._gathering)
-        return self.role != CANDIDATE and self.applied == self.commit and not asked
+        if self.role == CANDIDATE or self.applied != self.commit:
+            return False
+        return not len(self._queue) and not len(self._gathering)
 
     def wake_at(self) -> float:
         """When `tick` is due though nothing comes in, on the monotonic clock."""
         if self.role != LEADER:
             return self.deadline
-        deadline = self.wake_for_deadline()
-        return self.beat_due if deadline is None else min(self.beat_due, self.now() + deadline)
+        due, deadline = self.beat_due, self.wake_for_deadline()
+        if self.deferred_appends.followers:
+            due = min(due, self.deferred_appends.until)
+        return due if deadline is None else min(due, self.now() + deadline)
 
     def receive(self, node: PeerNode, message: msg.Message) -> None:
         """Adopt a higher term (§5.1), then do what the message's type asks."""
@@ -319,6 +320,7 @@ class Raft(Packing):
         until = self.now() + self.settings.transfer_patience
         self._transfer = _Transfer(best.id, until, done)
         self._paused = True
+        self.deferred_appends.end_period(self.next_index)
         self.host.wake()
 
     def _continue_transfer(self, transfer: _Transfer) -> None:

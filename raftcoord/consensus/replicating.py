@@ -12,6 +12,7 @@ from itertools import takewhile
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus import replication
 from raftcoord.consensus.core import LEADER, REGULAR
+from raftcoord.consensus.deferral import DeferredAppends
 from raftcoord.consensus.digests import Digests
 from raftcoord.consensus.electing import Electing
 from raftcoord.consensus.elections import is_quorum
@@ -42,6 +43,7 @@ class Replicating(Electing):
         self.heard_time = (0, 0)
         self._round = 0
         self._recount = True
+        self.deferred_appends = DeferredAppends(0.0)
         super().__init__(*args, **options)
 
     def become_leader(self) -> None:
@@ -54,13 +56,18 @@ class Replicating(Electing):
         self.owed, self.peer_full, self._in_flight = {}, {}, {}
         self._echoed, self._told, self._probing, self._kept = {}, {}, set(), {}
         self._recount = True
+        self.deferred_appends = DeferredAppends(self.settings.deferral)
         self.lead_from_here()
         self.host.leader_changed()
 
     def synced(self) -> None:
         """The journal's sync moved on."""
-        self._recount = True
-        self.count_votes()
+        # The own copy commits nothing before a follower has one, unless this is the only voter.
+        if self.role == LEADER:
+            acknowledged = max(self.match_index.values(), default=0) > self.commit
+            self._recount = self._recount or acknowledged or len(self.voters) == 1
+        else:
+            self.count_votes()
         self.release()
 
     # As a leader.
@@ -85,6 +92,7 @@ class Replicating(Electing):
         if commit == self.commit:
             return
         self.set_commit(commit)
+        self.deferred_appends.committed(commit, self.match_index, self.next_index, self.now())
         # A follower where a caller waits hears of it at once, not with the next beat (24).
         for member, index in list(self.owed.items()):
             if index <= commit:
@@ -128,18 +136,30 @@ class Replicating(Electing):
             self.reads.begin(self._round, self.commit)
             self._serve_reads()
         last = self.last_index()
-        if not everybody and min(self.next_index.values(), default=last + 1) > last:
+        deferred = self.deferred_appends
+        if deferred.followers and self.now() >= deferred.until:
+            deferred.end_period(self.next_index)
+        if not everybody and not self.has_unsent(last):
             return
         told = 0
         for node in self.peers():
-            told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
+            if everybody or node not in deferred.followers:
+                told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
         if beat or told == len(self.peers()):
             self.beat_due = self.now() + self.settings.heartbeat
+
+    def has_unsent(self, last: int) -> bool:
+        """Return whether a follower that is not deferred was not sent all entries up to `last`."""
+        deferred = self.deferred_appends.followers
+        for node, following in self.next_index.items():
+            if following <= last and node not in deferred:
+                return True
+        return False
 
     def _send_what_is_due(self, node: PeerNode, last: int, *, beat: bool, everybody: bool) -> bool:
         """Whether the follower was sent an append. everybody: it is to hear something."""
         following = self.next_index[node]
-        if following <= self.log[0][1]:
+        if following <= self._entries[0][1]:
             if everybody:
                 self.send(
                     node,
@@ -160,7 +180,7 @@ class Replicating(Electing):
         return everybody
 
     def _send_entries(self, node: PeerNode, last: int, window: int) -> None:
-        first = self.log[0][1]
+        first = self._entries[0][1]
         while (
             self.next_index[node] <= last
             and self._in_flight.get(node.id, 0) < window
@@ -169,7 +189,7 @@ class Replicating(Electing):
             start = self.next_index[node] - first
             batch: list[tuple[int, bytes]] = []
             size = 0
-            for command, _, term in self.log[start : start + 2048]:
+            for command, _, term in self._entries[start : start + 2048]:
                 size += len(command) + 16
                 if batch and size > self.settings.batch:
                     break
@@ -208,6 +228,7 @@ class Replicating(Electing):
     def restart_peer(self, node: PeerNode) -> None:
         """What was under way to this follower is lost; begin behind what it acknowledged."""
         self._in_flight[node.id] = 0
+        self.deferred_appends.exempt(node)
         self._probing.discard(node.id)
         self.digests.forget(node.id)
         self._told.pop(node.id, None)
@@ -232,6 +253,10 @@ class Replicating(Electing):
         self._serve_reads()
         if m.digest is not None:
             self._compare_digests(node.id, *m.digest)
+        if m.idle and m.ok and node.id not in self.owed:
+            self.deferred_appends.allow(node)
+        else:
+            self.deferred_appends.exempt(node)
         if not m.matched:
             return
         if m.ok:
@@ -338,6 +363,7 @@ class Replicating(Electing):
                 digest=self.digests.last,
                 matched=matched,
                 carried=carried,
+                idle=self.settings.deferral > 0 and not self.host.has_waiters(),
             ),
         )
 
@@ -371,7 +397,7 @@ class Replicating(Electing):
                 self.broken(f"entry {m.prev_index} is committed in term {mine} and {theirs}")
         first = m.prev_index + 1
         plan = replication.plan_append(
-            first=self.log[0][1],
+            first=self._entries[0][1],
             last=self.last_index(),
             term_at=self.term_at,
             commit=self.commit,
@@ -404,7 +430,7 @@ class Replicating(Electing):
         entries: Iterable[tuple[int, bytes]] = m.entries
         if self.log.full:
             entries = takewhile(lambda it: it[0] < m.term or it[1][:1] != REGULAR, entries)
-        return self.log.fitting(len(command) for _, command in entries)
+        return self.log.fitting([len(command) for _, command in entries])
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
         """Finding 4: a commit index counts only where the logs are known to match."""

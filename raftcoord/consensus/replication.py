@@ -79,7 +79,7 @@ def committed_index(
     """
     if not voters:
         return commit
-    ranked = sorted((match.get(voter, 0) for voter in voters), reverse=True)
+    ranked = sorted([match.get(voter, 0) for voter in voters], reverse=True)
     index = ranked[len(voters) // 2]
     return index if index > commit and term_at(index) == term else commit
 

@@ -25,6 +25,7 @@ from raftcoord.consensus.proposals import (
     TOO_LARGE,
     TOO_NEW,
     AskedLeader,
+    Backlog,
     Done,
     Mark,
     Origin,
@@ -58,6 +59,7 @@ class Serving(Replicating):
     def __init__(self, *args: object, **options: object) -> None:
         self._queue = ProposalQueue()
         self._waiting = WaitingCallers()
+        self._uncommitted = Backlog()
         self._clock = ClusterClock()
         self._writable = False
         self._paused = False
@@ -186,6 +188,7 @@ class Serving(Replicating):
     def stepped_down(self) -> None:
         """Reads cannot be answered any more; proposals may still be committed by another."""
         self._writable = False
+        self._uncommitted = Backlog()
         self.marked.clear()
         for read in self.reads.drop_all():
             read(None)
@@ -200,8 +203,6 @@ class Serving(Replicating):
 
     def take_proposals(self) -> None:
         """Append what is queued (leader), or send it on, or refuse it."""
-        for done in self._asked.expired(self.now()):
-            self._tell(done, unknown("the leader did not answer in time"))
         if self.role == LEADER:
             if self._writable and not self._paused:
                 self._append_queued()
@@ -210,6 +211,8 @@ class Serving(Replicating):
                 for proposal in (*self._gathering.take(), *self._queue.take(APPEND_SLICE)):
                     self._refuse(proposal, STORAGE_FULL)
             return
+        for done in self._asked.expired(self.now()):
+            self._tell(done, unknown("the leader did not answer in time"))
         queued = self._queue.take(APPEND_SLICE, self._may_forward)
         for proposal in chain(self._gathering.take(), queued):
             if proposal.done is None or self.leader is None:
@@ -258,17 +261,22 @@ class Serving(Replicating):
         if is_tight and not self._fits(0):
             return False
         queued = self._queue.take(APPEND_SLICE, self._fits if is_tight else None)
-        for proposal in chain(self._gathered(now, due, is_tight=is_tight), queued):
+        if self._gathering.ripe_at is not None:
+            queued = chain(self._gathered(now, due, is_tight=is_tight), queued)
+        self._uncommitted.commit(self.commit)
+        for proposal in queued:
             if not room:
                 self._refuse(proposal, STORAGE_FULL)
                 continue
-            if index - self.commit >= self.settings.backlog:
+            max_bytes = self.settings.backlog_bytes * (2 if proposal.priority else 1)
+            if index - self.commit >= self.settings.backlog or self._uncommitted.size >= max_bytes:
                 self._refuse(proposal, OVERLOADED)
                 continue
             if not self._is_known(proposal.payload):
                 self._refuse(proposal, TOO_NEW)
                 continue
             index += 1
+            self._uncommitted.add(index, len(proposal.payload))
             self._tail_time = max(self._tail_time, now)
             self.add_entry(stamp(REGULAR, self._tail_time, proposal.payload), index, self.term)
             for part in proposal.parts or (proposal,):
@@ -301,7 +309,8 @@ class Serving(Replicating):
         if proposal.done is not None:
             self._waiting.add(index, self.term, proposal.done)
         elif proposal.origin is not None:
-            self.owed[peer_node(proposal.origin.node).id] = index
+            self.owed[proposal.origin.node] = index
+            self.deferred_appends.exempt(peer_node(proposal.origin.node))
             self._answer_forward(proposal.origin, index=index)
 
     def _advance_clock(self, now: int) -> None:
@@ -447,7 +456,8 @@ class Serving(Replicating):
             if before // CHECKPOINT < revision // CHECKPOINT:
                 comparable = self.machine.level >= COMPARED
                 self.digests.mark(self.me, index, self.machine.digest() if comparable else None)
-            self._first_applied(index, term)
+            if index == self.own_first:
+                self._first_applied(term)
             if self.marked:
                 self._carried(index, before + 1)
             for done, outcome in self._waiting.applied(index, term, applied.reply, revision):
@@ -473,8 +483,8 @@ class Serving(Replicating):
             return mark.text.partition(" ")[0]
         return self.settings.name(payload) if self.settings.name is not None else ""
 
-    def _first_applied(self, index: int, term: int) -> None:
-        if self.role == LEADER and index == self.own_first and term == self.term:
+    def _first_applied(self, term: int) -> None:
+        if self.role == LEADER and term == self.term:
             start = max(self.machine.clock, self._inherited, self._applied_time)
             self._clock.start(start, self.now())
             self._tail_time = start

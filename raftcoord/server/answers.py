@@ -28,7 +28,7 @@ VARY, _VARY_CONTENT = b"Vary: Accept\r\n", b"Vary: Accept, Content-Type\r\n"
 """What `wants_msgpack` decided by, for caches between client and node (RFC 9110 §12.5.5)."""
 
 _HEAD = b"%bContent-Type: %b\r\nContent-Length: %d\r\nRaftcoord-Revision: %d\r\n%b%b%b\r\n"
-_to_json = msgspec.json.Encoder().encode
+to_json = msgspec.json.Encoder().encode
 _to_msgpack = msgspec.msgpack.Encoder().encode
 _STATUS_LINES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus
@@ -194,11 +194,6 @@ class Success:
         return self._template
 
 
-def to_json(value: Any) -> bytes:
-    """Return a response's value as JSON."""
-    return _to_json(value)
-
-
 def opening(answer: Answer, kind: bytes, revision: int) -> bytes:
     """The head of an answer that ends with its connection."""
     return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%bConnection: close\r\n\r\n" % (
@@ -234,12 +229,12 @@ def _body(answer: Answer, *, msgpack: bool) -> tuple[bytes, bytes]:
     if answer.status in _NO_BODY:
         return JSON, b""
     if answer.problem:
-        return PROBLEM, _to_json(answer.value)
+        return PROBLEM, to_json(answer.value)
     if answer.media is not None:
         return answer.media, answer.value
     if msgpack:
         return MSGPACK, _to_msgpack(answer.value)
-    return JSON, _to_json(answer.value)
+    return JSON, to_json(answer.value)
 
 
 def _connection(request: BaseRequest, keep_alive: bool) -> bytes:

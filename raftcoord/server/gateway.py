@@ -186,7 +186,7 @@ class Gateway:
         if self._closed or not self._opened or not self.submissions.can_join(command):
             return None
         if type(command) is AcquireLock and (
-            command.name in self.machine.locks.table.rows or self.acquires.is_full()
+            command.wait or command.name in self.machine.locks.table.rows or self.acquires.is_full()
         ):
             return None
         return self.submissions.join(plain, answer, SUBMIT_TIMEOUT)
@@ -328,6 +328,13 @@ class Gateway:
         that its state shows: how much less is left of what that state says."""
         return max(0, self._node.cluster_time - self.machine.clock)
 
+    def has_waiters(self) -> bool:
+        """Return whether a request or a watch waits for entries to be applied here."""
+        if not self._opened:
+            return False
+        waiters = self.submissions or self.acquires or self.decisions or self.watches
+        return bool(waiters) or self.reading.awaits_revision()
+
     # What the node tells.
 
     def on_applied(self, revision: int, applied: Applied) -> None:
@@ -340,6 +347,8 @@ class Gateway:
         waiting = len(self.acquires) > 0  # plain acquires are not among these
         for number, event in enumerate(applied.events):
             kind = event.kind
+            if kind == "lock.released":
+                continue
             if kind in ("lock.granted", "lock.all-granted"):
                 if waiting:
                     self.acquires.event(event.data.requests, event.data.reply, applied, number)

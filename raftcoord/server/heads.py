@@ -7,7 +7,8 @@ parser: what two readers could understand differently is how requests are smuggl
 
 import re
 from collections.abc import Callable
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from raftcoord.server.media import JSON, media_type, prefers_msgpack
 
@@ -41,7 +42,7 @@ _HARMLESS = frozenset(
 )
 
 
-class Head(NamedTuple):
+class Head(Struct, frozen=True):
     """What header lines say.
 
     length: bytes of the body behind which the next request stands; -1 where only the parser can
@@ -132,23 +133,20 @@ def _is_plain(fields: dict[bytes, bytes], length: int) -> bool:
 class Place:
     """Where the bytes that a parser was given end: between two requests, or within one.
 
+    between: whether the next byte is the first of a request.
     given: requests whose heads were in these bytes.
     lost: something came that is not followed here; nothing is known any more.
     """
 
-    __slots__ = ("_begun", "_heads", "_owed", "given", "lost")
+    __slots__ = ("_begun", "_heads", "_owed", "between", "given", "lost")
 
     def __init__(self, heads: Heads) -> None:
         self._heads = heads
         self._owed = 0
         self._begun = b""
+        self.between = True
         self.given = 0
         self.lost = False
-
-    @property
-    def between(self) -> bool:
-        """Whether the next byte is the first of a request."""
-        return not self._owed and not self._begun and not self.lost
 
     def feed(self, data: bytes) -> None:
         """The parser gets these bytes."""
@@ -175,3 +173,4 @@ class Place:
             self._owed = length
             data = data[end + 4 :]
         self._begun = b"" if self.lost else data
+        self.between = not self._owed and not self._begun and not self.lost

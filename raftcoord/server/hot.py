@@ -46,7 +46,9 @@ _LINE = re.compile(
 _NEEDED = (
     "_close",
     "_force_close",
+    "_keepalive_timeout",
     "_next_keepalive_close_time",
+    "_paused",
     "_process_keepalive",
     "_request_count",
     "_waiter",
@@ -70,27 +72,42 @@ class Hot:
         self.heads = Heads(desk.origins.knows)
         self.taken = 0
         self.loop = asyncio.get_running_loop()
-        self._gateway = desk.front.gateway
+        self.gateway = desk.front.gateway
         self._told: list[tuple[list[Any], Ended | GroupSettled]] = []
+        self._rejected: list[tuple[LockChange, bytes]] = []
         self.reads = LockReads(self)
         self._too_many = too_many()
-        self._success = Success(self._gateway.submissions.header)
+        self._success = Success(self.gateway.submissions.header)
         self.told: AnswerGroup = self.answer_soon
         """The same object each time: requests with the same one are sent and answered together."""
 
-    def refusal(self, connection: "HotConnection", line: re.Match[bytes]) -> bytes | None:
-        """What is written where an acquire comes in a crowd: it is not even read, so that saying
-        no takes a small part of what an answer does."""
-        if line[2] != b"acquire" or not self.desk.front.gateway.submissions.is_crowded():
-            return None
-        return LockChange(self, connection).begin(line).written(problem(self._too_many))
+    def reject_overloaded(self, asked: LockChange) -> None:
+        """Reject an acquire without reading its body, at a fraction of a grant's cost."""
+        self.reject(asked, asked.written(problem(self._too_many)))
+
+    def reject(self, asked: LockChange, response: bytes) -> None:
+        """Write an error response in the next iteration of the event loop.
+
+        libuv polls again, up to 48 times, while 1,024 or more sockets are readable. If errors were
+        written at once, that many retrying clients would starve the timers, and with them the
+        leader's heartbeats.
+        """
+        if not self._rejected:
+            self.loop.call_soon(self._write_rejections)
+        self._rejected.append((asked, response))
+
+    def _write_rejections(self) -> None:
+        rejected, self._rejected = self._rejected, []
+        for asked, response in rejected:
+            if asked.connection.waits_for(asked):
+                asked.connection.write_answer(asked, response)
 
     def answer_soon(self, asked: list[Any], ended: Ended | GroupSettled) -> None:
         """Write the responses to these requests after the present turn of consensus: what that has
         for other members leaves first (9 % more cycles/s at 64 connections), and it meets no bug
         of a response."""
         if not self._told:
-            self._gateway.after_turn(self._answer)
+            self.gateway.after_turn(self._answer)
         self._told.append((asked, ended))
 
     def _answer(self) -> None:
@@ -103,8 +120,11 @@ class Hot:
                     one.connection.answer(one, ended)
 
     def _answer_group(self, group: "list[LockChange]", ended: GroupSettled) -> None:
-        now, slow = self.requests.now(), self.requests.slow
+        # All responses are built before the first is written: a system call between two of them
+        # would push this code out of the processor's caches.
+        now, slow, timings = self.requests.now(), self.requests.slow, self.requests.timings
         template, revision = self._success.template(), ended.first
+        responses = []
         for number, (asked, reply) in enumerate(zip(group, ended.replies, strict=True)):
             change, connection, took = asked.change, asked.connection, now - asked.began
             if type(reply) is change.reply and took <= slow and connection.waits_for(asked):
@@ -113,11 +133,15 @@ class Hot:
                 except Exception:  # noqa: BLE001  # the other way meets it too, and reports it
                     connection.answer(asked, ended.one(number))
                     continue
-                self.requests.succeeded(change.handler, took)
-                data = template % (len(body), revision + number, asked.seq, body)
-                connection.write_answer(asked, data)
+                timings[change.handler, 200].add(took)
+                responses.append(
+                    (asked, template % (len(body), revision + number, asked.seq, body))
+                )
             else:
                 connection.answer(asked, ended.one(number))
+        time = self.loop.time()
+        for asked, data in responses:
+            asked.connection.write_success(asked, data, time)
 
 
 class HotConnection(RequestHandler):
@@ -189,29 +213,39 @@ class HotConnection(RequestHandler):
         line = _LINE.match(data)
         if line is None or not self.is_idle():
             return False
-        end = data.find(END, line.end() - 2) + len(END)
-        if end < len(END):
+        start = line.end()
+        end = data.find(END, start - 2) + 4
+        if end < 4:
             return False
-        head = hot.heads.read(data[line.end() : end])
-        if not head.plain or len(data) > end + head.length:
+        head = hot.heads.read(data[start:end])
+        missing, authorization = end + head.length - len(data), head.authorization
+        if not head.plain or missing < 0:
             return False
-        if len(data) < end + head.length:
+        if missing:
             return self._wait_for_more(hot, line, data)
-        refusal = hot.refusal(self, line)
-        if refusal is not None:
-            self._forget()
-            self._send(refusal)
-            return True
         asked = self._next.begin(line)
-        shows = self.certificate is not None or head.authorization is not None
-        if shows or hot.desk.front.machine.access.begun:
+        if line[2] == b"acquire" and hot.gateway.submissions.is_crowded():
+            self._forget()
+            self.begin(asked)
+            hot.reject_overloaded(asked)
+            return True
+        shows = self.certificate is not None or authorization is not None
+        if shows or hot.gateway.machine.access.begun:
             try:
                 asked.read(data[end:])
             except RaftcoordError:
-                return False  # who may not ask is not told what is wrong with it
-            if not asked.is_permitted(head.authorization):
+                return False  # a caller without permission is not told what is wrong with it
+            if not asked.is_permitted(authorization):
                 return False
-        self._begin(asked, data[end:])
+        if self._begun:
+            self._forget()
+        self._asked = asked
+        hot.taken += 1
+        hot.desk.begun()
+        try:
+            asked.send(data[end:])
+        except Exception as error:  # noqa: BLE001  # the client gets a response to any failure
+            hot.reject(asked, asked.failed(error))
         return True
 
     def _wait_for_more(self, hot: Hot, line: re.Match[bytes], data: bytes) -> bool:
@@ -237,7 +271,7 @@ class HotConnection(RequestHandler):
             self._waits()
             and self._place.between
             and self._place.given == self._request_count
-            and not self.writing_paused
+            and not self._paused
         )
 
     def _pass_on(self, data: bytes) -> None:
@@ -290,17 +324,6 @@ class HotConnection(RequestHandler):
         self._pass_on(data)
         self._go_on()
 
-    def _begin(self, asked: LockChange, body: bytes) -> None:
-        self._forget()
-        self.begin(asked)
-        try:
-            asked.count()
-            if asked.command is None:
-                asked.read(body)
-            asked.send()
-        except Exception as error:  # noqa: BLE001  # what goes wrong is an answer too
-            self._write(asked, asked.failed(error))
-
     def answer(self, asked: LockChange, ended: Ended) -> None:
         """Write how a request ended, and go on with what came meanwhile."""
         asked.ended = ended
@@ -320,6 +343,20 @@ class HotConnection(RequestHandler):
         self._write(asked, data)
         if self._kept:
             self._go_on()
+
+    def write_success(self, asked: LockChange, data: bytes, time: float) -> None:
+        """Do what `write_answer` does, in fewer calls, for a plain command that it `waits_for`.
+
+        Args:
+            time: now, by the loop's clock.
+        """
+        if self._close or self._kept or self.transport is None:
+            self.write_answer(asked, data)
+            return
+        self._asked = asked.group = None
+        self._next_keepalive_close_time = time + self._keepalive_timeout
+        self.transport.write(data)
+        asked.hot.desk.ended()
 
     def _go_on(self) -> None:
         while self._kept and self._asked is None:
@@ -344,7 +381,7 @@ class HotConnection(RequestHandler):
     def _send(self, data: bytes) -> None:
         assert self.transport is not None, "bytes came over it"
         self.transport.write(data)
-        self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
 
     def _go_away(self, asked: LockChange | LockRead) -> None:
         self._asked = None

@@ -60,6 +60,7 @@ class Connection(Protocol):
     def waits_for(self, asked: Any) -> bool: ...
     def answer(self, asked: Any, ended: Ended) -> None: ...
     def write_answer(self, asked: Any, data: bytes) -> None: ...
+    def write_success(self, asked: Any, data: bytes, time: float) -> None: ...
     def hand_over(self, asked: Any, data: bytes) -> None: ...
 
 
@@ -131,16 +132,15 @@ class LockChange:
         self.caller = caller or NOBODY
         return caller is not None
 
-    def count(self) -> None:
-        """It is one request more of its caller. Raises RateLimited."""
-        quotas = self.hot.desk.front.quotas
-        if quotas is not None:
+    def send(self, body: bytes) -> None:
+        """Charge the caller's quota and submit the command. Raises what a handler would."""
+        front = self.hot.desk.front
+        if front.quotas is not None:
             caller = self.caller.identity or self.connection.network
-            quotas.take(caller, vital=self.change is not locks.ACQUIRE)
-
-    def send(self) -> None:
-        """Send the command off. Raises what a handler would."""
-        gateway = self.hot.desk.front.gateway
+            front.quotas.take(caller, vital=self.change is not locks.ACQUIRE)
+        if self.command is None:
+            self.read(body)
+        gateway = front.gateway
         if self.is_plain:
             self.group = gateway.send_plain(self, self.hot.told)
             if self.group is not None:
@@ -199,4 +199,5 @@ class LockChange:
 
 def name_in(line: re.Match[bytes]) -> str:
     """Return the lock's name in the line of a request. Raises Malformed."""
-    return fields.name("name", decode(line[1].decode()))
+    name = line[1].decode()
+    return fields.name("name", decode(name) if "%" in name else name)

@@ -53,6 +53,8 @@ class Owner(Protocol):
     def drop(self, submission: "Submission") -> None: ...
     def park(self, entry: "SentEntry") -> None: ...
     def calm(self) -> None: ...
+    def entry_of(self, batch: "list[Submission]") -> "SentEntry": ...
+    def attempt_ended(self, entry: "SentEntry") -> None: ...
 
 
 def ignore(ended: Ended) -> None:
@@ -295,6 +297,7 @@ class SentEntry:
 
     def _outcome(self, outcome: Outcome) -> None:
         self.in_flight = False
+        self._owner.attempt_ended(self)
         if outcome.kind == "applied":
             self._owner.calm()
             self._settle(outcome.reply, outcome.revision)
@@ -331,12 +334,11 @@ class SentEntry:
     def _refused(self, error: RaftcoordError) -> None:
         """End the commands, which were not executed and never will be."""
         submissions = self._let_go()
-        # There may be room for those with priority alone.
-        mixed = submissions[0].priority and not submissions[-1].priority
+        # Priority commands have reserved capacity, but only in an entry without other commands.
+        retries = isinstance(error, Overloaded) and not submissions[-1].priority
+        urgent = [one for one in submissions if retries and one.priority and not one.over]
         for submission in submissions:
-            if submission.over:
-                continue
-            if mixed and submission.priority and isinstance(error, Overloaded):
-                submission.propose()
-            else:
+            if not (retries and submission.priority):
                 self._owner.end(submission, error)
+        if urgent:
+            self._owner.entry_of(urgent).propose()

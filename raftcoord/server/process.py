@@ -50,6 +50,8 @@ STOP_PATIENCE = 2.0
 """Seconds for what is in flight when the process is told to stop."""
 HAND_OVER = 1.0
 """Seconds for another node to lead, where this one does when it is told to stop."""
+DEFERRAL = 0.02
+"""Seconds by which a follower without clients may lag under load (`consensus.deferral`)."""
 RESERVED_FILES = 256
 """Descriptors that connections leave to the journal, the snapshots and the peers."""
 MOST_FILES = 65_536
@@ -125,6 +127,7 @@ def node_settings(
             # more than three heartbeats.
             election_min=max(0.8 * timeout, 3.05 * heartbeat),
             election_max=1.4 * timeout,
+            deferral=min(DEFERRAL, heartbeat / 2),
             snapshot_bytes=config.raft.snapshot_bytes,
             keep_behind=config.raft.keep_entries,
             advance=advance_payload,
@@ -167,7 +170,6 @@ def loading() -> Iterator[None]:
     gc.disable()
     try:
         yield
-        gc.collect()
         gc.freeze()
     finally:
         gc.enable()
@@ -229,6 +231,7 @@ class Process:
             on_installed=self._installed,
             on_leader=self._leader_changed,
             tls=self.certificates,
+            has_waiters=self.gateway.has_waiters,
         )
         told = config.callbacks
         allowed = AllowList(told.allow)

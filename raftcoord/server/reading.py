@@ -219,6 +219,10 @@ class Reading:
             if not waiting:
                 self._reaching.pop(revision, None)
 
+    def awaits_revision(self) -> bool:
+        """Return whether a request waits in `reach`."""
+        return bool(self._reaching)
+
     def reached(self, revision: int) -> None:
         """Tell those who wait for this revision, or for one before it: the state here has it."""
         if not self._reaching:

@@ -1,6 +1,7 @@
 """Which requests were answered, how, and how fast."""
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
 from typing import Any, NamedTuple, Protocol
@@ -56,35 +57,26 @@ class Requests:
 
     Attributes:
         routes: by their handlers.
+        timings: durations of requests, by handler and status.
         unusual: is told of those that took more than `slow` seconds, or had no success (`reports`).
     """
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self.now = now
         self.routes: Mapping[Handler, Route] = {}
-        self._timings: dict[tuple[Any, int], Timing] = {}
+        self.timings: defaultdict[tuple[Any, int], Timing] = defaultdict(Timing)
         self.slow = inf
         self.unusual: Unusual = lambda *_: None
 
     def answered(self, handler: Handler | None, answer: Answer, asked: Asked) -> None:
         """One more has its answer."""
         status = answer.status
-        timing = self._timings.get((handler, status))
-        if timing is None:
-            timing = self._timings[handler, status] = Timing()
         took = self.now() - asked.began
-        timing.add(took)
+        self.timings[handler, status].add(took)
         if took > self.slow or status >= 500:
             self.unusual(handler, answer, asked, took)
 
-    def succeeded(self, handler: Handler, took: float) -> None:
-        """Count a request with status 200 that took no more than `slow` seconds."""
-        timing = self._timings.get((handler, 200))
-        if timing is None:
-            timing = self._timings[handler, 200] = Timing()
-        timing.add(took)
-
     def counted(self) -> Iterator[Counted]:
         """All that was counted."""
-        for (handler, status), timing in self._timings.items():
+        for (handler, status), timing in self.timings.items():
             yield Counted(self.routes.get(handler), status, timing)

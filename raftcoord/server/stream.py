@@ -337,7 +337,7 @@ class Stream:
                         with suppress(Exception):  # the way below meets the bug too, and reports it
                             value = change.answer(reply)
                             self._rows.append((asked.request.id, 200, ended.first + number, value))
-                            self._requests.succeeded(change.handler, took)
+                            self._requests.timings[change.handler, 200].add(took)
                             done.append(asked)
                             continue
                 self._changed(asked, change, asked.command, asked.caller, _one(ended, number))

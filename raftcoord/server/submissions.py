@@ -10,15 +10,15 @@ the first answer, so whatever happened to an attempt, the next one under the sam
 `low`, the lowest number without an answer, goes with every entry, so that the machine forgets the
 answers below it.
 
-What is sent in one turn of the loop becomes one entry, a batch with a number of its own, from the
-feature level on that allows it. It is tried again as it was, with all its commands.
+From feature level 2 on, the commands of one event-loop turn become one entry: a batch with a number
+of its own, which is retried unchanged. A busy node collects them for longer (`group_commit`).
 
 Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
 
 import asyncio
 import math
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 
 from raftcoord.commands import (
@@ -37,6 +37,7 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.state import Machine
+from raftcoord.server.group_commit import GroupCommit
 from raftcoord.server.in_flight import (
     AnswerGroup,
     PlainCommand,
@@ -145,11 +146,13 @@ class Submissions:
         self._machine = machine
         self.pace = Pace(2 * limit, patience)
         self._loop = asyncio.get_running_loop()
-        self._open: dict[int, Submission] = {}
+        self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending number
         self._begun = self._done = 0
         self._groups: list[PlainGroup | None] = [None, None]
         self._joining: set[type] = set()  # in this turn
         self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
+        self._group_commit = GroupCommit(self._loop, proposer.wake)
+        self._last_batch = 0  # its request number
         self._load = [0, 0]
         self._marks: dict[int, str] = {}  # also of those that nobody waits for any more
         self._next = 1
@@ -248,7 +251,7 @@ class Submissions:
         priority = plain.command.priority
         self._check_room(priority, self._next - self._low)
         group = self._groups[priority]
-        if group is None or group.answer is not answer or group.size == BATCH:
+        if group is None or group.answer is not answer or group.size == BATCH or group.over:
             group = self._begin_group(answer, priority, timeout)
         plain.seq = self._next
         self._next += 1
@@ -256,6 +259,8 @@ class Submissions:
         self._load[priority] += 1
         group.size += 1
         group.commands.append(plain)
+        if self._begun - self._done == self._group_commit.target:
+            self.proposer.wake()
         return group
 
     def _begin_group(self, answer: AnswerGroup, priority: bool, timeout: float) -> PlainGroup:
@@ -273,14 +278,22 @@ class Submissions:
         if isinstance(submission.encoded, bytes):
             SentEntry(self, submission.encoded, [submission]).propose()
             return
-        if not any(self._gathered):
+        if not self._delays():
             self.proposer.wake()
         self._gathered[not submission.priority].append(submission)
         self._groups[submission.priority] = None  # what comes later is behind this one
 
+    def _delays(self) -> bool:
+        """Return whether the collected commands wait for more. A full batch never waits."""
+        return self._next - self._last_batch <= BATCH and self._group_commit.delays(len(self))
+
+    def attempt_ended(self, entry: SentEntry) -> None:
+        """Record that a proposal has its outcome, before its commands get theirs."""
+        self._group_commit.ended(entry, len(self))
+
     def send_gathered(self) -> None:
-        """Send all that came since the last turn, those with priority first."""
-        if not any(self._gathered):
+        """Send the collected commands, those with priority first."""
+        if not any(self._gathered) or self._delays():
             return
         self.before_batch()
         urgent, others = self._gathered
@@ -295,15 +308,18 @@ class Submissions:
             encoded = submission.encoded
             more = len(encoded.data) if isinstance(encoded, EncodedPart) else 0
             if batch and (size + more > BATCH_BYTES or count + submission.size > BATCH):
-                self._send_batch(batch)
+                self.entry_of(batch).propose()
                 batch, count, size = [], 0, 0
             batch.append(submission)
             count += submission.size
             size += more
         if batch:
-            self._send_batch(batch)
+            self._last_batch, entry = self._next, self.entry_of(batch)
+            self._group_commit.proposed(entry)
+            entry.propose()
 
-    def _send_batch(self, batch: list[Submission]) -> None:
+    def entry_of(self, batch: list[Submission]) -> SentEntry:
+        """Return a new entry of these commands, ready to be proposed."""
         low, number = self._lowest(), self._next
         self._next = number + 1
         parts: list[EncodedPart | Part] = []
@@ -315,7 +331,7 @@ class Submissions:
                 assert isinstance(submission.encoded, EncodedPart)
                 parts.append(submission.encoded)
         payload = encode_batch(self.gateway, self.boot, number, low, parts)
-        SentEntry(self, payload, batch).propose()
+        return SentEntry(self, payload, batch)
 
     def _time(self, submission: Submission) -> None:
         now = self._loop.time()
@@ -326,14 +342,15 @@ class Submissions:
         """Raise Overloaded where there is none. span: numbers given out from `low` on."""
         is_full = self._load[priority] >= self._limit
         if not priority and not is_full:
-            is_full = self.pace.is_full(self._begun - self._done)
+            is_full = self.is_crowded()
             span += WINDOW // RESERVED
         if is_full or span >= WINDOW:
             raise too_many()
 
     def is_crowded(self) -> bool:
         """Whether a command without priority would be refused for how many there are."""
-        return self.pace.is_full(self._begun - self._done)
+        pending = self._begun - self._done
+        return pending >= self.pace.limit and self.pace.is_full(pending)
 
     def _note_mark(self, seq: int, mark: str) -> None:
         if len(self._marks) >= WINDOW:
@@ -345,8 +362,8 @@ class Submissions:
         return self._marks.get(seq, "").partition(" ")[0]
 
     def _lowest(self) -> int:
-        while self._low < self._next and self._low not in self._open:
-            self._low += 1
+        if self._low not in self._open:
+            self._low = next(iter(self._open), self._next)
         return self._low
 
     def end(self, submission: Submission, ended: Ended) -> None:
@@ -363,6 +380,8 @@ class Submissions:
         submission.over = True
         submission.told = ignore  # who was told knows it too: leave the collector nothing
         del self._open[submission.seq]
+        if submission.seq == self._low:
+            self._lowest()
         self._load[submission.priority] -= submission.size
         self._done += submission.size
         if submission is self.pace.timed:
@@ -411,5 +430,6 @@ class Submissions:
             else:
                 self.end(submission, error)
         self._deadlines.close()
+        self._group_commit.reset()
         if self._retry is not None:
             self._retry.cancel()

@@ -439,6 +439,9 @@ class DecisionWaits:
         self._waiting = 0
         self._waits: dict[str, list[asyncio.Future[None]]] = {}
 
+    def __len__(self) -> int:
+        return self._waiting
+
     async def wait(self, transaction: int, seconds: float) -> None:
         """Return when the transaction may have been decided, or the time is over.
 

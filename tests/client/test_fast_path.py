@@ -40,7 +40,7 @@ def test_a_lock_leaves_no_garbage_for_the_collector(face: Face) -> None:
 
     async def story(face: Face) -> None:
         async with face.inside(face.client.lock("a")):
-            gc.collect()
+            gc.freeze()  # clients of earlier tests may become garbage meanwhile
             gc.set_debug(gc.DEBUG_SAVEALL)
             try:
                 for _ in range(10):
@@ -50,6 +50,7 @@ def test_a_lock_leaves_no_garbage_for_the_collector(face: Face) -> None:
                 left = [type(each) for each in gc.garbage]
             finally:
                 gc.set_debug(0)
+                gc.unfreeze()
                 gc.garbage.clear()
         assert [each for each in left if each.__module__.startswith("raftcoord.client")] == []
 

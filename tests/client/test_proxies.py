@@ -257,7 +257,7 @@ def test_what_an_acquire_without_an_answer_got_is_given_back(face: Face, name: s
             await face.until(lambda: not face.site.do(wanted.is_done))
             proxy_of(face).work()
 
-    face.tell(story, patience=0.3)
+    face.tell(story, patience=1.5)  # it also limits connecting, which must succeed
 
 
 def test_a_wait_may_be_longer_than_a_proxys_timeout(

@@ -208,6 +208,7 @@ class Host:
 
     def __init__(self) -> None:
         self.installs = 0
+        self.waiters = False
         self.applied: list[int] = []
 
     def applied_entry(self, index: int, applied: Any) -> None:
@@ -223,3 +224,7 @@ class Host:
 
     def wake(self) -> None:
         """Turns come from the test."""
+
+    def has_waiters(self) -> bool:
+        """Return what the test has set."""
+        return self.waiters

@@ -34,11 +34,12 @@ async def test_nothing_of_it_is_plain(world: World, tmp_path: Path):
         said.append(await reader.read(4096))
 
     async with rogue(world, listen) as address:
-        peer = await world.peer("n1", tls=make(Office(tmp_path).files("n1")))
+        name = "first-node"  # long enough never to occur in the handshake's random bytes
+        peer = await world.peer(name, tls=make(Office(tmp_path).files(name)))
         peer.net.add_peer("n2", address)
         await world.until(lambda: bool(said))
     assert said[0][:2] == b"\x16\x03"  # a TLS handshake (RFC 8446 §5.1)
-    assert b"n1" not in said[0]
+    assert name.encode() not in said[0]
 
 
 @on_each_loop

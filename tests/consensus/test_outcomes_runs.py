@@ -62,6 +62,19 @@ def test_refused_where_too_much_is_appended_and_not_committed() -> None:
     assert all(isinstance(outcome.error, Overloaded) for outcome in told)
 
 
+def test_the_backlog_counts_bytes_and_reserves_some_for_priority_commands() -> None:
+    world = led_by_a(backlog_bytes=1_000)
+    outcomes = world.propose("A", "a" * 600, "b" * 600, "c")
+    assert [type(outcome.error) for outcome in outcomes] == [Overloaded]
+    world["A"].propose(b"release", outcomes.append, priority=True)
+    world.tick("A")
+    world.exchange()
+    assert acknowledged(outcomes) == ["a" * 600, "b" * 600, "release"]
+    later = world.propose("A", "d")
+    world.exchange()
+    assert acknowledged(later) == ["d"]
+
+
 def test_refused_where_no_leader_is_known() -> None:
     world = World()
     told = world.propose("A", "value")

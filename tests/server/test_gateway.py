@@ -212,7 +212,8 @@ async def test_who_waits_in_vain_is_no_crowd() -> None:
         asked.append(asyncio.create_task(gateway.submit(OpenSession(2_000), timeout=0.1)))
         await asyncio.sleep(0.001)
     found = await asyncio.gather(*asked, return_exceptions=True)
-    assert {type(one) for one in found} == {OutcomeUnknown}
+    # NoLeader: the process was paused until the timeout while the command waited for its batch.
+    assert {type(one) for one in found} - {NoLeader} == {OutcomeUnknown}
     assert gateway.submissions.pace.limit == 2 * MAX_IN_FLIGHT
 
 

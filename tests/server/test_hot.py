@@ -15,6 +15,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
 from raftcoord.server import hot, hot_changes
@@ -257,6 +258,7 @@ async def test_only_those_who_left_give_their_grants_back() -> None:
     house.node.let_go()
     for wire in wires:
         await quiet(house, wire)
+    await until(lambda: not house.gateway.submissions)
     held = [bool(house.machine.locks.get(f"l{number}").holders) for number in range(4)]
     assert held == [True, False, False, True]
     assert cancels(house) == 2
@@ -416,7 +418,7 @@ async def test_a_bug_is_an_answer_with_a_name(
     if where == "request":
         monkeypatch.setattr(house.gateway, "send_plain", bug)
     else:
-        monkeypatch.setitem(hot_changes.CHANGES, b"acquire", change._replace(answer=bug))
+        monkeypatch.setitem(hot_changes.CHANGES, b"acquire", replace(change, answer=bug))
     wire.send(PLAIN)
     await quiet(house, wire)
     assert wire.written.startswith(b"HTTP/1.1 500 ")
@@ -452,3 +454,16 @@ async def test_a_request_leaves_the_collector_nothing() -> None:
     finally:
         gc.enable()
     assert taken(house) == 80
+
+
+@pytest.mark.parametrize("crowded", [True, False])
+@in_loop
+async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(crowded: bool) -> None:
+    house, wire = wired()
+    if crowded:
+        house.gateway.submissions.pace.limit = 0
+    wire.send(post(body={"owner": "w", "ttl": -1}))
+    wire.send(STATUS)
+    assert not wire.written
+    await quiet(house, wire)
+    assert re.findall(rb"HTTP/1.1 (\d)", wire.written) == [b"5" if crowded else b"4", b"2"]

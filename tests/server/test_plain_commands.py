@@ -23,8 +23,8 @@ ANY = st.one_of(
 )
 BODIES = st.dictionaries(st.sampled_from(["owner", "ttl", "token", "session", "wait", "x"]), ANY)
 PLAIN = st.one_of(
-    st.fixed_dictionaries({"owner": ANY, "ttl": ANY}),
-    st.fixed_dictionaries({"owner": ANY, "token": ANY}, optional={"ttl": ANY}),
+    st.fixed_dictionaries({"owner": ANY}, optional={"ttl": ANY, "session": ANY, "wait": ANY}),
+    st.fixed_dictionaries({"owner": ANY, "token": ANY}, optional={"ttl": ANY, "session": ANY}),
 )
 
 
@@ -69,6 +69,8 @@ def test_usual_bodies_are_plain() -> None:
     for change, body in (
         (locks.ACQUIRE, {"owner": "w", "ttl": 30}),
         (locks.ACQUIRE, {"ttl": 0.5, "owner": "host:17/thread 4"}),
+        (locks.ACQUIRE, {"owner": "w", "session": 7, "wait": 60}),
+        (locks.RELEASE, {"owner": "w", "token": 1, "session": 7}),
         (locks.RELEASE, {"owner": "w", "token": 1 << 40}),
         (locks.REFRESH, {"owner": "w", "token": 1}),
         (locks.REFRESH, {"owner": "w", "token": 1, "ttl": 30}),

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -39,6 +39,8 @@ from raftcoord.server.front import (
     submit,
 )
 from raftcoord.server.router import Handler, Route
+
+_B = TypeVar("_B")
 
 _TTL = "seconds, 0.001 to 86400"
 _SESSION = "the id of a session"
@@ -110,7 +112,7 @@ _CANCEL = Body(_Cancel, {"owner": fields.NAME_ALLOWED, "session": _SESSION})
 _CHECK = Body(_Check, {"token": _TOKEN})
 
 
-class Change(NamedTuple):
+class Change(Struct, frozen=True):
     """A request that is one command about a lock.
 
     Args:
@@ -135,61 +137,52 @@ class _PlainAcquire(Struct, forbid_unknown_fields=True, gc=False):
     """Body of nearly all acquires: reading it takes a fifth of the time that `_Acquire` takes."""
 
     owner: str
-    ttl: float
-
-
-class _PlainRelease(Struct, forbid_unknown_fields=True, gc=False):
-    """Body of nearly all releases."""
-
-    owner: str
-    token: fields.Id
-
-
-class _PlainRefresh(Struct, forbid_unknown_fields=True, gc=False):
-    """Body of nearly all refreshes."""
-
-    owner: str
-    token: fields.Id
+    session: fields.Id | None = None
     ttl: float | None = None
+    wait: float = 0
 
 
-_json_acquire = msgspec.json.Decoder(_PlainAcquire).decode
-_json_release = msgspec.json.Decoder(_PlainRelease).decode
-_json_refresh = msgspec.json.Decoder(_PlainRefresh).decode
-_msgpack_acquire = msgspec.msgpack.Decoder(_PlainAcquire).decode
-_msgpack_release = msgspec.msgpack.Decoder(_PlainRelease).decode
-_msgpack_refresh = msgspec.msgpack.Decoder(_PlainRefresh).decode
+def _decoders(body: type[_B]) -> tuple[Callable[[bytes], _B], Callable[[bytes], _B]]:
+    """Return the JSON decoder and the MessagePack decoder of a body."""
+    return msgspec.json.Decoder(body).decode, msgspec.msgpack.Decoder(body).decode
+
+
+_decode_acquire = _decoders(_PlainAcquire)
+_decode_release = _decoders(_Release)
+_decode_refresh = _decoders(_Refresh)
 
 
 def _plain_acquire(name: str, data: bytes, msgpack: bool) -> AcquireLock | None:
     try:
-        body = _msgpack_acquire(data) if msgpack else _json_acquire(data)
-        return AcquireLock(name, _plain_owner(body.owner), None, _usual_ttl(body.ttl))
+        body = _decode_acquire[msgpack](data)
+        ttl = None if body.ttl is None else _usual_ttl(body.ttl)
+        if not body.owner.isascii() or (ttl is None and body.session is None):
+            return None
+        wait = _usual_wait(body.wait) if body.wait else 0
+        return AcquireLock(name, fields.name("owner", body.owner), body.session, ttl, wait)
     except (ValueError, RaftcoordError):
         return None
 
 
 def _plain_release(name: str, data: bytes, msgpack: bool) -> ReleaseLock | None:
     try:
-        body = _msgpack_release(data) if msgpack else _json_release(data)
-        return ReleaseLock(name, _plain_owner(body.owner), body.token)
+        body = _decode_release[msgpack](data)
+        return _release_command(name, body) if body.owner.isascii() else None
     except (ValueError, RaftcoordError):
         return None
 
 
 def _plain_refresh(name: str, data: bytes, msgpack: bool) -> RefreshLock | None:
     try:
-        body = _msgpack_refresh(data) if msgpack else _json_refresh(data)
-        ttl = None if body.ttl is None else _usual_ttl(body.ttl)
-        return RefreshLock(name, _plain_owner(body.owner), body.token, None, ttl)
+        body = _decode_refresh[msgpack](data)
+        return _refresh_command(name, body) if body.owner.isascii() else None
     except (ValueError, RaftcoordError):
         return None
 
 
-def _plain_owner(owner: str) -> str:
-    if not owner.isascii():
-        raise ValueError
-    return fields.name("owner", owner)
+@lru_cache(maxsize=1_024)
+def _usual_wait(value: float) -> int:
+    return fields.milliseconds("wait", value, 0, bounds.WAIT)
 
 
 @lru_cache(maxsize=1_024)

@@ -1,0 +1,133 @@
+"""When a gateway proposes its batches. Time is virtual, and a commit takes a fixed time."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial, wraps
+from random import Random
+from statistics import mean
+from typing import Any
+
+import pytest
+
+from chaos.simulation.loop import VirtualLoop
+from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
+from raftcoord.errors import Overloaded
+from raftcoord.server.gateway import Gateway
+from raftcoord.server.group_commit import BUSY, MAX_WAIT
+from raftcoord.server.outcomes import Ended, Settled
+from raftcoord.server.submissions import BATCH
+from raftcoord.testing.node import LocalNode
+from tests.server.house import sent, until
+from tests.server.test_gateway import opened
+
+pytestmark = pytest.mark.usefixtures("highest_level")
+
+COMMIT = 0.001
+
+
+def in_virtual_time(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    @wraps(test)
+    def run() -> None:
+        loop = VirtualLoop(1)
+        try:
+            loop.run_until_complete(test())
+        finally:
+            loop.close()
+
+    return run
+
+
+def committing_in(seconds: float) -> tuple[Gateway, LocalNode]:
+    gateway, node = opened()
+    node._take = partial(asyncio.get_running_loop().call_later, seconds, node._take)
+    return gateway, node
+
+
+async def latency(gateway: Gateway, after: float) -> float:
+    """Submit a command after a pause; return the seconds until its reply."""
+    await asyncio.sleep(after)
+    now = asyncio.get_running_loop().time
+    began = now()
+    await gateway.submit(OpenSession(60_000))
+    return now() - began
+
+
+@in_virtual_time
+async def test_clients_that_send_request_after_request_share_each_entry() -> None:
+    gateway, node = committing_in(COMMIT)
+
+    async def client(number: int) -> None:
+        for _ in range(20):
+            await latency(gateway, number * 0.000_05)
+
+    await asyncio.gather(*map(client, range(16)))
+    assert [len(sent([entry])) for entry in node.entries].count(16) >= 18
+
+
+@in_virtual_time
+async def test_few_clients_never_wait() -> None:
+    gateway, _ = committing_in(COMMIT)
+    for _ in range(5):
+        took = await asyncio.gather(*(latency(gateway, n * 0.000_2) for n in range(BUSY - 1)))
+        assert max(took) == pytest.approx(COMMIT)
+
+
+@in_virtual_time
+async def test_a_slow_commit_delays_the_next_batch_only_briefly() -> None:
+    gateway, _ = committing_in(0.1)
+    took = await asyncio.gather(*(latency(gateway, n * 0.001) for n in range(50)))
+    assert max(took) == pytest.approx(0.1 + MAX_WAIT)
+
+
+@in_virtual_time
+async def test_independent_clients_pay_little_for_lingering() -> None:
+    """Waiting for the previous batch takes half a commit on average."""
+    gateway, _ = committing_in(COMMIT)
+    random = Random(1)
+    took = await asyncio.gather(*(latency(gateway, random.random()) for _ in range(4_000)))
+    assert mean(took) < 1.6 * COMMIT
+
+
+@in_virtual_time
+async def test_a_full_batch_does_not_wait() -> None:
+    gateway, _ = committing_in(COMMIT)
+    later = [latency(gateway, COMMIT / 2) for _ in range(BATCH)]
+    assert max(await asyncio.gather(latency(gateway, 0), *later)) == pytest.approx(COMMIT)
+
+
+@in_virtual_time
+async def test_priority_commands_of_a_rejected_batch_are_retried_alone() -> None:
+    """With the next ordinary commands they would be rejected again."""
+    gateway, node = opened()
+    node.faults.append("overloaded")
+    outcomes: list[Ended] = []
+
+    def retry(outcome: Ended) -> None:
+        outcomes.append(outcome)
+        gateway.send(OpenSession(2_000), outcomes.append)
+
+    gateway.send(OpenSession(2_000), retry)
+    gateway.send(KeepAlive(()), outcomes.append)
+    await until(lambda: len(outcomes) == 3)
+    assert [type(outcome) for outcome in outcomes] == [Overloaded, Settled, Settled]
+    assert [one.command for one in sent(node.entries[:1])] == [KeepAlive(())]
+
+
+@in_virtual_time
+async def test_every_kind_of_waiting_client_is_reported_to_consensus() -> None:
+    """Otherwise the leader would defer the entries that the client waits for."""
+    gateway, _ = opened()
+    await gateway.acquire(AcquireLock("a", "first", ttl=60_000))
+    for wait in (
+        gateway.acquire(AcquireLock("a", "second", ttl=60_000, wait=60_000)),
+        gateway.decisions.wait(1, 60),
+        gateway.reading.reach(1_000, 60),
+    ):
+        await until(lambda: not gateway.has_waiters())
+        task = asyncio.create_task(wait)
+        await asyncio.sleep(1)
+        assert gateway.has_waiters()
+        task.cancel()
+    await until(lambda: not gateway.has_waiters())
+    gateway.watches.open("", 0)
+    assert gateway.has_waiters()
