@@ -22,6 +22,7 @@ from chaos.simulation.streams import Streams
 from chaos.workloads import WORKLOADS, workload
 from chaos.workloads.caller import Caller, Grasp
 from chaos.workloads.heard import Heard
+from chaos.workloads.locks import Locks, OwnLock
 from chaos.workloads.native import Native as OfTheLibrary
 from chaos.workloads.requests import Request
 from chaos.workloads.workload import Workload
@@ -39,6 +40,8 @@ SHARE = 4
 """How many times as much as another host that host does."""
 USUAL = ("locks", "sessions", "keyed", "simple")
 """What the agents of that host do. In a world without any of these no host is in step."""
+UNCONTENDED = 4
+"""Further agents of that host, each with its own lock: nodes answer their requests in groups."""
 IMPATIENT = 0.01
 """The share of requests whose caller hangs up soon."""
 
@@ -244,6 +247,8 @@ class Clients:
                     pause = self._pause
                     if host == self._in_step:
                         name, pause = f"{name}-{place}", pause / SHARE
+                    if kind is OwnLock:
+                        pause = BEAT
                     agent = self.agent(name, pause=pause, impatient=IMPATIENT)
                     self._agents.append(agent)
                     self._tasks.append(self._loop.create_task(_work(agent, kind(agent))))
@@ -252,7 +257,8 @@ class Clients:
         """Return what the agents of a host do. Those in step do what most traffic consists of."""
         if host != self._in_step:
             return self._kinds
-        return [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
+        usual = [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
+        return usual + [OwnLock] * (UNCONTENDED if Locks in usual else 0)
 
     def agent(
         self,

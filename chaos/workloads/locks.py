@@ -74,6 +74,20 @@ class Locks(Workload):
             await agent.ask(kind, name=name, owner=agent.name, token=token)
 
 
+class OwnLock(Locks):
+    """A lock that no other agent wants: its requests take the fast paths of server and machine."""
+
+    name = "own-lock"
+
+    async def step(self) -> None:
+        """Acquire the lock without waiting, and hold it for a moment."""
+        agent, name = self.agent, f"lock/{self.agent.name}"
+        ttl = agent.random.choice(TTLS)
+        token = _token(await agent.ask("lock.acquire", name=name, owner=agent.name, ttl=ttl))
+        if token is not None:
+            await self._hold(name, token)
+
+
 def _token(asked: Operation) -> int | None:
     """The token of a grant: of this request, or of one of which nobody heard."""
     if asked.ok:

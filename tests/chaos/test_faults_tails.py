@@ -98,7 +98,7 @@ def test_a_member_that_lost_its_tail_knows_it_until_it_holds_it_again(fault: str
     others = [other for other in scene.world.members if other != name]
     seen, end = False, scene.world.loop.time() + 15
     while is_damaged(member) and scene.world.loop.time() < end:
-        scene.run(0.02)
+        scene.run(0.001)  # the leader can resend the tail within a few milliseconds
         if is_cut(member):
             seen = True
             assert not any(may_lose(scene.world, other) for other in others)

@@ -12,7 +12,7 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.commands import Batch, Envelope
 from raftcoord.machine.state import Applied
-from raftcoord.server.hot import HotConnection
+from raftcoord.server.hot_changes import LockChange
 
 
 class Batches(Observer):
@@ -53,13 +53,13 @@ class Batches(Observer):
 
 def test_commands_of_many_callers_share_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     taken = Counter[str]()
-    begin = HotConnection._begin
+    begin = LockChange.send
 
-    def begun(connection: HotConnection, *request: Any) -> None:
+    def begun(request: LockChange, body: bytes) -> None:
         taken["fast"] += 1
-        begin(connection, *request)
+        begin(request, body)
 
-    monkeypatch.setattr(HotConnection, "_begin", begun)
+    monkeypatch.setattr(LockChange, "send", begun)
     batches = Batches()
     profile = replace(PROFILES["three"], way="desk")
     for seed in (1, 2, 3):

@@ -8,6 +8,7 @@ from chaos.checkers import judge
 from chaos.checkers.counters import FRESH
 from chaos.simulation.judges import all_judges
 from chaos.simulation.judges.chronicle import Chronicle
+from chaos.simulation.judges.logs import Logs
 from chaos.simulation.judges.once import Once
 from chaos.simulation.judges.telling import Telling
 from chaos.simulation.observer import Observer
@@ -34,9 +35,25 @@ def played(world: World, seed: int) -> None:
         settle(world)
 
 
+class AppliedEntries(Observer):
+    """Index and term of each applied entry: replaces `Chronicle`, which counts from entry 1."""
+
+    def __init__(self) -> None:
+        self._entries: set[tuple[int, int]] = set()
+
+    def applied(self, time: float, member: str, index: int, term: int, *_: object) -> None:
+        self._entries.add((index, term))
+
+    def contains(self, index: int, term: int) -> bool:
+        return (index, term) in self._entries
+
+
 def judges() -> list[Observer]:
-    """But for those that keep books from a cluster's very first entry on."""
-    return [one for one in all_judges() if not isinstance(one, Chronicle | Once | Telling)]
+    """Return the judges that do not need a cluster's log from its very first entry."""
+    found = [one for one in all_judges() if not isinstance(one, Chronicle | Once | Telling)]
+    entries = AppliedEntries()
+    next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains
+    return [entries, *found]
 
 
 @pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, FLEETING), (3, FLEETING)])

@@ -4,7 +4,13 @@ from chaos.mutation.focus import CALM, CUTS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
 
-WAITS = {**CUTS, "load": 150.0, "workloads": ("locks", "keyed")}
+WAITS = {
+    **CUTS,
+    "load": 150.0,
+    "workloads": ("locks", "keyed"),
+    "pause": 0.2,
+    "faults": {"reset": 3, "slow_link": 2, "kill_leader": 2},
+}
 """Many callers wait for few locks, and many attempts have an unknown outcome."""
 
 MUTATIONS = (
@@ -27,9 +33,9 @@ MUTATIONS = (
         "The callers of a batch get its answers in reverse order.",
         (
             Edit(
-                "server.submissions:SentEntry._settle",
-                "submissions[number].settle(",
-                "submissions[-1 - number].settle(",
+                "server.in_flight:SentEntry._settle",
+                "for submission in submissions:",
+                "for submission in reversed(submissions):",
             ),
         ),
         focus=CALM,
@@ -38,7 +44,7 @@ MUTATIONS = (
         "batch-with-one-revision",
         "batches",
         "All commands of a batch are answered with the revision of the first.",
-        (Edit("server.submissions:SentEntry._settle", "reply.first + number", "reply.first"),),
+        (Edit("server.in_flight:Submission.settle_in_batch", "first + place", "first"),),
         focus=CALM,
     ),
     Mutation(
@@ -75,5 +81,44 @@ MUTATIONS = (
         ),
         within=30,
         focus=WAITS,
+    ),
+    Mutation(
+        "fast-path-responses-swapped",
+        "batches",
+        "Plain HTTP requests of one batch get their responses in reverse order.",
+        (Edit("server.hot:Hot._answer_group", "zip(group, ", "zip(group[::-1], "),),
+        focus=CALM,
+    ),
+    Mutation(
+        "fast-path-responses-with-one-revision",
+        "batches",
+        "Plain HTTP requests of one batch all get the revision of the first.",
+        (Edit("server.hot:Hot._answer_group", "revision + number", "revision"),),
+        focus=CALM,
+    ),
+    Mutation(
+        "fast-path-grants-a-held-lock",
+        "batches",
+        "The state machine's fast path grants a lock that another client holds.",
+        (Edit("machine.plain:Plain._acquire", "former is not MISSING and", "False and"),),
+        focus=CALM,
+    ),
+    Mutation(
+        "fast-path-drops-the-waiters",
+        "batches",
+        "The state machine's fast path releases a lock without serving its queue.",
+        (Edit("machine.plain:Plain._release", "if lock.head:", "if False:"),),
+        focus=CALM,
+    ),
+    Mutation(
+        "fast-path-refresh-without-effect",
+        "batches",
+        "The state machine's fast path confirms a refresh without extending the lease.",
+        (
+            Edit(
+                "machine.plain:Plain._refresh", "grants.extend(command.token, grant, ttl)", "grant"
+            ),
+        ),
+        focus=CALM,
     ),
 )

@@ -69,6 +69,6 @@ MUTATIONS = (
             ),
         ),
         within=20,
-        focus=KEYED,
+        focus={**CUTS, **KEYED, "seconds": 40.0},
     ),
 )
