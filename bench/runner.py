@@ -169,7 +169,9 @@ class _Course:
                     try:
                         self._measure(scenario, case, number)
                     except (BenchError, OSError) as error:
-                        self._results.failed[f"{scenario.name}, {case.label}"] = str(error)
+                        # Later failures are mostly consequences of the first.
+                        label = f"{scenario.name}, {case.label}"
+                        self._results.failed.setdefault(label, str(error))
 
     def _measure(self, scenario: Scenario, case: Case, number: int) -> None:
         # All systems back to back, so that a pair sees the same machine; in every second round in

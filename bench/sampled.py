@@ -37,7 +37,7 @@ PARTS = {
     "raftcoord/consensus/frames": "between nodes: packing, sending, receiving",
     "raftcoord/consensus/messages": "between nodes: packing, sending, receiving",
     "raftcoord/consensus/encryption": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/stream": "between nodes: packing, sending, receiving",
+    "raftcoord/consensus/stream": "journal: writing entries",
     "raftcoord/consensus/": "Raft: appending, counting, committing",
 }
 """Beginning of a file's path → part; the first that fits."""

@@ -54,8 +54,8 @@ def calibrate(units: int = UNITS) -> float:
 class Check:
     """What one deed may cost.
 
-    cost: measures it once, in processor seconds. limit: in units of `calibrate`, about half as much
-    again as it takes.
+    cost: measures it once, in processor seconds. limit: in units of `calibrate`, well above the
+    usual cost.
     """
 
     what: str
@@ -117,7 +117,7 @@ def cycled(system: System) -> float:
 # 9.3 to 10.7 units on Python 3.11, 12.2 to 13.3 on 3.12, 10.2 to 12.1 on 3.13 to 3.15.
 MACHINE = Check("a lock+unlock in the state machine", 16, applied)
 LOOKUP = Check("a lookup in a client's ring", 0.25, looked_up)
-CYCLE_LIMIT = 130.0
+CYCLE_LIMIT = 50.0
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:

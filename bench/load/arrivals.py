@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import resource
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,6 +25,8 @@ STEP = 0.001
 """Seconds between two looks at who came meanwhile."""
 DRAIN = 5.0
 """Seconds for the answers to those who came last."""
+OVERDUE = 0.5
+"""Requests that are still queued at the end are dropped; those older than this count as errors."""
 REFUSALS = frozenset((429, 503))
 
 
@@ -104,6 +107,12 @@ class Arrivals:
 
     async def connect(self) -> None:
         """Open all connections. Raises OSError."""
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        needed = 2 * len(self._lines)  # the usual soft limit is 1,024
+        if 0 <= soft < needed:
+            resource.setrlimit(
+                resource.RLIMIT_NOFILE, (min(needed, hard) if hard > 0 else needed, hard)
+            )
         for at in range(0, len(self._lines), 100):
             await asyncio.gather(
                 *(
@@ -137,7 +146,7 @@ class Arrivals:
             while self._waiting and self._free:
                 self.free(self._free.popleft())
             await asyncio.sleep(STEP)
-        seen.unserved = len(self._waiting)
+        seen.unserved = sum(self.now() - came > OVERDUE for came in self._waiting)
         self._waiting.clear()
         until = self.now() + DRAIN
         # Nothing is to be told when a connection is free: that costs the load its pace.

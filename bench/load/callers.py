@@ -22,6 +22,7 @@ class HttpCaller:
         ttl = 60 + int(job.seconds + job.warmup)
         host = f"{job.host}:{job.port}"
         self._dialect = DIALECTS[job.system](host, self._name, ttl, job.prefix)
+        self._deed = self._dialect.deeds[job.deed]
         self._connection: Connection | None = None
         self._began = 0.0
         self._talk: Conversation = self._dialect.introduction()
@@ -39,7 +40,7 @@ class HttpCaller:
             if not self.done.done():
                 self.done.set_result(None)
             return
-        self._talk = self._dialect.deeds[self._job.deed]()
+        self._talk = self._deed()
         self._began = perf_counter()
         self._say(next(self._talk))
 

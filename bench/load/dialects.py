@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Generator
 from typing import Any
 
-from bench.load.wire import delete, get, post
+from bench.load.wire import delete, get, post, post_template
 
 Answer = tuple[int, bytes]
 """Status and body."""
@@ -91,8 +91,8 @@ class RaftcoordDialect(Dialect):
     @property
     def deeds(self) -> dict[str, Callable[[], Conversation]]:
         return {
-            "lock": lambda: self._cycle(self._own, self.name),
-            "queue": lambda: self._cycle(self._crowded, self.crowd),
+            "lock": lambda: self._cycle(self._own, self._release_own),
+            "queue": lambda: self._cycle(self._crowded, self._release_crowded),
             "transaction": self._transaction,
             "settled": self._settled,
             "session": self._session,
@@ -106,6 +106,8 @@ class RaftcoordDialect(Dialect):
         asked: dict[str, Any] = {"owner": name, "ttl": self.ttl}
         self._own = self._post(f"/v1/locks/{name}/acquire", asked)
         self._crowded = self._post(f"/v1/locks/{self.crowd}/acquire", {**asked, "wait": self.ttl})
+        self._release_own = post_template(self.host, f"/v1/locks/{name}/release")
+        self._release_crowded = post_template(self.host, f"/v1/locks/{self.crowd}/release")
         begun = {"participants": ["a", "b"], "timeout": 60}
         self._begin = self._post("/v1/transactions", begun)
         self._begin_short = self._post("/v1/transactions", {**begun, "retention": _KEPT})
@@ -117,10 +119,10 @@ class RaftcoordDialect(Dialect):
     def _post(self, path: str, body: Any) -> bytes:
         return post(self.host, path, json.dumps(body).encode())
 
-    def _cycle(self, acquire: bytes, lock: str) -> Conversation:
+    def _cycle(self, acquire: bytes, release: bytes) -> Conversation:
         token = found("acquire", self._TOKEN, (yield acquire))
         body = b'{"owner":"%b","token":%b}' % (self.name.encode(), token)
-        good("release", (yield post(self.host, f"/v1/locks/{lock}/release", body)))
+        good("release", (yield release % (len(body), body)))
 
     def _transaction(self) -> Conversation:
         yield from self._committed((yield self._begin))
@@ -181,6 +183,7 @@ class EtcdDialect(Dialect):
     def rename(self, name: str) -> None:
         super().rename(name)
         own = encoded(name)
+        self._release = post_template(self.host, "/v3/lock/unlock")
         self._own = self._post("/v3/lock/lock", {"name": own, "lease": self._lease})
         self._crowded = self._post(
             "/v3/lock/lock", {"name": encoded(self.crowd), "lease": self._lease}
@@ -193,7 +196,8 @@ class EtcdDialect(Dialect):
 
     def _cycle(self, acquire: bytes) -> Conversation:
         key = found("acquire", self._KEY, (yield acquire))
-        answer = yield post(self.host, "/v3/lock/unlock", b'{"key":"%b"}' % key)
+        body = b'{"key":"%b"}' % key
+        answer = yield self._release % (len(body), body)
         found("release", self._HEADER, answer)
 
     def _read(self, request: bytes) -> Conversation:

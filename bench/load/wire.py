@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import cast
 
 _LENGTH = re.compile(rb"\r\ncontent-length:[ \t]*(\d+)", re.IGNORECASE)
+_USUAL_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")  # found faster than in any case
 _CHUNKED = re.compile(rb"\r\ntransfer-encoding:[ \t]*chunked", re.IGNORECASE)
 _END = b"\r\n\r\n"
 _LAST_CHUNK = b"\r\n0\r\n\r\n"
@@ -36,11 +37,13 @@ def delete(host: str, path: str) -> bytes:
 
 def post(host: str, path: str, body: bytes) -> bytes:
     """The bytes of a POST with a JSON body."""
-    head = (
-        f"POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
-        f"Content-Length: {len(body)}\r\n\r\n"
-    )
-    return head.encode() + body
+    return post_template(host, path) % (len(body), body)
+
+
+def post_template(host: str, path: str) -> bytes:
+    """Return a POST with placeholders for the length of its JSON body and for the body."""
+    head = f"POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
+    return head.replace("%", "%%").encode() + b"Content-Length: %d\r\n\r\n%b"
 
 
 class Connection(asyncio.Protocol):
@@ -88,7 +91,7 @@ class Connection(asyncio.Protocol):
             self._buffer = data
             return
         start = end + 4
-        length = _LENGTH.search(data, 0, end)
+        length = _USUAL_LENGTH.search(data, 0, end) or _LENGTH.search(data, 0, end)
         if length is None or not data.startswith(b"HTTP/1."):
             if _CHUNKED.search(data, 0, end) is None:
                 self._lose("unreadable answer: no content length")

@@ -25,7 +25,8 @@ from bench.systems.nodes import HOST, Node, System
 from bench.systems.processes import BenchError
 
 CALLERS = 64
-CONNECTIONS = 500
+CONNECTIONS = 2_000
+"""With too few, requests queue in the load generator, where the node cannot reject them."""
 SESSIONS, TTL = 100, 3.0
 COME = 1.0
 """Seconds that a load goes on before it is measured."""

@@ -66,7 +66,7 @@ def _take(system: str, names: list[str], opened: bytes) -> bytes:
 
 async def _fill(system: System, port: int, count: int, sessions: int) -> None:
     size = TOGETHER[system.name]
-    begins = iter(range(system.held, count, size))
+    begins = enumerate(range(system.held, count, size))
     opened: list[bytes] = []
 
     async def answer(asker: Asker, request: bytes) -> bytes:
@@ -82,7 +82,7 @@ async def _fill(system: System, port: int, count: int, sessions: int) -> None:
 
     async def line() -> None:
         async with Asker(HOST, port) as asker:
-            for number, begin in enumerate(begins):
+            for number, begin in begins:
                 if len(opened) < sessions:
                     session = await answer(asker, _open(system.name))
                     opened.append(session)
@@ -210,6 +210,8 @@ class Download(Scenario):
 def downloaded(plan: Plan, system: System, number: int) -> Sample:
     """Return the seconds that one backup takes without other load."""
     fill(system, plan.locks, plan.sessions)
+    # After a change, so that no system can send a snapshot that it has already.
+    Deed("lock", 1).measure(replace(plan, seconds=0.1), system, number)
     leader, _ = system.roles()
     begun = perf_counter()
     size = sum(download(system.name, leader.port))
@@ -254,7 +256,7 @@ class Backup(Scenario):
     fills = True
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        longer = replace(plan, seconds=2 * plan.seconds)
+        longer = replace(plan, seconds=5 * plan.seconds)  # long enough for a whole backup
         for how, measure in (("without", alone), ("with", backed_up)):
             label = f"{plan.locks:,} locks held, {how} backups"
             yield Case(label, dict.fromkeys(TOGETHER, partial(measure, longer)), times=2)

@@ -1,4 +1,4 @@
-"""A node whose requests cost about twice as much: beside each entry it does plain Python work."""
+"""A node whose requests cost several times as much: it does extra work for each command."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from bench.smoke import unit
 from raftcoord.cli import main
 from raftcoord.machine import Machine
 
-EXTRA = 25
-"""Units for each entry: a lock+unlock is two entries on three nodes."""
+EXTRA = 12
+"""Units for each command: a lock+unlock is two commands on three nodes."""
 
 
 def slow_down() -> None:
@@ -17,9 +17,11 @@ def slow_down() -> None:
     apply = Machine.apply
 
     def applied(self: Machine, *entry: Any) -> Any:
-        for number in range(EXTRA):
+        before = self.revision
+        result = apply(self, *entry)
+        for number in range(EXTRA * (self.revision - before)):
             unit(number, {})
-        return apply(self, *entry)
+        return result
 
     Machine.apply = applied  # type: ignore[method-assign]
 
