@@ -28,16 +28,9 @@ PARTS = {
     "raftcoord/server/": "front door: reading requests, writing answers",
     "raftcoord/commands/": "commands: packing and unpacking",
     "raftcoord/machine/": "state machine: applying entries",
-    "raftcoord/consensus/journal": "journal: writing entries",
-    "raftcoord/consensus/segments": "journal: writing entries",
-    "raftcoord/consensus/records": "journal: writing entries",
-    "raftcoord/consensus/peers": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/transport": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/connection": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/frames": "between nodes: packing, sending, receiving",
+    "raftcoord/consensus/storage/": "journal: writing entries",
+    "raftcoord/consensus/transport/": "between nodes: packing, sending, receiving",
     "raftcoord/consensus/messages": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/encryption": "between nodes: packing, sending, receiving",
-    "raftcoord/consensus/stream": "journal: writing entries",
     "raftcoord/consensus/": "Raft: appending, counting, committing",
 }
 """Beginning of a file's path → part; the first that fits."""

@@ -2,7 +2,7 @@
 
 Cluster time follows the leader's monotonic clock, whose rate is wrong by at most a hundredth. Where
 that clock leaps forward (a virtual machine that was moved, a fault of ours), one reading adds at
-most half a second (`raftcoord.consensus.clock`). While nobody leads, cluster time stands still, so
+most half a second (`raftcoord.consensus.rules.clock`). While nobody leads, cluster time stands still, so
 no bound says how late a lease may end.
 """
 

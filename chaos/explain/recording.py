@@ -14,7 +14,7 @@ from chaos.simulation.observer import Observer
 
 if TYPE_CHECKING:
     from chaos.simulation.world import World
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 _LASTS = re.compile(r" for ([\d.]+) s")
 _WORD = re.compile(r"[\w.-]+")

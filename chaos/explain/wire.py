@@ -15,9 +15,9 @@ import msgspec
 from chaos.explain.seen import Message
 from chaos.explain.words import describe
 from chaos.simulation.ask import unframe
-from raftcoord.consensus.frames import BadFrame, FrameReader
-from raftcoord.consensus.handshake import Hello, Identity
 from raftcoord.consensus.messages import AnyMessage
+from raftcoord.consensus.transport.frames import BadFrame, FrameReader
+from raftcoord.consensus.transport.handshake import Hello, Identity
 
 _HELLO = len(Hello.of(Identity("c", "n", 0, 0), "t", bytes(16)).pack())
 _OPENING = 10

@@ -52,7 +52,7 @@ class ClockJump(FaultyFault):
     """A node's monotonic clock jumps ahead.
 
     A follower must not make an election of it. Of a leader the cluster believes half a second at
-    most (`raftcoord.consensus.clock`), which the judges of leases know (`chaos.checkers.clocks`).
+    most (`raftcoord.consensus.rules.clock`), which the judges of leases know (`chaos.checkers.clocks`).
     """
 
     name = "clock-jump"

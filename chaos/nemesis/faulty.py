@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.nemesis.faulty_control import Control, place_of
-from raftcoord.consensus.edges import RealDisk, RealEdges, RealFile
+from raftcoord.consensus.environment import RealDisk, RealEdges, RealFile
 
 LOOK = 0.005
 """Seconds between two looks at the control of a sync that is held up."""

@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from chaos.nemesis.relay import LIMIT, Counters, Link, Rule, Rules
 from chaos.nemesis.sockets import who_calls
-from raftcoord.consensus.handshake import Hello, Refused
+from raftcoord.consensus.transport.handshake import Hello, Refused
 
 HOST = "127.0.0.1"
 HELLO = len(Hello("c", "n", "t", 0, 0, b"").pack())

@@ -16,9 +16,9 @@ from aiohttp.web import BaseRequest
 from multidict import CIMultiDict
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.door import Door
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import Answer
+from raftcoord.server.http.server import Door
 
 LISTEN = 0.5
 OF_MANY = -1

@@ -13,8 +13,8 @@ from raftcoord.commands import LEVELS, AnyCommand, Change, Levels, OpenSession
 from raftcoord.errors import UpgradeUnfinished
 
 if TYPE_CHECKING:
-    from raftcoord.server.gateway import Gateway
-    from raftcoord.server.in_flight import Submission
+    from raftcoord.server.gateway.gateway import Gateway
+    from raftcoord.server.gateway.in_flight import Submission
 
 OLD = Levels(*LEVELS.steps[:-1])
 NEW = Levels(*OLD.steps, {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})

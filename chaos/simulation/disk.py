@@ -266,7 +266,7 @@ class SimDisk:
             self._dead = self.life == life
             raise
 
-    # Disk, see raftcoord.consensus.edges.
+    # Disk, see raftcoord.consensus.environment.
 
     def open(self, path: str, *, create: bool = False) -> SimFile:
         """Open a file; with `create` make it."""

@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 from chaos.simulation.disk import Killed, SimDisk
 from chaos.simulation.hosts import CURRENT
 from chaos.simulation.loop import VirtualLoop
-from raftcoord.consensus.edges import FAILED, JobDone
+from raftcoord.consensus.environment import FAILED, JobDone
 
 _OLDEST = 1e5
 """Seconds for which a host may have run when a process begins on it."""

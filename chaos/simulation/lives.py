@@ -17,7 +17,7 @@ from chaos.simulation.receivers import Outside, Receivers
 from chaos.simulation.roll import Roll
 from chaos.simulation.violation import Violation
 from chaos.simulation.watch import Watch
-from raftcoord.consensus.core import LEADER
+from raftcoord.consensus.raft.core import LEADER
 from raftcoord.errors import DataDamaged, NodeTooOld
 from raftcoord.server.process import Process
 

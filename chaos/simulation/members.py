@@ -14,7 +14,13 @@ from chaos.simulation.edges import SimEdges
 from chaos.simulation.receivers import SECRET, URL, Outside
 from chaos.simulation.sizes import Sizes
 from raftcoord.commands import LEVELS
-from raftcoord.server.config import CallbacksConfig, Config, HttpConfig, PeersConfig, RaftConfig
+from raftcoord.server.config.config import (
+    CallbacksConfig,
+    Config,
+    HttpConfig,
+    PeersConfig,
+    RaftConfig,
+)
 from raftcoord.server.process import Process
 
 if TYPE_CHECKING:
@@ -23,8 +29,8 @@ if TYPE_CHECKING:
     from chaos.simulation.loop import VirtualLoop
     from chaos.simulation.watch import Watch
     from raftcoord.consensus.node import Node
-    from raftcoord.machine.state import Machine
-    from raftcoord.server.gateway import Gateway
+    from raftcoord.machine.machine import Machine
+    from raftcoord.server.gateway.gateway import Gateway
 
 ADDRESS = "127.0.0.1"
 PEER_PORT, HTTP_PORT, DESK_PORT = 7000, 8000, 9000

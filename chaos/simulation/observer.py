@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from chaos.history import Invoke, Result
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 World = Any
 """A `chaos.simulation.world.World`, which is built upon this file and not the other way round."""

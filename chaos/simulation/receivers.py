@@ -10,7 +10,7 @@ import msgspec
 
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.observer import Observer
-from raftcoord.server.callbacks.outside import NotDelivered
+from raftcoord.server.callbacks.sender import NotDelivered
 
 URL = "http://receiver.example/"
 SECRET = b"known to the receivers"

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from chaos.simulation.observer import Observer
-from raftcoord.consensus.core import CONFIGURATION, HEADER
-from raftcoord.consensus.membership import Configuration, decode_configuration
+from raftcoord.consensus.raft.core import CONFIGURATION, HEADER
+from raftcoord.consensus.rules.membership import Configuration, decode_configuration
 
 if TYPE_CHECKING:
     from chaos.simulation.members import Member
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 FIRST = 1
 """Where the configuration stands that all members of a new cluster begin with, as committed."""

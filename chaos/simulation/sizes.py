@@ -15,8 +15,10 @@ import msgspec
 from msgspec import Struct
 
 from raftcoord.commands import bounds
-from raftcoord.consensus import digests, serving, shipping
-from raftcoord.server import submissions
+from raftcoord.consensus.raft import proposals as serving
+from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.rules import digests
+from raftcoord.server.gateway import pending_commands as submissions
 
 
 class Sizes(Struct, frozen=True):

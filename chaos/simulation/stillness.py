@@ -17,7 +17,8 @@ from aiohttp import client, web_protocol
 from aiohttp.http_websocket import WebSocketWriter
 
 from raftcoord.client import clock
-from raftcoord.server import answers, auth
+from raftcoord.server.api import auth
+from raftcoord.server.api import response as answers
 
 _LOGS = ("raftcoord", "asyncio", "aiohttp")
 
@@ -93,7 +94,7 @@ def _no_logs() -> Iterator[None]:
 
 
 class _Date:
-    """The Date header of virtual time, as `raftcoord.server.answers` makes it of a wall clock."""
+    """The Date header of virtual time, as `raftcoord.server.api.response` makes it of a wall clock."""
 
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time

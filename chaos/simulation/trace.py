@@ -12,7 +12,7 @@ from chaos.simulation.observer import Observer
 
 if TYPE_CHECKING:
     from chaos.history import Invoke, Result
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 _moment = struct.Struct("<d").pack
 _numbers = struct.Struct("<dQQQQ").pack

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from raftcoord.consensus.proposals import Done, Outcome
-from raftcoord.consensus.reads import ReadDone
+from raftcoord.consensus.raft.pending import Done, Outcome
+from raftcoord.consensus.raft.reads import ReadDone
 
 if TYPE_CHECKING:
     from chaos.simulation.loop import VirtualLoop
     from chaos.simulation.observer import Observer
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
     from raftcoord.server.process import Process
 
 

@@ -23,11 +23,11 @@ from chaos.simulation.profiles import Profile, Way
 from chaos.simulation.sizes import sizes_of
 from chaos.simulation.violation import Violation
 from chaos.workloads.rights import ADMIN
-from raftcoord.consensus.membership import Configuration
 from raftcoord.consensus.node import Node
-from raftcoord.consensus.proposals import Outcome
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.membership import Configuration
 from raftcoord.errors import AccessBegun
-from raftcoord.server.auth import operators
+from raftcoord.server.api.auth import operators
 
 GLANCE = 0.01
 """Virtual seconds between two looks at a condition that is waited for."""

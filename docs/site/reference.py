@@ -6,8 +6,8 @@ from typing import Any
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
-from raftcoord.server import openapi
 from raftcoord.server.app import ALL
+from raftcoord.server.routes import openapi
 
 PAGE = "reference.md"
 _BEGIN = """\

@@ -12,8 +12,8 @@ from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, asks, fail, of, pa
 from raftcoord.client import Client
 from raftcoord.commands.access import VERBS, Kind
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
-from raftcoord.server.auth import operators
-from raftcoord.server.config import load
+from raftcoord.server.api.auth import operators
+from raftcoord.server.config.config import load
 
 
 @click.group()

@@ -11,7 +11,7 @@ import click
 
 from raftcoord.cli.common import fail
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config_keys import host_problem, name_problem
+from raftcoord.server.config.keys import host_problem, name_problem
 
 if TYPE_CHECKING:
     from raftcoord.cli.authority import Authority

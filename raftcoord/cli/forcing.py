@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 import click
 
 from raftcoord.cli.common import OFFLINE, PLAINTEXT, SINCE, fail, refuse_as_root, require_new_name
-from raftcoord.consensus.edges import RealEdges
-from raftcoord.consensus.peers import PeerAddress
-from raftcoord.consensus.remains import Remains, others
+from raftcoord.consensus.bootstrap.stopped_node import Remains, others
+from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, RaftcoordError
-from raftcoord.machine.successor import Successor
-from raftcoord.server.config import PREFIX, Config, load
+from raftcoord.machine.fork import Successor
+from raftcoord.server.config.config import PREFIX, Config, load
 from raftcoord.server.process import CANNOT_START, node_settings
 
 KNOCKING = 2.0

@@ -30,14 +30,14 @@ from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.client.errors import Unavailable
 from raftcoord.client.http_connection import NotFromNode, node_answer, not_from_node
 from raftcoord.client.stream import error_of
-from raftcoord.consensus import backups
-from raftcoord.consensus.backups import Backup
-from raftcoord.consensus.edges import RealEdges
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.bootstrap.backups import Backup
+from raftcoord.consensus.environment import RealEdges
 from raftcoord.errors import ConfigInvalid, DataMissing, RaftcoordError
-from raftcoord.machine.snapshot import revision_of
-from raftcoord.machine.state import Machine
-from raftcoord.machine.successor import Successor
-from raftcoord.server.config import PREFIX, Config, development, load
+from raftcoord.machine.fork import Successor
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.store.snapshot import revision_of
+from raftcoord.server.config.config import PREFIX, Config, development, load
 from raftcoord.server.process import node_settings
 
 CONNECTING: Final = 3.0

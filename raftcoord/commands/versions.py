@@ -87,7 +87,7 @@ REVOKED: Final = 2
 BATCHED: Final = 2
 """From this level on one entry can hold several commands (`envelope.Batch`)."""
 COMPARED: Final = 2
-"""From this level on members compare the digests of their states; `consensus.levels` says so too.
+"""From this level on members compare the digests of their states; `consensus.rules.levels` says so too.
 The digest starts anew there."""
 
 LEVELS: Final = Levels(

@@ -9,10 +9,10 @@ import logging
 from collections.abc import Iterator, Mapping
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.peers import PeerAddress
-from raftcoord.consensus.raft import Raft
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.settings import MemberAddress
+from raftcoord.consensus.transport.peers import PeerAddress
 
 _log = logging.getLogger("raftcoord.node")
 

@@ -29,25 +29,25 @@ import msgspec
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.addresses import Addresses
-from raftcoord.consensus.backups import Download
-from raftcoord.consensus.core import CANDIDATE, LEADER, StateMachine
-from raftcoord.consensus.edges import Edges
-from raftcoord.consensus.encryption import Contexts
-from raftcoord.consensus.folders import make_folder
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.late import Late, Leaderless
-from raftcoord.consensus.membership import Configuration, Member
-from raftcoord.consensus.peers import PeerAddress, peer_node
-from raftcoord.consensus.proposals import BAD_MEMBER, NO_LEADER, Done, Outcome, refused
-from raftcoord.consensus.raft import Raft
-from raftcoord.consensus.reads import ReadDone
-from raftcoord.consensus.records import SnapshotMarker
+from raftcoord.consensus.bootstrap.backups import Download
+from raftcoord.consensus.bootstrap.startup import open_journal, require_data
+from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.raft.core import CANDIDATE, LEADER, StateMachine
+from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, Done, Outcome, refused
+from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.raft.reads import ReadDone
+from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings, NodeStatus, PeerStatus, Role
 from raftcoord.consensus.slowness import NOTED
-from raftcoord.consensus.snapshots import Snapshots
-from raftcoord.consensus.starting import open_journal, require_data
+from raftcoord.consensus.stall_log import Late, Leaderless
+from raftcoord.consensus.storage.folders import make_folder
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import SnapshotMarker
+from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.timing import Timing
-from raftcoord.consensus.transport import PeerTransport
+from raftcoord.consensus.transport.peers import PeerAddress, peer_node
+from raftcoord.consensus.transport.tls import Contexts
+from raftcoord.consensus.transport.transport import PeerTransport
 from raftcoord.errors import CannotListen, DataLocked, DataMissing, PortReserved, StorageFull
 
 __all__ = [

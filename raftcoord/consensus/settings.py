@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
-from raftcoord.consensus.core import CoreSettings
+from raftcoord.consensus.raft.core import CoreSettings
 from raftcoord.consensus.timing import Timing
 
 Role = Literal["leader", "follower", "candidate", "learner"]

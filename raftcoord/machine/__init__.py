@@ -1,9 +1,8 @@
 """The replicated state machine. No clock, no randomness, no I/O: a function of the log.
 
-`Machine.apply` is the way in; the tables (`machine.locks`, `machine.rings`, …) answer reads.
+`Machine.apply` is the way in; the tables (`machine.locks.locks`, `machine.rings.rings`, …) answer reads.
 """
 
-from raftcoord.machine.alarms import Alarm
 from raftcoord.machine.events import (
     AlarmRaised,
     Event,
@@ -14,8 +13,9 @@ from raftcoord.machine.events import (
     TransactionEvent,
     WaitEnded,
 )
-from raftcoord.machine.feed import shown
-from raftcoord.machine.state import Applied, Machine
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.store.alarms import Alarm
+from raftcoord.machine.store.feed import shown
 
 __all__ = [
     "Alarm",

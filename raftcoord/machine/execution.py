@@ -13,15 +13,15 @@ from typing import Any
 from raftcoord.commands import Batch, BatchDone, Envelope, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, RaftcoordError
-from raftcoord.machine.access import Access
-from raftcoord.machine.alarms import Alarm, Alarms
-from raftcoord.machine.answers import CHANGING, Answers
-from raftcoord.machine.deadlines import Deadlines
-from raftcoord.machine.elections import Elections
+from raftcoord.machine.access.access import Access
 from raftcoord.machine.events import AlarmRaised
-from raftcoord.machine.keys import Keys
-from raftcoord.machine.ledger import Ledger, Mark
-from raftcoord.machine.plain import Plain
+from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.locks.elections import Elections
+from raftcoord.machine.requests.dedup import CHANGING, Answers
+from raftcoord.machine.requests.idempotency import Keys
+from raftcoord.machine.store.alarms import Alarm, Alarms
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Ledger, Mark
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096

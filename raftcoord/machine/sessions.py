@@ -32,9 +32,9 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
-from raftcoord.machine.deadlines import Deadlines
 from raftcoord.machine.events import SessionEvent
-from raftcoord.machine.ledger import Ledger, Record, Table
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Ledger, Record, Table
 
 Holding = int | tuple[Any, ...]
 ENDING = ("wait", "transaction", "grant", "member", "former")

@@ -28,10 +28,10 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
 from raftcoord.machine.events import Request
-from raftcoord.machine.ledger import Ledger, Table
-from raftcoord.machine.locks import Locks
-from raftcoord.machine.transaction_records import Named, Transaction
-from raftcoord.machine.transactions import Transactions
+from raftcoord.machine.locks.locks import Locks
+from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.transactions.records import Named, Transaction
+from raftcoord.machine.transactions.transactions import Transactions
 
 ROLLBACK_VALUE = "0"
 

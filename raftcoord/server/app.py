@@ -2,20 +2,19 @@
 
 from collections.abc import Callable, Iterable
 
-from raftcoord.server import openapi
-from raftcoord.server.door import Door
-from raftcoord.server.front import Front
-from raftcoord.server.origins import Origins
-from raftcoord.server.router import Router
+from raftcoord.server.api.router import Router
+from raftcoord.server.context import Front
+from raftcoord.server.http.origins import Origins
+from raftcoord.server.http.server import Door
 from raftcoord.server.routes import (
     access,
-    bundles,
     cluster,
     console,
     elections,
     locks,
     metrics,
     once,
+    openapi,
     rings,
     sessions,
     simple,
@@ -25,6 +24,7 @@ from raftcoord.server.routes import (
     transactions,
     watch,
 )
+from raftcoord.server.routes import multi_locks as bundles
 
 V1 = (
     *status.ROUTES,

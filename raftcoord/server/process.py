@@ -14,31 +14,36 @@ from functools import partial
 from typing import Literal
 
 from raftcoord.commands import LEVELS, Levels
-from raftcoord.consensus.core import CoreSettings
-from raftcoord.consensus.edges import Edges, RealEdges
+from raftcoord.consensus.environment import Edges, RealEdges
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
+from raftcoord.consensus.raft.core import CoreSettings
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
-from raftcoord.machine.state import Applied, Machine
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
-from raftcoord.server.audit import Audit
-from raftcoord.server.audit_file import AuditFile
-from raftcoord.server.auth import Auth
 from raftcoord.server.callbacks.addresses import Addresses
-from raftcoord.server.callbacks.outside import Outside, RealOutside
-from raftcoord.server.callbacks.telling import Telling
+from raftcoord.server.callbacks.notifier import Telling
+from raftcoord.server.callbacks.sender import Outside, RealOutside
 from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.certificates import Certificates, NotValidNow
-from raftcoord.server.config import Config, LimitsConfig
-from raftcoord.server.door import Door, DoorServer
-from raftcoord.server.duties import advance_payload, features, merge_keepalives, request_of
-from raftcoord.server.front import Front
-from raftcoord.server.gateway import Gateway
-from raftcoord.server.logs import configure
-from raftcoord.server.members import Members
-from raftcoord.server.quotas import Quotas
-from raftcoord.server.requests import Requests
-from raftcoord.server.secure_listener import SecureListener
-from raftcoord.server.traces import Traces, open_traces
+from raftcoord.server.config.config import Config, LimitsConfig
+from raftcoord.server.config.logs import configure
+from raftcoord.server.context import Front
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.http.server import Door, DoorServer
+from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.audit_file import AuditFile
+from raftcoord.server.operations.certificates import Certificates, NotValidNow
+from raftcoord.server.operations.leader_duties import (
+    advance_payload,
+    features,
+    merge_keepalives,
+    request_of,
+)
+from raftcoord.server.operations.members import Members
+from raftcoord.server.operations.quotas import Quotas
+from raftcoord.server.operations.request_metrics import Requests
+from raftcoord.server.operations.traces import Traces, open_traces
 
 _log = logging.getLogger("raftcoord.process")
 
@@ -51,7 +56,7 @@ STOP_PATIENCE = 2.0
 HAND_OVER = 1.0
 """Seconds for another node to lead, where this one does when it is told to stop."""
 DEFERRAL = 0.02
-"""Seconds by which a follower without clients may lag under load (`consensus.deferral`)."""
+"""Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
 """Descriptors that connections leave to the journal, the snapshots and the peers."""
 MOST_FILES = 65_536

@@ -2,11 +2,11 @@
 
 import itertools
 
-from raftcoord.machine.state import Machine
+from raftcoord.machine.machine import Machine
 from raftcoord.server.app import build
-from raftcoord.server.door import DoorServer
-from raftcoord.server.front import Front
-from raftcoord.server.gateway import Gateway
+from raftcoord.server.context import Front
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.http.server import DoorServer
 from raftcoord.testing.node import LocalNode
 
 

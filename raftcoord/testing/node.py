@@ -5,10 +5,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Literal
 
-from raftcoord.consensus.proposals import Done, Outcome, refused, unknown
+from raftcoord.consensus.raft.pending import Done, Outcome, refused, unknown
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
-from raftcoord.machine.state import Applied, Machine
-from raftcoord.server.duties import advance_payload
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.operations.leader_duties import advance_payload
 
 Fault = Literal["no-leader", "overloaded", "storage-full", "lost", "answer-lost", "silent"]
 """What happens to a proposal: refused for one of three reasons; lost on the way (unknown, not

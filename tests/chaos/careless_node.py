@@ -6,7 +6,7 @@ For the test of power cuts: a node that acknowledges what it did not sync must b
 from __future__ import annotations
 
 from raftcoord.cli import main
-from raftcoord.consensus.edges import RealFile
+from raftcoord.consensus.environment import RealFile
 
 
 def write_and_hope(self: RealFile, offset: int, data: bytes) -> None:

@@ -18,7 +18,7 @@ from chaos.simulation.profiles import PROFILES
 from chaos.simulation.sizes import Sizes
 from chaos.simulation.violation import JUDGES, Violation
 from raftcoord.commands import AdvanceClock, Envelope, Part, encode, encode_batch, encode_part
-from raftcoord.machine.state import Applied, Machine
+from raftcoord.machine.machine import Applied, Machine
 
 T = TypeVar("T")
 Twist = Callable[[Applied], Applied]

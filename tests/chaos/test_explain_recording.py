@@ -18,7 +18,7 @@ from tests.chaos.test_report_page import Outline
 
 if TYPE_CHECKING:
     from chaos.simulation.world import World
-    from raftcoord.machine.state import Applied, Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 BEGIN = 1000.0
 LINES = (

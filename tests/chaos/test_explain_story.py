@@ -13,7 +13,7 @@ from chaos.simulation import schedule
 from chaos.simulation.outcome import Broken
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
-from raftcoord.consensus.reads import ReadRounds
+from raftcoord.consensus.raft.reads import ReadRounds
 from tests.chaos.test_report_page import Outline
 
 CUTS = replace(

@@ -10,8 +10,8 @@ import pytest
 from chaos.explain.wire import Wire, asked
 from chaos.simulation.ask import frame
 from raftcoord.consensus import messages as m
-from raftcoord.consensus.frames import FrameWriter
-from raftcoord.consensus.handshake import Acceptor, Dialer, Identity
+from raftcoord.consensus.transport.frames import FrameWriter
+from raftcoord.consensus.transport.handshake import Acceptor, Dialer, Identity
 
 
 def framed(*messages: m.AnyMessage) -> bytes:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.raft import Raft
+from raftcoord.consensus.raft.raft import Raft
 from raftcoord.errors import Malformed, NotReady
 from tests.chaos.fault_world import Scene
 

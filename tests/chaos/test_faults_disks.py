@@ -5,8 +5,8 @@ import pytest
 from chaos.simulation.disk import SimDisk
 from chaos.simulation.faults.damage import JOURNAL, record_spots
 from chaos.simulation.faults.losses import may_leave, may_lose
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.records import Kind
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
 from tests.chaos.fault_world import Scene
 
 

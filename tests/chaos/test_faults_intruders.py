@@ -13,7 +13,7 @@ from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.handshake import Handshake
+from raftcoord.consensus.transport.handshake import Handshake
 from tests.chaos.fault_world import Scene
 
 

@@ -1,6 +1,6 @@
 """Members that come back under another address are found, and the log has it soon."""
 
-from raftcoord.consensus.membership import Configuration
+from raftcoord.consensus.rules.membership import Configuration
 from tests.chaos.fault_world import Scene
 
 

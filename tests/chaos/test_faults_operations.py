@@ -1,6 +1,6 @@
 """Clocks that go wrong, and what operators do."""
 
-from raftcoord.consensus.membership import Member
+from raftcoord.consensus.rules.membership import Member
 from tests.chaos.fault_world import Scene
 
 

@@ -15,8 +15,8 @@ from chaos.simulation.judges.platters import Platters
 from chaos.simulation.members import Member
 from chaos.simulation.outcome import Step
 from chaos.simulation.schedule import Trouble
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.records import Kind
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
 from tests.chaos.fault_world import Scene
 
 

@@ -18,7 +18,7 @@ from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.faulty_control import JOURNAL, Control
 from chaos.nemesis.fuse import mounting
 from cluster.environment import ROOT
-from raftcoord.consensus.edges import RealDisk, RealFile
+from raftcoord.consensus.environment import RealDisk, RealFile
 from tests.cluster.harness import wait_for
 
 pytestmark = pytest.mark.skipif(
@@ -116,7 +116,9 @@ def test_names_and_folders(mounted: Mounted) -> None:
 def test_locks_hold_between_processes(mounted: Mounted) -> None:
     path = str(mounted.disk / "lock")
     assert RealDisk().lock(path)
-    other = f"from raftcoord.consensus.edges import RealDisk; print(RealDisk().lock({path!r}))"
+    other = (
+        f"from raftcoord.consensus.environment import RealDisk; print(RealDisk().lock({path!r}))"
+    )
     shown = subprocess.run(
         [sys.executable, "-c", other], cwd=ROOT, capture_output=True, text=True, check=True
     )

@@ -16,7 +16,7 @@ from raftcoord.commands import (
     Queued,
     ReleaseLock,
 )
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
 from tests.chaos.judged import Log, batch_of, broken
 
 TAKEN = AcquireLock("x", "a", ttl=2_000)

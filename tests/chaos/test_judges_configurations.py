@@ -12,12 +12,12 @@ from chaos.simulation.judges.configurations import CLUSTER, Configurations
 from chaos.simulation.judges.logs import Logs
 from chaos.simulation.judges.once import Once
 from chaos.simulation.observer import Observers
-from raftcoord.consensus.contents import PLACEHOLDER
-from raftcoord.consensus.core import CONFIGURATION, NO_OP
-from raftcoord.consensus.membership import Configuration, Member, encode_configuration
-from raftcoord.consensus.serving import stamp
-from raftcoord.consensus.snapshot_file import SnapshotMeta, write_all
-from raftcoord.machine.state import Applied
+from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP
+from raftcoord.consensus.raft.proposals import stamp
+from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
+from raftcoord.consensus.storage.contents import PLACEHOLDER
+from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
+from raftcoord.machine.machine import Applied
 from tests.chaos.judged import World, broken
 
 

@@ -14,7 +14,7 @@ from raftcoord.commands import (
     VoteTransaction,
 )
 from raftcoord.machine.events import Event
-from raftcoord.machine.transactions import Transactions
+from raftcoord.machine.transactions.transactions import Transactions
 from tests.chaos.judged import Log, broken, with_events
 
 FORGOTTEN = Event("transaction.forgotten", "1", None)

@@ -8,7 +8,7 @@ from chaos.simulation.judges.keys import Keys
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Envelope, OpenSession, Replayed, SessionOpened, encode_reply, keyed
 from raftcoord.errors import LimitReached, Overloaded, RaftcoordError, Stale
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
 
 OPENED = SessionOpened(1, 2_000)
 

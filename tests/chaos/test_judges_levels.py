@@ -11,7 +11,7 @@ from chaos.simulation.builds import ADVANCED, NEW, OLD, ORDINARY
 from chaos.simulation.judges.levels import HEARD, Levels
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Envelope, RaiseLevel, encode
-from raftcoord.consensus.core import FOLLOWER, LEADER, REGULAR
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER, REGULAR
 
 LOW, HIGH = OLD.highest, NEW.highest
 STAMP = bytes(8)

@@ -26,7 +26,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LockHeld, NotHolder
 from raftcoord.machine.events import Event, LockGranted, LockReleased, Request
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
 from tests.chaos.judged import Log, became, broken, with_events, with_reply
 
 

@@ -13,9 +13,9 @@ from chaos.simulation.judges.membership import Membership
 from chaos.simulation.judges.once import Once
 from chaos.simulation.judges.reads import Reads
 from raftcoord.commands import OpenSession
-from raftcoord.consensus.contents import PLACEHOLDER
-from raftcoord.consensus.membership import Configuration, ConfigurationHistory, Member
-from raftcoord.machine.state import Applied
+from raftcoord.consensus.rules.membership import Configuration, ConfigurationHistory, Member
+from raftcoord.consensus.storage.contents import PLACEHOLDER
+from raftcoord.machine.machine import Applied
 from tests.chaos.judged import Log, World, broken
 
 

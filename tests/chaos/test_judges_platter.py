@@ -16,9 +16,9 @@ from chaos.simulation.judges.once import Once
 from chaos.simulation.judges.platter import Platter
 from chaos.simulation.judges.platters import Platters
 from chaos.simulation.judges.votes import Votes
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.membership import Configuration, Member
-from raftcoord.consensus.recovery import recover
+from raftcoord.consensus.rules.membership import Configuration, Member
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.recovery import recover
 from tests.chaos.judged import World as JudgedWorld
 from tests.chaos.judged import broken
 from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, DirectEdges, NothingKept, World

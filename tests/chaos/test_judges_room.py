@@ -9,8 +9,8 @@ import pytest
 
 from chaos.simulation.judges.room import HANDED_OVER, TOLD, Room
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.core import FOLLOWER, LEADER, NO_OP, REGULAR
-from raftcoord.consensus.peers import peer_node
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER, NO_OP, REGULAR
+from raftcoord.consensus.transport.peers import peer_node
 
 STAMP = bytes(8)
 CLIENTS, TIME = REGULAR + STAMP + b"lock", REGULAR + STAMP + b"time"

@@ -14,7 +14,7 @@ from raftcoord.commands import (
     CallbackNote,
     NoteCallbacks,
 )
-from raftcoord.consensus.core import FOLLOWER, LEADER
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from tests.chaos.judged import Log, World, broken
 
 URLS = {"a": "http://receiver.example/a"}

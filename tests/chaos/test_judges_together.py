@@ -22,7 +22,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Deadlock
 from raftcoord.machine.events import AllLocksGranted, Event
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
 from tests.chaos.judged import Log, broken, with_events, with_reply
 
 LONG = 60_000

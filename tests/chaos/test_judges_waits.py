@@ -15,7 +15,7 @@ from chaos.simulation.sizes import Sizes
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcquireLock, Envelope, ReleaseLock, encode
 from raftcoord.commands.access import NOBODY
-from raftcoord.machine.state import Machine
+from raftcoord.machine.machine import Machine
 
 HUNG_UP = "no answer within 0.100 s"
 

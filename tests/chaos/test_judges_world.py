@@ -22,15 +22,20 @@ from chaos.simulation.observer import OBSERVED, Observer
 from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
-from raftcoord.consensus import electing, journal, reads, replicating, replication
-from raftcoord.consensus.clock import ClusterClock
-from raftcoord.consensus.core import Core
 from raftcoord.consensus.messages import AppendAnswer, Vote
-from raftcoord.machine import answers, sessions
-from raftcoord.machine.answers import Answers
-from raftcoord.machine.grants import Grants
-from raftcoord.machine.transaction_records import Transaction
-from raftcoord.server.waits import AcquireWaits
+from raftcoord.consensus.raft import elections as electing
+from raftcoord.consensus.raft import reads
+from raftcoord.consensus.raft import replication as replicating
+from raftcoord.consensus.raft.core import Core
+from raftcoord.consensus.rules import replication
+from raftcoord.consensus.rules.clock import ClusterClock
+from raftcoord.consensus.storage import journal
+from raftcoord.machine import sessions
+from raftcoord.machine.locks.grants import Grants
+from raftcoord.machine.requests import dedup as answers
+from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.transactions.records import Transaction
+from raftcoord.server.gateway.waiters import AcquireWaits
 from tests.chaos.judged import broken
 
 THREE = replace(PROFILES["three"], seconds=8.0, http_every=0)
@@ -99,7 +104,7 @@ def read_at_once(patch: pytest.MonkeyPatch) -> None:
     def read(raft: Any, done: Callable[[int], None]) -> None:
         done(raft.applied)
 
-    patch.setattr("raftcoord.consensus.serving.Serving.read", read)
+    patch.setattr("raftcoord.consensus.raft.proposals.Serving.read", read)
 
 
 def read_without_a_round(patch: pytest.MonkeyPatch) -> None:

@@ -15,9 +15,11 @@ from chaos.simulation.faults import FAULTS
 from chaos.simulation.outcome import Broken
 from chaos.simulation.pool import Lost
 from chaos.workloads import Workload, workload
-from raftcoord.consensus import core, electing, elections, raft
-from raftcoord.consensus.elections import grants_vote
 from raftcoord.consensus.messages import VoteRequest
+from raftcoord.consensus.raft import core, raft
+from raftcoord.consensus.raft import elections as electing
+from raftcoord.consensus.rules import elections
+from raftcoord.consensus.rules.elections import grants_vote
 from raftcoord.machine import sessions
 from tests.chaos import fake_simulation as fake
 
@@ -31,7 +33,7 @@ def vote(mine: int, theirs: int) -> bool:
 
 
 def test_a_patch_reaches_whoever_holds_the_function_and_is_undone() -> None:
-    edit = Edit("consensus.elections:grants_vote", " and theirs >= mine", "")
+    edit = Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "")
     assert not vote(5, 3)
     with patched([edit]):
         assert vote(5, 3)  # this module imported it by its name
@@ -43,7 +45,7 @@ def test_a_patch_reaches_whoever_holds_the_function_and_is_undone() -> None:
 
 def test_a_handler_that_stands_in_a_table_is_changed_too() -> None:
     handler = raft._HANDLERS[VoteRequest]
-    where = "consensus.electing:Electing.on_vote_request"
+    where = "consensus.raft.elections:Electing.on_vote_request"
     before = handler.__code__
     with patched([Edit(where, "self.rearm()", "self.rearm(), self.rearm()")]):
         assert handler.__code__ is not before
@@ -52,7 +54,7 @@ def test_a_handler_that_stands_in_a_table_is_changed_too() -> None:
 
 
 def test_a_method_that_calls_its_parents_can_be_changed() -> None:
-    where = "consensus.core:Core.lead_from_here"
+    where = "consensus.raft.core:Core.lead_from_here"
     before = core.Core.lead_from_here.__code__
     with patched([Edit(where, "super()._SyncObj__onBecomeLeader()", "super().__class__")]):
         assert core.Core.lead_from_here.__code__.co_freevars == ("__class__",)
@@ -68,20 +70,29 @@ def test_a_value_is_changed_and_put_back() -> None:
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        (Edit("consensus.elections:grants_vote", "not there", ""), "0 times instead of once"),
-        (Edit("consensus.elections:grants_vote", "term", ""), "times instead of once"),
-        (Edit("consensus.elections:nobody", "a", "b"), "there is no consensus.elections:nobody"),
-        (Edit("consensus.core:Core.nothing", "a", "b"), "there is no consensus.core:Core.nothing"),
-        (Edit("consensus.core:Nobody.last", "a", "b"), "there is no consensus.core:Nobody.last"),
-        (Edit("consensus.core:LEADER", "2", "3"), "is no function"),
-        (Edit("consensus.elections:grants_vote", " and theirs >= mine", "("), "be compiled"),
+        (Edit("consensus.rules.elections:grants_vote", "not there", ""), "0 times instead of once"),
+        (Edit("consensus.rules.elections:grants_vote", "term", ""), "times instead of once"),
+        (
+            Edit("consensus.rules.elections:nobody", "a", "b"),
+            "there is no consensus.elections:nobody",
+        ),
+        (
+            Edit("consensus.raft.core:Core.nothing", "a", "b"),
+            "there is no consensus.core:Core.nothing",
+        ),
+        (
+            Edit("consensus.raft.core:Nobody.last", "a", "b"),
+            "there is no consensus.core:Nobody.last",
+        ),
+        (Edit("consensus.raft.core:LEADER", "2", "3"), "is no function"),
+        (Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "("), "be compiled"),
         (Value("machine.sessions:STARTING", ()), "there is no machine.sessions:STARTING"),
     ],
 )
 def test_a_patch_that_does_not_fit_is_refused_and_nothing_is_changed(
     change: Edit | Value, why: str
 ) -> None:
-    fits = Edit("consensus.elections:is_quorum", "> len(voters)", "> 0")
+    fits = Edit("consensus.rules.elections:is_quorum", "> len(voters)", "> 0")
     with pytest.raises(CannotPatch, match=why), patched([fits, change]):
         pass
     assert not elections.is_quorum({"a"}, frozenset("abc"))

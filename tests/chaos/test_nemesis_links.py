@@ -18,7 +18,7 @@ from chaos.nemesis.links import Links, LinksFailed
 from chaos.nemesis.proxy import HOST, Rule
 from cluster.places import free_port, is_free
 from cluster.processes import birth
-from raftcoord.consensus.handshake import Hello
+from raftcoord.consensus.transport.handshake import Hello
 
 SOON = 10.0
 QUIET = 0.25

@@ -11,8 +11,8 @@ from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.commands import Batch, Envelope
-from raftcoord.machine.state import Applied
-from raftcoord.server.hot_changes import LockChange
+from raftcoord.machine.machine import Applied
+from raftcoord.server.http.fast_writes import LockChange
 
 
 class Batches(Observer):

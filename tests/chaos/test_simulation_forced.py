@@ -11,8 +11,8 @@ from chaos.simulation.schedule import Trouble, draw
 from chaos.simulation.stillness import stillness
 from chaos.simulation.world import World
 from raftcoord.cli.forcing import begin_anew
-from raftcoord.consensus.remains import Remains
-from raftcoord.machine.successor import LEAP
+from raftcoord.consensus.bootstrap.stopped_node import Remains
+from raftcoord.machine.fork import LEAP
 from tests.chaos.test_simulation_restore import ALL, FLEETING, judges, played
 
 

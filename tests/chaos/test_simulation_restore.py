@@ -17,9 +17,9 @@ from chaos.simulation.schedule import Trouble, draw
 from chaos.simulation.settling import settle
 from chaos.simulation.stillness import stillness
 from chaos.simulation.world import World
-from raftcoord.consensus import backups
-from raftcoord.consensus.membership import Configuration, Member
-from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.rules.membership import Configuration, Member
+from raftcoord.machine.fork import LEAP, Successor
 
 ALL = replace(PROFILES["three"], seconds=5.0)
 FLEETING = replace(ALL, workloads=("locks", "sessions"))

@@ -11,10 +11,11 @@ from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
 from chaos.simulation.sizes import Sizes, sizes_of
 from raftcoord.commands import bounds
-from raftcoord.consensus import serving, shipping
-from raftcoord.consensus.digests import Digests
-from raftcoord.consensus.shipping import SnapshotReceiver
-from raftcoord.server import submissions
+from raftcoord.consensus.raft import proposals as serving
+from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft.snapshot_transfer import SnapshotReceiver
+from raftcoord.consensus.rules.digests import Digests
+from raftcoord.server.gateway import pending_commands as submissions
 
 SMALL = replace(PROFILES["three"], seconds=6.0, http_every=0)
 

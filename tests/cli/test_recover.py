@@ -11,10 +11,10 @@ from click.testing import CliRunner
 
 from cluster.places import free_port
 from raftcoord.cli import main
-from raftcoord.consensus import backups
-from raftcoord.consensus.edges import RealEdges
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.environment import RealEdges
 from raftcoord.machine import Machine
-from raftcoord.server.config import load
+from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
 from tests.house.runner import ROOT
 

@@ -11,7 +11,7 @@ import pytest
 
 from raftcoord.client import Client, LockLost, Misused, Unavailable
 from raftcoord.errors import Forbidden, LimitReached, RateLimited
-from raftcoord.server.quotas import Quotas
+from raftcoord.server.operations.quotas import Quotas
 from raftcoord.testing.house import InMemory
 from tests.client.proxy import FaultyProxy
 from tests.client.site import Face, Site

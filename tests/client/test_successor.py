@@ -6,7 +6,7 @@ import pytest
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres.identity import prefix_of
-from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.machine.fork import LEAP, Successor
 from raftcoord.testing.house import InMemory
 from tests.client.site import Face, Site, site
 from tests.client.test_words import following

@@ -4,6 +4,7 @@ beside the configuration. `n1.odd` beside that makes its state another than the 
 The first argument is the folder of the released build.
 """
 
+import importlib
 import sys
 import tomllib
 from pathlib import Path
@@ -36,9 +37,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).parents[2]) if is_new else released)
 
     from raftcoord.cli import main
-    from raftcoord.consensus import serving
 
-    setattr(serving, "CHECKPOINT", CHECKPOINT)  # noqa: B010
+    module = "raft.proposals" if is_new else "serving"
+    setattr(importlib.import_module(f"raftcoord.consensus.{module}"), "CHECKPOINT", CHECKPOINT)  # noqa: B010
     if is_new:
         reword()
     if config.with_name(f"{name}.odd").exists():

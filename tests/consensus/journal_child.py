@@ -8,9 +8,9 @@ import itertools
 import sys
 from random import Random
 
-from raftcoord.consensus.edges import RealEdges
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.records import SnapshotMarker
+from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import SnapshotMarker
 
 
 async def main(path: str, seed: int) -> None:

@@ -12,9 +12,9 @@ from random import Random
 from typing import Any, NoReturn
 
 from chaos.simulation.disk import Killed, SimDisk
-from raftcoord.consensus.contents import PLACEHOLDER
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.records import Entry, SnapshotMarker
+from raftcoord.consensus.storage.contents import PLACEHOLDER
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import Entry, SnapshotMarker
 
 CLUSTER, NODE, FOLDER = "crashes", "n1", "data/journal"
 Step = tuple[Any, ...]

@@ -14,15 +14,15 @@ from random import Random
 from typing import Any
 
 from chaos.simulation.disk import SimDisk
-from raftcoord.consensus.core import CONFIGURATION, LEADER, NO_OP, CoreSettings
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.messages import Message
-from raftcoord.consensus.peers import PeerNode
-from raftcoord.consensus.proposals import Outcome
-from raftcoord.consensus.raft import Raft
-from raftcoord.consensus.serving import stamp
-from raftcoord.consensus.snapshots import Snapshots
+from raftcoord.consensus.raft.core import CONFIGURATION, LEADER, NO_OP, CoreSettings
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.raft.proposals import stamp
+from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.snapshots import Snapshots
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep_edges import Host, Link, Log, StepEdges, Stopped, Wire
 
 __all__ = ["Log", "Stopped", "World", "acknowledged", "kinds"]

@@ -11,7 +11,7 @@ from pysyncobj.transport import Transport
 
 from chaos.simulation.disk import SimDisk
 from raftcoord.consensus.messages import AnyMessage, Message
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import CannotApply
 
 if TYPE_CHECKING:

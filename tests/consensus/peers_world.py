@@ -12,9 +12,14 @@ import msgpack
 import pytest
 from pysyncobj.node import Node
 
-from raftcoord.consensus.edges import RealEdges
-from raftcoord.consensus.handshake import Dialer, Identity
-from raftcoord.consensus.transport import PeerAddress, PeerConnection, PeerNode, PeerTransport
+from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.transport.handshake import Dialer, Identity
+from raftcoord.consensus.transport.transport import (
+    PeerAddress,
+    PeerConnection,
+    PeerNode,
+    PeerTransport,
+)
 
 HOST = "127.0.0.1"
 SECRET = b"only members know this one......"

@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.addresses import PATIENCE, Addresses
-from raftcoord.consensus.raft import RETURN
+from raftcoord.consensus.raft.raft import RETURN
 from raftcoord.consensus.settings import MemberAddress
 from tests.consensus.lockstep import World
 from tests.consensus.peers_world import HOST, PeerAddress, on_each_loop

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.consensus import backups
-from raftcoord.consensus.edges import RealFile
-from raftcoord.consensus.snapshot_file import SnapshotMeta, write_all
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.environment import RealFile
+from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
 from raftcoord.errors import DataDamaged, DataMissing, UnknownFormat
 from tests.consensus.test_hardening import led_by_a
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.server.certificates import Made, make
+from raftcoord.server.operations.certificates import Made, make
 from tests.certificates import WRONG, Office, authority
 from tests.consensus.peers_world import Caller, World, on_each_loop, rogue
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.consensus.edges import RealEdges
-from raftcoord.consensus.journal import Journal
+from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.storage.journal import Journal
 
 STOCK = """
 import sys

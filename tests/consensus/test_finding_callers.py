@@ -10,7 +10,7 @@ from pysyncobj.node import Node
 
 from raftcoord.commands import Envelope, JoinRing, encode
 from raftcoord.errors import InternalError
-from raftcoord.machine.state import Machine
+from raftcoord.machine.machine import Machine
 from tests.consensus.lockstep import Stopped, World, acknowledged, kinds
 from tests.consensus.stock import SUCCESS, StockMember, stock
 

@@ -9,8 +9,8 @@ import pytest
 from pysyncobj.journal import ResizableFile
 
 from chaos.simulation.disk import Killed, kill_at
-from raftcoord.consensus.core import FOLLOWER, LEADER
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER
+from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import DataDamaged
 from tests.consensus.lockstep import JOURNAL, SNAPSHOTS, World, acknowledged
 from tests.consensus.stock import SUCCESS, StockWorld, stock

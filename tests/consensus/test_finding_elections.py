@@ -6,7 +6,7 @@ from pathlib import Path
 from pysyncobj.node import Node
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import CANDIDATE, FOLLOWER, LEADER
+from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
 from tests.consensus.lockstep import World, acknowledged
 from tests.consensus.stock import stock
 

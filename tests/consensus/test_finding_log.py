@@ -4,8 +4,8 @@ own class and on ours in the same scenario."""
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import World, acknowledged
 from tests.consensus.stock import SUCCESS, stock
 

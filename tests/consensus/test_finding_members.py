@@ -2,9 +2,9 @@
 
 from pysyncobj.node import Node
 
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.proposals import Outcome
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.membership import Member
 from tests.consensus.lockstep import World, acknowledged, kinds
 from tests.consensus.stock import SUCCESS, stock
 

@@ -5,9 +5,9 @@ import msgspec
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus import shipping
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import SNAPSHOTS, World, acknowledged, kinds
 from tests.consensus.stock import SUCCESS, stock
 

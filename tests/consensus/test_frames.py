@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcoord.consensus.frames import (
+from raftcoord.consensus.messages import AnyMessage, Append, Heartbeat
+from raftcoord.consensus.transport.frames import (
     BODY_LIMIT,
     BUFFER,
     HEADER,
@@ -20,7 +21,6 @@ from raftcoord.consensus.frames import (
     FrameReader,
     FrameWriter,
 )
-from raftcoord.consensus.messages import AnyMessage, Append, Heartbeat
 
 MESSAGES = [
     {"type": "append", "term": 7, "entries": [[7, b"\x00one"], [7, b"two\xff"]], "digest": None},

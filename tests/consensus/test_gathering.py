@@ -3,8 +3,8 @@ and who has nothing to say writes nothing."""
 
 import pytest
 
-from raftcoord.consensus import gathering
-from raftcoord.consensus.proposals import Outcome, Proposal
+from raftcoord.consensus.raft import keepalive_batcher as gathering
+from raftcoord.consensus.raft.pending import Outcome, Proposal
 from tests.consensus.lockstep import JOURNAL, World, kinds
 from tests.consensus.test_handover_runs import led_by_a
 

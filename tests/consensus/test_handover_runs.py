@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus import serving
-from raftcoord.consensus.core import FOLLOWER, LEADER
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.peers import PeerNode
-from raftcoord.consensus.proposals import Outcome
+from raftcoord.consensus.raft import proposals as serving
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.membership import Member
+from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import StorageFull
 from tests.consensus.lockstep import Stopped, World, acknowledged, kinds
 

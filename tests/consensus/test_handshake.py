@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from raftcoord.consensus.handshake import (
+from raftcoord.consensus.transport.handshake import (
     BOUND,
     NAME_LIMIT,
     Acceptor,

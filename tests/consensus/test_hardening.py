@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.peers import PeerNode
-from raftcoord.consensus.proposals import Outcome
-from raftcoord.consensus.serving import MAX_PAYLOAD
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.raft.proposals import MAX_PAYLOAD
+from raftcoord.consensus.rules.membership import Member
+from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import BodyTooLarge, Malformed, StorageFull
 from tests.consensus.lockstep import Stopped, World, kinds
 from tests.consensus.test_handover_runs import chores, decided, fill, led_by_a, write_until_full

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import CANDIDATE, FOLLOWER, LEADER
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
+from raftcoord.consensus.rules.membership import Member
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import World, acknowledged
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftcoord.consensus import installing
-from raftcoord.consensus.core import FOLLOWER
+from raftcoord.consensus.raft import snapshot_install as installing
+from raftcoord.consensus.raft.core import FOLLOWER
 from tests.consensus.lockstep import World
 from tests.consensus.test_snapshots_runs import VALUES, arrives, behind, until_chunks
 

@@ -5,9 +5,9 @@ import time
 import pytest
 from pysyncobj.journal import Journal as LibraryJournal
 
-from raftcoord.consensus import records
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.records import Kind, SnapshotMarker
+from raftcoord.consensus.storage import records
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import Kind, SnapshotMarker
 from tests.consensus.journal_world import FOLDER, NothingKept, World
 
 

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from chaos.simulation.disk import kill_at
-from raftcoord.consensus.journal import Journal
+from raftcoord.consensus.storage.journal import Journal
 from tests.consensus.journal_world import FOLDER, NothingKept, Step, World, killed
 
 STORIES: dict[str, list[Step]] = {

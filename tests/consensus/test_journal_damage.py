@@ -7,9 +7,9 @@ import pytest
 
 from chaos.simulation.disk import kill_at
 from chaos.simulation.inodes import SECTOR
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.records import Kind, SnapshotMarker
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import Kind, SnapshotMarker
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, UnknownFormat
 from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, NothingKept, World, killed
 

@@ -14,9 +14,9 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from chaos.simulation.disk import kill_at
-from raftcoord.consensus import records
-from raftcoord.consensus.records import Kind
-from raftcoord.consensus.snapshots import SnapshotMeta, Snapshots
+from raftcoord.consensus.storage import records
+from raftcoord.consensus.storage.records import Kind
+from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import DataDamaged
 from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, NothingKept, World, killed
 

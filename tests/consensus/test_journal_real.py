@@ -12,9 +12,9 @@ from random import Random
 
 import pytest
 
-from raftcoord.consensus.edges import FAILED, RealEdges
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.snapshots import SnapshotMeta, Snapshots
+from raftcoord.consensus.environment import FAILED, RealEdges
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import DataDamaged
 
 BASE = [(b"\x01", 0, 0)]

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcoord.consensus import segments
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.records import SnapshotMarker
+from raftcoord.consensus.storage import segments
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import SnapshotMarker
 from tests.consensus.journal_world import FOLDER, NothingKept, Stopped, World
 
 

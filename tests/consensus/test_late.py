@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.late import Late, Leaderless
-from raftcoord.consensus.proposals import Outcome, ProposalQueue
+from raftcoord.consensus.raft.pending import Outcome, ProposalQueue
+from raftcoord.consensus.stall_log import Late, Leaderless
 from tests.consensus.lockstep import World
 
 SLOW = 0.3

@@ -8,11 +8,11 @@ import pytest
 from chaos.simulation.builds import ADVANCED, NEW, OLD, ORDINARY
 from raftcoord.commands import Envelope, KeepAlive, Levels, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.levels import common_level
-from raftcoord.consensus.proposals import Outcome
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
-from raftcoord.server.duties import features, merge_keepalives
+from raftcoord.server.operations.leader_duties import features, merge_keepalives
 from tests.consensus.lockstep import Running, Stopped, World, kinds
 
 OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest

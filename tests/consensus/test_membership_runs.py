@@ -3,10 +3,10 @@
 import itertools
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import FOLLOWER, LEADER
-from raftcoord.consensus.membership import Configuration, Member
-from raftcoord.consensus.peers import PeerNode
-from raftcoord.consensus.proposals import Outcome
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.membership import Configuration, Member
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import World, acknowledged, kinds
 
 

@@ -4,8 +4,8 @@ unknown; and always once."""
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.proposals import Outcome, ProposalQueue
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.raft.pending import Outcome, ProposalQueue
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded
 from tests.consensus.lockstep import World, acknowledged, kinds
 

@@ -1,7 +1,7 @@
 """How far a member is that does not answer: by what was heard of it last, or not known."""
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import World
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import LEADER
+from raftcoord.consensus.raft.core import LEADER
 from tests.consensus.lockstep import World, acknowledged
 
 

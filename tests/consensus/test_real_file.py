@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.edges import RealFile
+from raftcoord.consensus.environment import RealFile
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this system has no such flag")
 

@@ -8,10 +8,10 @@ from typing import NamedTuple
 import pytest
 
 from chaos.simulation.disk import Moment, SimDisk, kill_at
-from raftcoord.consensus.journal import Journal
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.remains import Remains, others
+from raftcoord.consensus.bootstrap.stopped_node import Remains, others
+from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
+from raftcoord.consensus.storage.journal import Journal
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataLocked, DataMissing
 from tests.consensus.journal_world import NothingKept, killed
 from tests.consensus.lockstep import CLUSTER, JOURNAL, SNAPSHOTS, World

@@ -4,15 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcoord.consensus.clock import MAX_STEP, ClusterClock
-from raftcoord.consensus.elections import (
+from raftcoord.consensus.rules.clock import MAX_STEP, ClusterClock
+from raftcoord.consensus.rules.elections import (
     LogEnd,
     grants_pre_vote,
     grants_vote,
     is_quorum,
     stagger,
 )
-from raftcoord.consensus.membership import (
+from raftcoord.consensus.rules.membership import (
     Configuration,
     ConfigurationHistory,
     Member,
@@ -20,7 +20,7 @@ from raftcoord.consensus.membership import (
     encode_configuration,
     is_single_change,
 )
-from raftcoord.consensus.replication import (
+from raftcoord.consensus.rules.replication import (
     AppendPlan,
     committed_index,
     next_after_answer,

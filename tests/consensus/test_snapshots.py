@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from chaos.simulation.disk import kill_at
-from raftcoord.consensus import snapshot_file
-from raftcoord.consensus import snapshots as snapshots_module
-from raftcoord.consensus.edges import RealEdges, RealFile
-from raftcoord.consensus.records import SnapshotMarker
-from raftcoord.consensus.snapshots import SnapshotMeta, Snapshots
+from raftcoord.consensus.environment import RealEdges, RealFile
+from raftcoord.consensus.storage import snapshot_file
+from raftcoord.consensus.storage import snapshots as snapshots_module
+from raftcoord.consensus.storage.records import SnapshotMarker
+from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, UnknownFormat
 from tests.consensus.journal_world import DirectEdges, NothingKept, World, killed
 

@@ -8,8 +8,9 @@ import pytest
 
 from chaos.simulation.disk import Killed, kill_at
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus import packing, shipping
-from raftcoord.consensus.peers import PeerNode
+from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft import snapshotter as packing
+from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import SNAPSHOTS, Log, World, acknowledged, kinds
 from tests.consensus.lockstep_edges import Applied
 

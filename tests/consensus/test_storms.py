@@ -8,9 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.membership import Member
-from raftcoord.consensus.proposals import Outcome
-from raftcoord.consensus.raft import Raft
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.rules.membership import Member
 from raftcoord.errors import DataDamaged
 from tests.consensus.lockstep import JOURNAL, Running, World
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from chaos.simulation.disk import SimDisk
 from cluster.places import free_port
-from raftcoord.consensus.core import CoreSettings
 from raftcoord.consensus.node import MemberAddress, Node
+from raftcoord.consensus.raft.core import CoreSettings
 from tests.consensus.lockstep import Log
 from tests.consensus.test_holes_node import LoopEdges, settings
 

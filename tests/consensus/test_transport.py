@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
-from raftcoord.consensus.edges import RealEdges
-from raftcoord.consensus.handshake import Hello
+from raftcoord.consensus.environment import RealEdges
 from raftcoord.consensus.messages import AnyMessage, Vote
-from raftcoord.consensus.transport import PeerAddress, PeerNode, PeerTransport
+from raftcoord.consensus.transport.handshake import Hello
+from raftcoord.consensus.transport.transport import PeerAddress, PeerNode, PeerTransport
 from tests.consensus.peers_world import (
     HOST,
     SECRET,

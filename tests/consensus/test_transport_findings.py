@@ -18,7 +18,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from cluster.places import free_port
-from raftcoord.consensus.frames import HEADER
+from raftcoord.consensus.transport.frames import HEADER
 from tests.consensus.peers_world import BOUND, HOST, Caller, World, frame, on_each_loop
 
 RAN: list[str] = []

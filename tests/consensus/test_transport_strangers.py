@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.frames import BODY_LIMIT, HEADER, check
-from raftcoord.consensus.handshake import BOUND, Acceptor, Dialer, Hello, Identity
-from raftcoord.consensus.transport import PeerAddress
+from raftcoord.consensus.transport.frames import BODY_LIMIT, HEADER, check
+from raftcoord.consensus.transport.handshake import BOUND, Acceptor, Dialer, Hello, Identity
+from raftcoord.consensus.transport.transport import PeerAddress
 from tests.consensus.peers_world import HOST, SECRET, Caller, World, frame, on_each_loop, rogue
 
 HELLO = Hello("blue", "n9", "n1", 1, 1, bytes(16)).pack()

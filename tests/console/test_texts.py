@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from raftcoord.consensus.settings import MemberAddress, PeerStatus
-from raftcoord.machine.alarms import Alarm
 from raftcoord.machine.events import SHOWN
-from raftcoord.machine.state import Machine
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.console import FILES
-from raftcoord.server.health import problems
+from raftcoord.server.operations.health import problems
 from raftcoord.testing.node import LocalNode
 
 LANGUAGES = ("en", "zh")

@@ -27,7 +27,7 @@ from raftcoord.errors import (
     UnknownParticipant,
     VoteConflict,
 )
-from raftcoord.machine.successor import Successor
+from raftcoord.machine.fork import Successor
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.house import InMemory
 from tests.contrib.servers import Server

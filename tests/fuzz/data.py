@@ -9,7 +9,7 @@ import msgspec
 from hypothesis import strategies as st
 
 from raftcoord.commands import Envelope, decode, encode
-from raftcoord.consensus.snapshot_file import Reader, SnapshotMeta, write_all
+from raftcoord.consensus.storage.snapshot_file import Reader, SnapshotMeta, write_all
 from raftcoord.errors import (
     CannotApply,
     DataDamaged,

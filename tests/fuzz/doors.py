@@ -12,8 +12,8 @@ import msgspec
 from hypothesis import strategies as st
 
 from raftcoord.errors import ERRORS
+from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
-from raftcoord.server.router import Route
 from tests.fuzz.values import WORDS, damaged, like, pieces
 from tests.server.house import House, opened
 from tests.server.wire import Wire, furnished, quiet

@@ -8,10 +8,23 @@ from typing import Any
 import msgspec
 from hypothesis import strategies as st
 
-from raftcoord.consensus.connection import PeerConnection
-from raftcoord.consensus.frames import BODY_LIMIT, BUFFER, BadFrame, FrameReader, FrameWriter
-from raftcoord.consensus.handshake import BOUND, Acceptor, Dialer, Hello, Identity, Refused
 from raftcoord.consensus.messages import AnyMessage, Message
+from raftcoord.consensus.transport.connection import PeerConnection
+from raftcoord.consensus.transport.frames import (
+    BODY_LIMIT,
+    BUFFER,
+    BadFrame,
+    FrameReader,
+    FrameWriter,
+)
+from raftcoord.consensus.transport.handshake import (
+    BOUND,
+    Acceptor,
+    Dialer,
+    Hello,
+    Identity,
+    Refused,
+)
 from tests.fuzz.values import damaged, like, pieces
 
 SECRET = b"only members know this one......"

@@ -46,15 +46,15 @@ WRONG = [
     ("raftcoord.consensus", "pickle", "pickle"),
     ("cluster.main", "raftcoord.machine", "cluster"),
     ("cluster.main", "chaos", "cluster"),
-    ("raftcoord.consensus.core", "raftcoord.consensus.node", "cycles"),
+    ("raftcoord.consensus.raft.core", "raftcoord.consensus.node", "cycles"),
     ("raftcoord.hashring", "raftcoord.machine", "cycles"),
 ]
 RIGHT = [
     ("raftcoord.commands", "raftcoord.errors"),
     ("raftcoord.machine", "raftcoord.hashring"),
     ("raftcoord.consensus", "raftcoord.errors"),
-    ("raftcoord.consensus.core", "pysyncobj"),
-    ("raftcoord.consensus.node", "raftcoord.consensus.core"),
+    ("raftcoord.consensus.raft.core", "pysyncobj"),
+    ("raftcoord.consensus.node", "raftcoord.consensus.raft.core"),
     ("raftcoord.server", "raftcoord.consensus"),
     ("raftcoord.server", "raftcoord.machine"),
     ("raftcoord.client", "raftcoord.hashring"),
@@ -72,7 +72,7 @@ RIGHT = [
 def house(tmp_path: Path) -> Path:
     """The rooms, all there and empty, but for the imports the table allows."""
     files = [f"raftcoord.{room}" for room in ROOMS]
-    files += ["raftcoord.consensus.core", "raftcoord.consensus.node", "cluster.main"]
+    files += ["raftcoord.consensus.raft.core", "raftcoord.consensus.node", "cluster.main"]
     for module in files:
         add(tmp_path, module, "")
     for root in ("raftcoord", "cluster", "chaos", "bench", "tests"):

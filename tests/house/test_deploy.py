@@ -24,8 +24,8 @@ import pytest
 import yaml
 
 from cluster.places import free_port
-from raftcoord.server.config import Config, load
-from raftcoord.server.config_keys import KEYS, Key
+from raftcoord.server.config.config import Config, load
+from raftcoord.server.config.keys import KEYS, Key
 from tests.cluster.harness import wait_for
 from tests.contrib.environment import Environment
 from tests.house.runner import ROOT

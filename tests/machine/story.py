@@ -47,8 +47,8 @@ from raftcoord.commands.elections import LOCK
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
-from raftcoord.machine.keys import Kept
-from raftcoord.machine.ledger import LEVEL
+from raftcoord.machine.requests.idempotency import Kept
+from raftcoord.machine.store.tables import LEVEL
 
 TERM = 1
 SHOWN = "election:"

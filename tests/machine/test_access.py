@@ -17,9 +17,10 @@ from raftcoord.commands.access import (
     PutRole,
     Rule,
 )
-from raftcoord.machine import Machine, ended_rights
-from raftcoord.machine.access import Role, covers, reach_of
-from raftcoord.machine.rights import Need
+from raftcoord.machine import Machine
+from raftcoord.machine.access import revocation as ended_rights
+from raftcoord.machine.access.access import Role, covers, reach_of
+from raftcoord.machine.access.rights import Need
 
 HOUR = 3_600_000
 

@@ -39,7 +39,7 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 from raftcoord.machine import Applied, Machine, execution
-from raftcoord.machine.feed import Feed
+from raftcoord.machine.store.feed import Feed
 from tests.machine.test_properties import check_inside, packed
 
 

@@ -27,8 +27,8 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import InternalError, LockHeld, Stale, WaitCancelled
 from raftcoord.machine import Applied, Machine
-from raftcoord.machine.answers import Answers
-from raftcoord.machine.grants import Grants
+from raftcoord.machine.locks.grants import Grants
+from raftcoord.machine.requests.dedup import Answers
 from tests.machine.logs import LogMaker
 from tests.machine.test_properties import check_inside, packed
 

@@ -17,7 +17,7 @@ from raftcoord.commands import (
     keyed,
 )
 from raftcoord.errors import LockHeld
-from raftcoord.machine.state import Machine
+from raftcoord.machine.machine import Machine
 
 HELD = AcquireLock("x", "a", ttl=60_000)
 WAITS = AcquireLock("x", "b", ttl=60_000, wait=500)

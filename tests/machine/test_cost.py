@@ -25,8 +25,8 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Deadlock, LimitReached, LockHeld
 from raftcoord.machine import Machine
-from raftcoord.machine.grants import Grant
-from raftcoord.machine.queue import Waiter
+from raftcoord.machine.locks.grants import Grant
+from raftcoord.machine.locks.queue import Waiter
 from raftcoord.machine.sessions import Sessions
 
 HOUR = 3_600_000

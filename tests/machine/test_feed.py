@@ -10,7 +10,7 @@ from raftcoord.commands import bounds
 from raftcoord.errors import WaitCancelled
 from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import SHOWN, LockReleased, Request, WaitEnded
-from raftcoord.machine.feed import DROPPED_AT_ONCE, READ_AT_ONCE, Feed
+from raftcoord.machine.store.feed import DROPPED_AT_ONCE, READ_AT_ONCE, Feed
 from tests.machine.logs import make
 
 MACHINE = Path(raftcoord.machine.__file__).parent

@@ -21,7 +21,7 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.machine import Machine
-from raftcoord.machine.ledger import STEP
+from raftcoord.machine.store.tables import STEP
 
 HOUR = 3_600_000
 BYTES = 500

@@ -37,7 +37,8 @@ from raftcoord.hashring import (
     position,
     position_hex,
 )
-from raftcoord.machine import Machine, ring_points
+from raftcoord.machine import Machine
+from raftcoord.machine.rings import points as ring_points
 
 # Made with the programs md5sum and xxhsum, and sort, not with raftcoord.
 VECTORS = json.loads(Path(__file__).with_name("hashring_vectors.json").read_text())

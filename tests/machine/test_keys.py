@@ -35,7 +35,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import GrantOver, KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine import Applied, Machine
-from raftcoord.machine.keys import ANYBODY
+from raftcoord.machine.requests.idempotency import ANYBODY
 from tests.machine.test_properties import check_inside, packed
 
 ROOM = 4

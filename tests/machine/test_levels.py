@@ -23,7 +23,7 @@ from raftcoord.commands import (
     refusals,
     versions,
 )
-from raftcoord.consensus.levels import COMPARED
+from raftcoord.consensus.rules.levels import COMPARED
 from raftcoord.errors import NodeTooOld
 from raftcoord.machine import Machine
 from tests.machine.test_properties import packed

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcoord.machine import deadlines as deadlines_module
-from raftcoord.machine import order
-from raftcoord.machine.deadlines import Deadlines
-from raftcoord.machine.ledger import Ledger, Record, Table
-from raftcoord.machine.order import SortedKeys
+from raftcoord.machine.store import deadlines as deadlines_module
+from raftcoord.machine.store import sorted_keys as order
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.sorted_keys import SortedKeys
+from raftcoord.machine.store.tables import Ledger, Record, Table
 
 
 class Item(Record, frozen=True):

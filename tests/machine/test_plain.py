@@ -21,7 +21,8 @@ from raftcoord.commands import (
     keyed,
 )
 from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRole, Rule
-from raftcoord.machine import Machine, execution, plain
+from raftcoord.machine import Machine, execution
+from raftcoord.machine import fast_path as plain
 from tests.machine.logs import OWNERS, Entry, LogMaker
 from tests.machine.test_batches import Caller, replies
 from tests.machine.test_properties import check_inside, packed

@@ -8,8 +8,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftcoord.machine import Machine, execution
-from raftcoord.machine.ledger import Ledger
-from raftcoord.machine.terms import WHOLE
+from raftcoord.machine.locks.options import WHOLE
+from raftcoord.machine.store.tables import Ledger
 from tests.machine.judge import Judge
 from tests.machine.logs import Entry, LogMaker, make
 

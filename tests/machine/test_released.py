@@ -35,17 +35,13 @@ from raftcoord.commands import (
     once,
 )
 from raftcoord.errors import Unauthenticated, UnknownCredential
-from raftcoord.machine import (
-    Machine,
-    deadlocks,
-    ended_rights,
-    execution,
-    keys,
-    locks,
-    refusals,
-    state,
-    turns,
-)
+from raftcoord.machine import Machine, execution
+from raftcoord.machine import machine as state
+from raftcoord.machine.access import revocation as ended_rights
+from raftcoord.machine.locks import deadlocks, locks
+from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks import scheduler as turns
+from raftcoord.machine.requests import idempotency as keys
 from tests.machine.logs import Entry, make
 from tests.machine.story import Story
 from tests.machine.test_stories import STORIES

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from raftcoord.errors import DataDamaged, UnknownFormat
-from raftcoord.machine import Machine, snapshot
+from raftcoord.machine import Machine
+from raftcoord.machine.store import snapshot
 from tests.machine.logs import make
 
 

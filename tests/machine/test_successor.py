@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
-from raftcoord.machine.successor import LEAP, Successor
+from raftcoord.machine.fork import LEAP, Successor
 from tests.machine.logs import LogMaker
 from tests.machine.test_properties import check_inside, packed
 

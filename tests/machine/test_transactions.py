@@ -26,7 +26,8 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.machine import Machine, execution, transactions
+from raftcoord.machine import Machine, execution
+from raftcoord.machine.transactions import transactions
 
 NAMES = ("p", "q")
 VOTES: tuple[dict[str, Any], ...] = (

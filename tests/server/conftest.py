@@ -3,7 +3,7 @@
 import pytest
 
 from raftcoord.commands import LEVELS
-from raftcoord.machine.ledger import LEVEL, Ledger
+from raftcoord.machine.store.tables import LEVEL, Ledger
 
 
 def begin_at(level: int, monkeypatch: pytest.MonkeyPatch) -> None:

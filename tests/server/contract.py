@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftcoord.errors import ERRORS, RaftcoordError
-from raftcoord.server import shapes
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
-from raftcoord.server.router import Router
 
 if TYPE_CHECKING:
     from tests.server.house import Reply

@@ -11,8 +11,8 @@ import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
 from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.door import DoorServer
-from raftcoord.server.duties import features
+from raftcoord.server.http.server import DoorServer
+from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.process import _bind
 from raftcoord.testing.house import InMemory
 from tests.server import contract

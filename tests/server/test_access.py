@@ -10,9 +10,9 @@ import pytest
 
 from raftcoord.commands import AcquireLock
 from raftcoord.commands.access import Caller
+from raftcoord.server.api.auth import Auth, operators
+from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
-from raftcoord.server.auth import Auth, operators
-from raftcoord.server.router import Route
 from tests.server.house import House, Reply, in_loop, served, until
 
 SECRET = b"what the members know"

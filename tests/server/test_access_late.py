@@ -10,8 +10,8 @@ import pytest
 
 from raftcoord.commands import AnyCommand, Envelope, encode
 from raftcoord.commands.access import OPERATOR, BeginAccess, DeleteCredential, PutIdentity
-from raftcoord.machine.alarms import Alarm
-from raftcoord.server.auth import Auth, operators
+from raftcoord.machine.store.alarms import Alarm
+from raftcoord.server.api.auth import Auth, operators
 from tests.server.house import PATIENCE, House, in_loop, served
 from tests.server.test_access import SECRET, Asker, identity, locked_down
 

@@ -15,12 +15,12 @@ import pytest
 
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
-from raftcoord.machine.state import Applied
-from raftcoord.server import audit_file
+from raftcoord.machine.machine import Applied
+from raftcoord.server.api.auth import reads
 from raftcoord.server.app import ALL
-from raftcoord.server.audit import Audit
-from raftcoord.server.audit_file import AuditFile
-from raftcoord.server.auth import reads
+from raftcoord.server.operations import audit_file
+from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.audit_file import AuditFile
 from tests.server.house import PATIENCE, House, in_loop
 from tests.server.test_access import (
     OPEN,

@@ -18,10 +18,10 @@ from raftcoord.commands import (
     RollbackTransaction,
 )
 from raftcoord.commands.access import BeginAccess
-from raftcoord.machine.successor import Successor
-from raftcoord.server.callbacks import telling
+from raftcoord.machine.fork import Successor
+from raftcoord.server.callbacks import notifier as telling
 from raftcoord.server.callbacks.addresses import Addresses
-from raftcoord.server.callbacks.outside import NotDelivered, RealOutside
+from raftcoord.server.callbacks.sender import NotDelivered, RealOutside
 from raftcoord.server.callbacks.urls import AllowList, Unfit
 from tests.server.house import in_loop, served
 from tests.server.told import NOON, SECRET, Duty, in_skipped_time
@@ -349,7 +349,7 @@ async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made
 
 @in_loop
 async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.callbacks.outside.PATIENCE", 0.05)
+    monkeypatch.setattr("raftcoord.server.callbacks.sender.PATIENCE", 0.05)
     outside = RealOutside(Addresses(["127.0.0.0/8"]))
     async with receiving(b"") as (port, _):
         assert isinstance(await post(outside, f"http://127.0.0.1:{port}/"), str)

@@ -17,10 +17,10 @@ import pytest
 
 from cluster.places import free_port
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.certificates import Certificates
-from raftcoord.server.config import TlsConfig
-from raftcoord.server.door import DoorServer
-from raftcoord.server.secure_listener import SecureListener
+from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, Office
 from tests.server.test_process import PATIENCE, Serving
 

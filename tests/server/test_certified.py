@@ -15,12 +15,12 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
-from raftcoord.machine.state import Machine
-from raftcoord.server.auth import Auth
-from raftcoord.server.certificates import Certificates
-from raftcoord.server.certified import identity_in
-from raftcoord.server.config import TlsConfig
-from raftcoord.server.secure_listener import SecureListener
+from raftcoord.machine.machine import Machine
+from raftcoord.server.api.auth import Auth
+from raftcoord.server.api.client_certificates import identity_in
+from raftcoord.server.config.config import TlsConfig
+from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.operations.certificates import Certificates
 from tests.server.house import PATIENCE, House, in_loop, opened
 from tests.server.test_access import SECRET
 

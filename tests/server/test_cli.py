@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 import raftcoord.cli
 import raftcoord.cli.node
-from raftcoord.server.config import Config
+from raftcoord.server.config.config import Config
 
 
 @pytest.fixture

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.proposals import NOT_NOW, Done, Outcome, refused
+from raftcoord.consensus.raft.pending import NOT_NOW, Done, Outcome, refused
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
-from raftcoord.machine.alarms import Alarm
-from raftcoord.server.health import problems
-from raftcoord.server.members import Members
+from raftcoord.machine.store.alarms import Alarm
+from raftcoord.server.operations.health import problems
+from raftcoord.server.operations.members import Members
 from tests.server.house import House, in_loop, served
 
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftcoord.client.addresses import CA, CERT, CREDENTIAL, KEY, NODES
-from raftcoord.consensus.edges import RealEdges
+from raftcoord.consensus.environment import RealEdges
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config import (
+from raftcoord.server.config.config import (
     AuditConfig,
     Config,
     HttpConfig,
@@ -21,7 +21,7 @@ from raftcoord.server.config import (
     development,
     load,
 )
-from raftcoord.server.config_keys import KEYS, Key
+from raftcoord.server.config.keys import KEYS, Key
 from raftcoord.server.process import Process, _bind
 from tests.server.house import until
 

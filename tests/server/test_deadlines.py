@@ -7,9 +7,9 @@ import pytest
 
 from raftcoord.commands import OpenSession
 from raftcoord.errors import OutcomeUnknown
-from raftcoord.machine.state import Machine
-from raftcoord.server.outcomes import Ended
-from raftcoord.server.submissions import Submissions
+from raftcoord.machine.machine import Machine
+from raftcoord.server.gateway.outcomes import Ended
+from raftcoord.server.gateway.pending_commands import Submissions
 from raftcoord.testing.node import LocalNode
 from tests.server.house import in_loop, until
 from tests.server.told import in_skipped_time

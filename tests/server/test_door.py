@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from raftcoord.errors import OutcomeUnknown
+from raftcoord.server.api.request import Call
 from raftcoord.server.app import build
-from raftcoord.server.calls import Call
 from raftcoord.testing.house import InMemory
 
 

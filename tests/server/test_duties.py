@@ -1,8 +1,8 @@
 """What a leader does for the machine."""
 
 from raftcoord.commands import AcquireLock, AdvanceClock, ClockAdvanced, Envelope, decode, encode
-from raftcoord.machine.state import Machine
-from raftcoord.server.duties import advance_payload
+from raftcoord.machine.machine import Machine
+from raftcoord.server.operations.leader_duties import advance_payload
 
 
 def test_the_entry_that_lets_time_pass_ends_what_is_due() -> None:

@@ -6,10 +6,10 @@ import pytest
 
 from raftcoord.commands import KeepAlive, OpenSession
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from raftcoord.machine.state import Machine
-from raftcoord.server.gateway import MAX_IN_FLIGHT, Gateway
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.submissions import WINDOW, Submissions
+from raftcoord.machine.machine import Machine
+from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
+from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.pending_commands import WINDOW, Submissions
 from raftcoord.testing.node import Fault, LocalNode
 from tests.server.house import in_loop, sent, served, until
 
@@ -102,8 +102,8 @@ async def test_without_a_leader_nothing_is_executed_and_the_caller_is_told() -> 
 
 @in_loop
 async def test_a_new_leader_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.submissions.FIRST_PAUSE", 1_000.0)
-    monkeypatch.setattr("raftcoord.server.submissions.LONGEST_PAUSE", 1_000.0)
+    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.FIRST_PAUSE", 1_000.0)
+    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.LONGEST_PAUSE", 1_000.0)
     gateway, node = opened()
     node.has_leader = False
     waiting = asyncio.create_task(gateway.submit(OpenSession(2_000)))

@@ -3,10 +3,10 @@
 import asyncio
 
 from raftcoord.commands import Envelope, KeepAlive, KeptAlive, OpenSession, decode, encode
-from raftcoord.consensus.proposals import Done, Outcome
+from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.machine import Machine
-from raftcoord.server.duties import merge_keepalives
-from raftcoord.server.gateway import Gateway
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.leader_duties import merge_keepalives
 from raftcoord.testing.node import LocalNode
 from tests.server.house import in_loop
 

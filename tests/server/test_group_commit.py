@@ -12,10 +12,10 @@ import pytest
 from chaos.simulation.loop import VirtualLoop
 from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
 from raftcoord.errors import Overloaded
-from raftcoord.server.gateway import Gateway
-from raftcoord.server.group_commit import BUSY, MAX_WAIT
-from raftcoord.server.outcomes import Ended, Settled
-from raftcoord.server.submissions import BATCH
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.gateway.group_commit import BUSY, MAX_WAIT
+from raftcoord.server.gateway.outcomes import Ended, Settled
+from raftcoord.server.gateway.pending_commands import BATCH
 from raftcoord.testing.node import LocalNode
 from tests.server.house import sent, until
 from tests.server.test_gateway import opened

@@ -9,8 +9,9 @@ from aiohttp.http import HttpProcessingError, HttpRequestParser
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcoord.server import heads, hot
-from raftcoord.server.heads import END, Head, Heads, Place
+from raftcoord.server.http import fast_path as hot
+from raftcoord.server.http import heads
+from raftcoord.server.http.heads import END, Head, Heads, Place
 from tests.server.test_hot_same import LINES, ODD, OTHER, PLAIN, SESSION, STATUS, post
 
 

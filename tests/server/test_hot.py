@@ -18,7 +18,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
-from raftcoord.server import hot, hot_changes
+from raftcoord.server.http import fast_path as hot
+from raftcoord.server.http import fast_writes as hot_changes
 from tests.server.conftest import begin_at
 from tests.server.house import House, in_loop, opened, raise_level, sent, served, until
 from tests.server.test_hot_same import (
@@ -384,7 +385,7 @@ async def test_a_body_that_does_not_come_is_left_to_aiohttp(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(hot, "PATIENCE", 0.01)
-    monkeypatch.setattr("raftcoord.server.calls.BODY_PATIENCE", 0.05)
+    monkeypatch.setattr("raftcoord.server.api.request.BODY_PATIENCE", 0.05)
     house, wire = wired()
     wire.send(PLAIN[:-1])
     await until(lambda: bool(wire.written))

@@ -49,7 +49,7 @@ async def test_a_read_without_a_leader_is_answered_when_there_is_one() -> None:
 async def test_a_read_whose_barrier_does_not_end_is_refused_in_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.reading.READ_TIMEOUT", 0.0)
+    monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 0.0)
     house, wire = wired()
     monkeypatch.setattr(house.node, "read_barrier", lambda done: None)
     wire.send(get())

@@ -372,7 +372,7 @@ async def test_odd_requests(data: bytes) -> None:
 @pytest.mark.parametrize("name", ["a", "b%2F1", "%FF", "."])
 @in_loop
 async def test_pieces(monkeypatch: pytest.MonkeyPatch, name: str, patience: float) -> None:
-    monkeypatch.setattr("raftcoord.server.hot.PATIENCE", patience)
+    monkeypatch.setattr("raftcoord.server.http.fast_path.PATIENCE", patience)
     request = post(target=f"/v1/locks/{name}/acquire")
     for one, two in splits(request + STATUS):
         await both([one, two, PLAIN])
@@ -381,7 +381,7 @@ async def test_pieces(monkeypatch: pytest.MonkeyPatch, name: str, patience: floa
 @pytest.mark.parametrize("patience", [0.0, 60.0])
 @in_loop
 async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, patience: float) -> None:
-    monkeypatch.setattr("raftcoord.server.hot.PATIENCE", patience)
+    monkeypatch.setattr("raftcoord.server.http.fast_path.PATIENCE", patience)
     data = PLAIN + SESSION + OTHER + STATUS + PLAIN
     record = await both([data[at : at + 1] for at in range(len(data))])
     assert record.answers.count(b"HTTP/1.1 200 OK") == 5

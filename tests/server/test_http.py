@@ -115,7 +115,7 @@ async def test_chunked_bodies_are_bounded_too() -> None:
 
 @in_loop
 async def test_a_body_that_does_not_come_is_not_waited_for(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.calls.BODY_PATIENCE", 0.05)
+    monkeypatch.setattr("raftcoord.server.api.request.BODY_PATIENCE", 0.05)
     async with served() as house:
         connection = await house.connect()
         connection.send("POST", "/v1/sessions", None, {"Content-Length": "10"})

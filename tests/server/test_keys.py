@@ -8,8 +8,8 @@ import pytest
 from bench.stream_client import StreamClient
 from raftcoord.commands import AcquireLock, Granted, KeepAlive, OpenSession, bounds
 from raftcoord.errors import OutcomeUnknown
-from raftcoord.machine.state import Applied
-from raftcoord.server.gateway import Gateway
+from raftcoord.machine.machine import Applied
+from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import Fault
 from tests.server.house import Connection, House, Reply, in_loop, served, until
 from tests.server.test_bad_input import assert_problem
@@ -192,7 +192,7 @@ async def test_a_repeat_joins_the_wait_through_another_node() -> None:
 
 @in_loop
 async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.LINGER", 0.2)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
     async with served() as house:
         await house.acquire("a", "w")
         connection = await house.connect()
@@ -215,7 +215,7 @@ async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPa
 async def test_a_grant_that_was_fetched_again_is_not_given_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.LINGER", 0.2)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
     async with served() as house:
         await house.acquire("a", "w")
         connection = await house.connect()

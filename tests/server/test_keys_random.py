@@ -12,11 +12,11 @@ import pytest
 
 from raftcoord.commands import AcquireLock, AnyCommand, Granted, OpenSession, ReleaseLock
 from raftcoord.errors import NoLeader, OutcomeUnknown
-from raftcoord.machine.state import Applied, Machine
-from raftcoord.server import waits
-from raftcoord.server.gateway import Gateway
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.waits import Acquire
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.gateway import waiters as waits
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.testing.node import Fault, LocalNode
 from tests.server.house import until
 

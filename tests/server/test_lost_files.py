@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster.places import free_port
-from raftcoord.consensus import records
+from raftcoord.consensus.storage import records
 from tests.server.test_process import PATIENCE, request, started
 
 __all__ = ["started"]

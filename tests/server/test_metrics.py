@@ -9,9 +9,9 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftcoord.commands import BeginTransaction
-from raftcoord.machine.state import Machine
-from raftcoord.machine.transaction_records import begun
-from raftcoord.server.ages import ROOM, Ages
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.transactions.records import begun
+from raftcoord.server.gateway.transaction_ages import ROOM, Ages
 from tests.server.house import House, in_loop, served, until
 
 PAGES = Path(__file__).parents[2] / "docs"

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
-from raftcoord.server.openapi import document
-from raftcoord.server.router import Route
+from raftcoord.server.routes.openapi import document
 from tests.server.house import in_loop, served
 
 PAGE = (Path(__file__).parents[2] / "docs" / "api.md").read_text()

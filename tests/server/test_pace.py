@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftcoord.server.pace import LEAST, PATIENCE, Pace
+from raftcoord.server.gateway.concurrency_limit import LEAST, PATIENCE, Pace
 
 MOST = 8_192
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from raftcoord.commands import Batch, Part, decode, encode_batch, encode_part
 from raftcoord.errors import RaftcoordError
-from raftcoord.server import fields
+from raftcoord.server.api import fields
 from raftcoord.server.routes import locks
 
 CHANGES = list(locks.CHANGES.values())

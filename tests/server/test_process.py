@@ -23,7 +23,7 @@ import pytest
 from cluster.places import free_port
 from raftcoord.errors import CannotListen
 from raftcoord.server import process
-from raftcoord.server.config import development
+from raftcoord.server.config.config import development
 
 PATIENCE = 60.0
 

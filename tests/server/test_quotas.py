@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 
 from raftcoord.errors import RateLimited
-from raftcoord.server import hot, quotas
-from raftcoord.server.door import DoorServer
-from raftcoord.server.quotas import Quotas, is_vital, network
+from raftcoord.server.http import fast_path as hot
+from raftcoord.server.http.server import DoorServer
+from raftcoord.server.operations import quotas
+from raftcoord.server.operations.quotas import Quotas, is_vital, network
 from tests.server.house import Connection, House, Reply, in_loop, served, until
 from tests.server.test_access import Asker, identity, locked_down
 from tests.server.test_stream import streaming

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.slowness import LINES, Slowness, Sparing
-from raftcoord.server import logs
-from raftcoord.server.naming import given_id
+from raftcoord.server.config import logs
+from raftcoord.server.gateway.request_ids import given_id
 from tests.server.house import House, in_loop, served, until
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"

@@ -306,7 +306,7 @@ async def test_many_members_for_a_key_are_found_in_many_turns(
     async with served() as house:
         for number in range(32):
             await house.put(f"/v1/rings/r/members/m{number}")
-        monkeypatch.setattr("raftcoord.server.slices.asyncio", SimpleNamespace(sleep=sleep))
+        monkeypatch.setattr("raftcoord.server.api.slices.asyncio", SimpleNamespace(sleep=sleep))
         keys = [f"key-{number}" for number in range(64)]
         await house.post("/v1/rings/r/lookup", {"keys": keys, "n": 1})
         assert turns == 1

@@ -78,7 +78,7 @@ async def test_keepalives_that_come_together_are_one_entry() -> None:
 async def test_a_keepalive_without_a_leader_is_refused_like_a_command(
     monkeypatch,
 ) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.SUBMIT_TIMEOUT", 0.2)
+    monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.2)
     async with served() as house:
         await house.post("/v1/sessions", {"ttl": 10})
         house.node.has_leader = False

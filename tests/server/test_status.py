@@ -74,12 +74,12 @@ async def test_a_refused_read_says_the_revision_at_which_it_was_refused(query: s
 
 @in_loop
 async def test_a_read_without_a_leader_waits_for_one_or_is_refused(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.reading.READ_TIMEOUT", 0.15)
+    monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 0.15)
     async with served() as house:
         house.node.has_leader = False
         reply = await house.get("/v1/locks/a")
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
-        monkeypatch.setattr("raftcoord.server.reading.READ_TIMEOUT", 10)
+        monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 10)
         waiting = asyncio.create_task(house.get("/v1/locks/a"))
         await until(lambda: bool(house.gateway.reading._parked))
         house.node.has_leader = True
@@ -112,7 +112,7 @@ async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
         assert reply.json()["holders"][0]["owner"] == "w1"
         assert reply.headers["raftcoord-revision"] == "2"
 
-        monkeypatch.setattr("raftcoord.server.gateway.SUBMIT_TIMEOUT", 0.05)
+        monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.05)
         late = await house.get("/v1/locks/a?min_revision=99")
         assert (late.status, late.json()["type"]) == (504, "revision-not-reached")
         assert (late.json()["revision"], late.json()["wanted"]) == (2, 99)

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from bench.stream_client import Reply, StreamClient
-from raftcoord.server import event_stream, stream
+from raftcoord.server.api import event_stream
+from raftcoord.server.http import stream
 from raftcoord.server.routes import sessions
 from tests.server.house import PATIENCE, House, in_loop, raise_level, served, until
 

@@ -20,9 +20,9 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from raftcoord.client import Client
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server import traces
-from raftcoord.server.config import load
-from raftcoord.server.traces import Traces, open_traces
+from raftcoord.server.config.config import load
+from raftcoord.server.operations import traces
+from raftcoord.server.operations.traces import Traces, open_traces
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.server.house import House, in_loop, served, until
 from tests.server.test_config import GOOD

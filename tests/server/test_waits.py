@@ -148,7 +148,7 @@ async def test_who_goes_away_before_the_outcome_gives_the_grant_back(wait: int) 
 @pytest.mark.parametrize("refusal", ["storage-full", "overloaded"])
 @in_loop
 async def test_a_cancel_for_which_there_was_no_room_is_sent_again(monkeypatch, refusal) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.CANCEL_PAUSE", 0.001)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
     async with served() as house:
         await house.acquire("a", "w1")
         connection = await leaving(house, "w2", wait=60)
@@ -163,7 +163,7 @@ async def test_a_cancel_for_which_there_was_no_room_is_sent_again(monkeypatch, r
 
 @in_loop
 async def test_a_cancel_for_which_the_machine_had_no_room_is_sent_again(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.CANCEL_PAUSE", 0.001)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
     async with served() as house:
         await house.acquire("a", "w1")
         connection = await leaving(house, "w2", wait=60)
@@ -178,8 +178,8 @@ async def test_a_cancel_for_which_the_machine_had_no_room_is_sent_again(monkeypa
 
 @in_loop
 async def test_cancels_are_not_sent_for_ever(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.CANCEL_PAUSE", 0.001)
-    monkeypatch.setattr("raftcoord.server.waits.CANCEL_TIMEOUT", 0.05)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_TIMEOUT", 0.05)
     async with served() as house:
         house.node.faults.extend(["storage-full"] * 1_000)
         ended: list[object] = []
@@ -301,7 +301,7 @@ async def test_after_a_snapshot_the_tables_say_what_became_of_a_wait() -> None:
 
 @in_loop
 async def test_a_wait_without_a_leader_does_not_last_for_ever(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.waits.GRACE", 0.0)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.GRACE", 0.0)
     async with served() as house:
         await house.acquire("a", "w1")
         reply = await house.acquire("a", "w2", wait=0.05)

@@ -9,8 +9,10 @@ import pytest
 from raftcoord.commands import AcquireLock, bounds
 from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import LockReleased
-from raftcoord.machine.feed import LOOKED_AT_ONCE, Happened
-from raftcoord.server import event_stream, reading, watches
+from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
+from raftcoord.server.api import event_stream
+from raftcoord.server.gateway import read_batcher as reading
+from raftcoord.server.gateway import watches
 from raftcoord.server.routes import watch
 from tests.server.house import PATIENCE, Connection, House, in_loop, served, until
 

@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 
 from raftcoord.commands import AnyCommand, BeginTransaction
-from raftcoord.machine.state import Applied, Machine
-from raftcoord.server.callbacks.outside import NotDelivered
-from raftcoord.server.callbacks.telling import Telling
+from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.callbacks.notifier import Telling
+from raftcoord.server.callbacks.sender import NotDelivered
 from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.gateway import Gateway
+from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import LocalNode
 
 SECRET = b"known to the receivers"

@@ -113,7 +113,7 @@ def _lose_it_and_fail(made: World) -> None:
 
 
 def test_an_election_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.SUBMIT_TIMEOUT", 0.05)
+    monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.05)
     with world() as made:
         made.do(lambda house: house.node.faults.extend(["overloaded", "no-leader"]))
         assert lock(made).acquire()

@@ -30,7 +30,7 @@ MUTATIONS = (
         "A credential that was revoked is good for as long as its identity is there.",
         (
             Edit(
-                "machine.access_changes:Changes.delete_credential",
+                "machine.access.changes:Changes.delete_credential",
                 "self._ledger.delete(self.credentials, command.credential)",
                 "pass",
             ),
@@ -44,7 +44,7 @@ MUTATIONS = (
         "A rule is about all names that begin nearly as it says.",
         (
             Edit(
-                "machine.access:reach_of",
+                "machine.access.access:reach_of",
                 "key = rule.kind, rule.prefix",
                 "key = rule.kind, rule.prefix[:-1]",
             ),
@@ -58,7 +58,7 @@ MUTATIONS = (
         "The last who may change access loses that right.",
         (
             Edit(
-                "machine.access_changes:Changes._keep_an_admin",
+                "machine.access.changes:Changes._keep_an_admin",
                 "if not self._access.begun:",
                 "if True:",
             ),
@@ -72,7 +72,7 @@ MUTATIONS = (
         "Who waits for a lock gets it, though he may not have it any more.",
         (
             Edit(
-                "machine.ended_rights:EndedRights.refusal",
+                "machine.access.revocation:EndedRights.refusal",
                 "if not self._access.begun:",
                 "if True:",
             ),
@@ -84,7 +84,7 @@ MUTATIONS = (
         "answer-not-looked-at-again",
         "access",
         "A door answers a read by the rights that it knew when it was asked.",
-        (Edit("server.auth:Auth.answered", "elif reads(route):", "elif False:"),),
+        (Edit("server.api.auth:Auth.answered", "elif reads(route):", "elif False:"),),
         within=20,
         base="access",
         focus={**_RIGHTS, "load": 200.0},

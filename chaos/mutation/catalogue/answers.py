@@ -20,14 +20,14 @@ MUTATIONS = (
         "answers-lost-in-a-snapshot",
         "answers",
         "A snapshot does not hold the answers that retries are to get.",
-        (Edit("machine.state:Machine._tables", "        self.answers.answers,\n", ""),),
+        (Edit("machine.machine:Machine._tables", "        self.answers.answers,\n", ""),),
         focus=SNAPSHOTS,
     ),
     Mutation(
         "low-ignored",
         "answers",
         "Answers that no retry will ask for are kept.",
-        (Edit("machine.answers:Answers._note", "if low > gateway.low:", "if False:"),),
+        (Edit("machine.requests.dedup:Answers._note", "if low > gateway.low:", "if False:"),),
     ),
     Mutation(
         "answer-of-another-request",
@@ -35,7 +35,7 @@ MUTATIONS = (
         "A request gets the answer that was stored for the one before it.",
         (
             Edit(
-                "machine.answers:Answers.begin",
+                "machine.requests.dedup:Answers.begin",
                 "self.answers.get((envelope.gateway, envelope.seq))",
                 "self.answers.get((envelope.gateway, envelope.seq - 1))",
             ),
@@ -48,7 +48,7 @@ MUTATIONS = (
         " digests.",
         (
             Edit(
-                "machine.ledger:Ledger.__init__",
+                "machine.store.tables:Ledger.__init__",
                 "self.clock = 0\n",
                 "self.clock = 0\n"
                 "    Ledger.made = getattr(Ledger, 'made', 0) + 1\n"
@@ -60,7 +60,7 @@ MUTATIONS = (
                 "sorted(ending.get(kind, ()), reverse=ledger.second)",
             ),
             Edit(
-                "consensus.replicating:Replicating._compare_digests",
+                "consensus.raft.replication:Replicating._compare_digests",
                 "if not self.digests.report(member, index, digest):",
                 "if True:",
             ),
@@ -79,7 +79,7 @@ MUTATIONS = (
                 "pass",
             ),
             Edit(
-                "machine.locks:Locks.refresh",
+                "machine.locks.locks:Locks.refresh",
                 "return Refreshed(",
                 "if command.token % 5 == 0:\n"
                 "        raise RuntimeError('a bug')\n"
@@ -95,7 +95,7 @@ MUTATIONS = (
         "A retry is sent without the id of the request.",
         (
             Edit(
-                "server.submissions:Submissions._try_again",
+                "server.gateway.pending_commands:Submissions._try_again",
                 "            entry.go_on(self.now())",
                 "            from msgspec.structs import replace\n"
                 "            from raftcoord.commands import Batch, decode\n"
@@ -116,7 +116,7 @@ MUTATIONS = (
         "A caller whose command may have been executed is told that it was not.",
         (
             Edit(
-                "server.submissions:Submission.run_out",
+                "server.gateway.pending_commands:Submission.run_out",
                 "if self.is_doubtful():",
                 "if False:",
             ),
@@ -130,14 +130,14 @@ MUTATIONS = (
         "An attempt whose outcome is unknown is given up at once, as refused.",
         (
             Edit(
-                "server.submissions:SentEntry._outcome",
+                "server.gateway.pending_commands:SentEntry._outcome",
                 '    if outcome.kind == "unknown":\n        self.unsure = True\n',
                 '    if outcome.kind == "unknown":\n'
                 "        self._refused(NoLeader('nothing was executed', retry_after=1))\n"
                 "        return\n",
             ),
             Edit(
-                "server.submissions:SentEntry._outcome",
+                "server.gateway.pending_commands:SentEntry._outcome",
                 "    elif not self.unsure and",
                 "    if not self.unsure and",
             ),
@@ -151,7 +151,7 @@ MUTATIONS = (
         "Who waited and was granted the lock is told what the next one is told.",
         (
             Edit(
-                "server.waits:AcquireWaits.event",
+                "server.gateway.waiters:AcquireWaits.event",
                 "wait = self._waits.get(request.seq)",
                 "wait = self._waits.get(request.seq + 1) or self._waits.get(request.seq)",
             ),
@@ -165,7 +165,7 @@ MUTATIONS = (
         "Keepalives that travel together get each other's answers.",
         (
             Edit(
-                "server.gateway:Gateway._send_gathered",
+                "server.gateway.gateway:Gateway._send_gathered",
                 "zip(ended.reply.ids, ended.reply.expires_in, strict=True)",
                 "zip(ended.reply.ids, ended.reply.expires_in[::-1], strict=True)",
             ),
@@ -179,12 +179,12 @@ MUTATIONS = (
         "A command whose time is over is never answered.",
         (
             Edit(
-                "server.submissions:_Deadlines._ring",
+                "server.gateway.pending_commands:_Deadlines._ring",
                 "                submission.run_out()",
                 "                pass",
             ),
             Edit(
-                "server.submissions:SentEntry._outcome",
+                "server.gateway.pending_commands:SentEntry._outcome",
                 "    self._owner.park(self)",
                 "    return",
             ),

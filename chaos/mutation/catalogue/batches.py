@@ -33,7 +33,7 @@ MUTATIONS = (
         "The callers of a batch get its answers in reverse order.",
         (
             Edit(
-                "server.in_flight:SentEntry._settle",
+                "server.gateway.in_flight:SentEntry._settle",
                 "for submission in submissions:",
                 "for submission in reversed(submissions):",
             ),
@@ -44,7 +44,7 @@ MUTATIONS = (
         "batch-with-one-revision",
         "batches",
         "All commands of a batch are answered with the revision of the first.",
-        (Edit("server.in_flight:Submission.settle_in_batch", "first + place", "first"),),
+        (Edit("server.gateway.in_flight:Submission.settle_in_batch", "first + place", "first"),),
         focus=CALM,
     ),
     Mutation(
@@ -74,7 +74,7 @@ MUTATIONS = (
         "A repeated batch answers that an acquire waits, although it was granted meanwhile.",
         (
             Edit(
-                "machine.answers:Answers.present",
+                "machine.requests.dedup:Answers.present",
                 "if isinstance(reply, CHANGING):",
                 "if False:",
             ),
@@ -86,28 +86,28 @@ MUTATIONS = (
         "fast-path-responses-swapped",
         "batches",
         "Plain HTTP requests of one batch get their responses in reverse order.",
-        (Edit("server.hot:Hot._answer_group", "zip(group, ", "zip(group[::-1], "),),
+        (Edit("server.http.fast_path:Hot._answer_group", "zip(group, ", "zip(group[::-1], "),),
         focus=CALM,
     ),
     Mutation(
         "fast-path-responses-with-one-revision",
         "batches",
         "Plain HTTP requests of one batch all get the revision of the first.",
-        (Edit("server.hot:Hot._answer_group", "revision + number", "revision"),),
+        (Edit("server.http.fast_path:Hot._answer_group", "revision + number", "revision"),),
         focus=CALM,
     ),
     Mutation(
         "fast-path-grants-a-held-lock",
         "batches",
         "The state machine's fast path grants a lock that another client holds.",
-        (Edit("machine.plain:Plain._acquire", "former is not MISSING and", "False and"),),
+        (Edit("machine.fast_path:Plain._acquire", "former is not MISSING and", "False and"),),
         focus=CALM,
     ),
     Mutation(
         "fast-path-drops-the-waiters",
         "batches",
         "The state machine's fast path releases a lock without serving its queue.",
-        (Edit("machine.plain:Plain._release", "if lock.head:", "if False:"),),
+        (Edit("machine.fast_path:Plain._release", "if lock.head:", "if False:"),),
         focus=CALM,
     ),
     Mutation(
@@ -116,7 +116,9 @@ MUTATIONS = (
         "The state machine's fast path confirms a refresh without extending the lease.",
         (
             Edit(
-                "machine.plain:Plain._refresh", "grants.extend(command.token, grant, ttl)", "grant"
+                "machine.fast_path:Plain._refresh",
+                "grants.extend(command.token, grant, ttl)",
+                "grant",
             ),
         ),
         focus=CALM,

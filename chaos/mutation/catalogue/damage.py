@@ -21,12 +21,12 @@ MUTATIONS = (
         "A member that lost the end of its log votes all the same.",
         (
             Edit(
-                "consensus.electing:Electing.on_pre_vote_request",
+                "consensus.raft.elections:Electing.on_pre_vote_request",
                 "not self.log.tail_cut and grants_pre_vote(",
                 "grants_pre_vote(",
             ),
             Edit(
-                "consensus.electing:Electing.on_vote_request",
+                "consensus.raft.elections:Electing.on_vote_request",
                 "not self.log.tail_cut and grants_vote(",
                 "grants_vote(",
             ),
@@ -40,7 +40,7 @@ MUTATIONS = (
         "Damage behind the last sync marker is taken for a write that was not finished.",
         (
             Edit(
-                "consensus.recovery:_Reader._judge",
+                "consensus.storage.recovery:_Reader._judge",
                 'return "unfinished" if segments.is_unfinished(data, end) else "damaged"',
                 'return "unfinished"',
             ),
@@ -54,7 +54,7 @@ MUTATIONS = (
         "A new file whose header is damaged is taken for one that was never begun.",
         (
             Edit(
-                "consensus.recovery:_Reader._judge_headless",
+                "consensus.storage.recovery:_Reader._judge_headless",
                 '    return "damaged"',
                 "    return cut",
             ),
@@ -68,7 +68,7 @@ MUTATIONS = (
         "A member that lost the end of its log, and starts once more, knows nothing of it.",
         (
             Edit(
-                "consensus.recovery:_Reader.recover",
+                "consensus.storage.recovery:_Reader.recover",
                 "contents.tail_cut = headers[last][0].tail_cut",
                 "contents.tail_cut = False",
             ),
@@ -82,7 +82,7 @@ MUTATIONS = (
         "A member that lost the end of its log votes again as soon as it hears a leader.",
         (
             Edit(
-                "consensus.replicating:Replicating.on_append",
+                "consensus.raft.replication:Replicating.on_append",
                 "    self.heard_time = (m.term, m.time)\n",
                 "    self.heard_time = (m.term, m.time)\n    self.log.heal()\n",
             ),
@@ -94,7 +94,7 @@ MUTATIONS = (
         "cut-tail-stands",
         "journal",
         "A member that lost the end of its log stands for election.",
-        (Edit("consensus.electing:Electing.elect", "or self.log.tail_cut", ""),),
+        (Edit("consensus.raft.elections:Electing.elect", "or self.log.tail_cut", ""),),
         within=10,
         focus=TAILS,
     ),

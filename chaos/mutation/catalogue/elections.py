@@ -11,7 +11,7 @@ MUTATIONS = (
         "A member votes for everybody who asks in its term.",
         (
             Edit(
-                "consensus.elections:grants_vote",
+                "consensus.rules.elections:grants_vote",
                 "voted_for in (None, candidate)",
                 "True",
             ),
@@ -26,7 +26,7 @@ MUTATIONS = (
         "A vote is kept in memory alone, and is forgotten by a restart.",
         (
             Edit(
-                "consensus.electing:Electing.on_vote_request",
+                "consensus.raft.elections:Electing.on_vote_request",
                 "self.set_term(m.term, node.id)",
                 "self.voted_for = node.id",
             ),
@@ -40,7 +40,7 @@ MUTATIONS = (
         "Terms and votes never reach the journal.",
         (
             Edit(
-                "consensus.core:Core.set_term",
+                "consensus.raft.core:Core.set_term",
                 "self._SyncObj__setCurrentTerm(term, voted_for)",
                 "self._SyncObj__raftCurrentTerm, self._SyncObj__votedForNodeId = term, voted_for",
             ),
@@ -52,8 +52,8 @@ MUTATIONS = (
         "elections",
         "Whoever asks gets the vote, however much its log lacks.",
         (
-            Edit("consensus.elections:grants_vote", " and theirs >= mine", ""),
-            Edit("consensus.elections:grants_pre_vote", " and theirs >= mine", ""),
+            Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", ""),
+            Edit("consensus.rules.elections:grants_pre_vote", " and theirs >= mine", ""),
         ),
         focus=CUTS,
         within=20,
@@ -64,7 +64,7 @@ MUTATIONS = (
         "One vote less than a majority makes a leader.",
         (
             Edit(
-                "consensus.elections:is_quorum",
+                "consensus.rules.elections:is_quorum",
                 "2 * len(voters.intersection(ids)) > len(voters)",
                 "2 * len(voters.intersection(ids)) + 2 > len(voters)",
             ),
@@ -77,7 +77,7 @@ MUTATIONS = (
         "A leader that hears of a higher term takes the term and goes on leading.",
         (
             Edit(
-                "consensus.electing:Electing.follow",
+                "consensus.raft.elections:Electing.follow",
                 "if was != FOLLOWER:",
                 "if was == LEADER and leader is None:\n        return\n    if was != FOLLOWER:",
             ),
@@ -90,7 +90,7 @@ MUTATIONS = (
         "A new leader begins with the log up to its commit index.",
         (
             Edit(
-                "consensus.core:Core.lead_from_here",
+                "consensus.raft.core:Core.lead_from_here",
                 "super()._SyncObj__onBecomeLeader()",
                 "if self.last().index > self.commit:\n"
                 "        self.cut_entries(self.commit + 1)\n"
@@ -106,7 +106,7 @@ MUTATIONS = (
         "A member that lost its data folder comes back as the voter it was.",
         (
             Edit(
-                "consensus.starting:_create",
+                "consensus.bootstrap.startup:_create",
                 'int.from_bytes(edges.random_bytes(6), "big") + 1',
                 "0",
             ),
@@ -120,7 +120,7 @@ MUTATIONS = (
         "What a data folder that is gone answered is counted for the one in its place.",
         (
             Edit(
-                "consensus.core:Core.same_folder",
+                "consensus.raft.core:Core.same_folder",
                 "link is not None and link.incarnation == member.incarnation",
                 "link is not None",
             ),

@@ -11,7 +11,13 @@ MUTATIONS = (
         "guards-not-judged",
         "transactions",
         "Guards are looked at when a transaction begins, and not when it commits.",
-        (Edit("machine.transactions:Transactions._commit", "if failed is None:", "if True:"),),
+        (
+            Edit(
+                "machine.transactions.transactions:Transactions._commit",
+                "if failed is None:",
+                "if True:",
+            ),
+        ),
         focus=GUARDED,
     ),
     Mutation(
@@ -20,7 +26,7 @@ MUTATIONS = (
         "A guard on a lock holds while anybody has the lock.",
         (
             Edit(
-                "machine.guards:Guards._holds",
+                "machine.transactions.guards:Guards._holds",
                 "self._locks.check(guard.lock, guard.token) is not None",
                 "bool(self._locks.get(guard.lock).holders)",
             ),
@@ -34,7 +40,7 @@ MUTATIONS = (
         "A guard on a session holds after the session has ended.",
         (
             Edit(
-                "machine.guards:Guards._holds",
+                "machine.transactions.guards:Guards._holds",
                 "self._sessions.live(guard.session) is not None",
                 "guard.session > 0",
             ),
@@ -48,7 +54,7 @@ MUTATIONS = (
         "A guard on the owner of a key holds whoever owns it.",
         (
             Edit(
-                "machine.guards:Guards._holds",
+                "machine.transactions.guards:Guards._holds",
                 "self._rings.settled(guard.ring, guard.key) == guard.member",
                 "self._rings.settled(guard.ring, guard.key) is not None",
             ),
@@ -60,7 +66,13 @@ MUTATIONS = (
         "vote-behind-the-rollback",
         "transactions",
         "A participant that has rolled back may vote as it did before.",
-        (Edit("machine.transactions:Transactions.vote", "if record.closed(votes):", "if False:"),),
+        (
+            Edit(
+                "machine.transactions.transactions:Transactions.vote",
+                "if record.closed(votes):",
+                "if False:",
+            ),
+        ),
         within=10,
         focus=GUARDED,
     ),
@@ -70,7 +82,7 @@ MUTATIONS = (
         "Whatever a participant answers when it is told a decision counts as its acknowledgement.",
         (
             Edit(
-                "server.callbacks.telling:Telling._try",
+                "server.callbacks.notifier:Telling._try",
                 "if not 200 <= status < 300:",
                 "if False:",
             ),
@@ -83,7 +95,7 @@ MUTATIONS = (
         "A member that does not lead tells decisions, too.",
         (
             Edit(
-                "server.callbacks.telling:Telling.leader_changed",
+                "server.callbacks.notifier:Telling.leader_changed",
                 "leads = self._opened and self._node.leads",
                 "leads = self._opened",
             ),
@@ -96,7 +108,7 @@ MUTATIONS = (
         "A new leader tells what is decided under it, and not what the last one left.",
         (
             Edit(
-                "server.callbacks.telling:Telling.leader_changed",
+                "server.callbacks.notifier:Telling.leader_changed",
                 "self._plan_all(iter(list(self._machine.transactions.callbacks.table.rows)))",
                 "pass",
             ),

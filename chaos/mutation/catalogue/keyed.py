@@ -11,7 +11,7 @@ MUTATIONS = (
         "keys-lost-in-a-snapshot",
         "keys",
         "A snapshot does not hold what was done under callers' keys.",
-        (Edit("machine.state:Machine._tables", "        self.keys.table,\n", ""),),
+        (Edit("machine.machine:Machine._tables", "        self.keys.table,\n", ""),),
         focus={**SNAPSHOTS, **KEYED},
     ),
     Mutation(
@@ -20,7 +20,9 @@ MUTATIONS = (
         "A repeat of an acquire that waits in a queue counts as the first.",
         (
             Edit(
-                "machine.keys:Keys.once", "if kept is None:", "if kept is None or not kept.answer:"
+                "machine.requests.idempotency:Keys.once",
+                "if kept is None:",
+                "if kept is None or not kept.answer:",
             ),
         ),
         focus=KEYED,
@@ -31,7 +33,7 @@ MUTATIONS = (
         "What was done under a key is known again through the same node only.",
         (
             Edit(
-                "machine.keys:Keys.once",
+                "machine.requests.idempotency:Keys.once",
                 "kept = self.find(envelope.identity, key.name)\n",
                 "kept = self.find(envelope.identity, key.name)\n"
                 "    if kept and kept.attempts and kept.attempts[0].gateway != envelope.gateway:\n"
@@ -46,7 +48,7 @@ MUTATIONS = (
         "A grant is given back when its first attempt's caller is gone, whoever fetched it since.",
         (
             Edit(
-                "machine.repeats:Repeats._join",
+                "machine.replays:Repeats._join",
                 "grants.answer_to(token, grant, joined(grant.requests, request), grant.again)",
                 "pass",
             ),
@@ -61,7 +63,7 @@ MUTATIONS = (
         " over.",
         (
             Edit(
-                "machine.keys:Keys.settle",
+                "machine.requests.idempotency:Keys.settle",
                 "if isinstance(reply, RaftcoordError):",
                 "if isinstance(reply, RaftcoordError) and kept.answer:\n"
                 "            continue\n"

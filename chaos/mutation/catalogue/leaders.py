@@ -12,7 +12,7 @@ MUTATIONS = (
         "When nobody leads any more, what the last leader proclaimed is forgotten.",
         (
             Edit(
-                "machine.elections:Elections._vacate",
+                "machine.locks.elections:Elections._vacate",
                 "Election(ended, record.value, number)",
                 "Election(ended, None, number)",
             ),
@@ -25,7 +25,7 @@ MUTATIONS = (
         "Whoever led once may set the value, with the token of a term that is over.",
         (
             Edit(
-                "machine.elections:Elections.proclaim",
+                "machine.locks.elections:Elections.proclaim",
                 "self._locks.require_holder(grant, envelope)",
                 "if name not in self.table.rows:\n"
                 "            self._locks.require_holder(grant, envelope)",
@@ -39,7 +39,7 @@ MUTATIONS = (
         "A slot that is taken is given to the next claimant, too.",
         (
             Edit(
-                "machine.once:Once.known",
+                "machine.locks.once:Once.known",
                 "(record.identity, record.owner) == (identity, command.owner)",
                 "record.identity == identity",
             ),
@@ -52,7 +52,7 @@ MUTATIONS = (
         "A slot is forgotten after two seconds, whatever its retention.",
         (
             Edit(
-                "machine.once:Once.claim",
+                "machine.locks.once:Once.claim",
                 'self._deadlines.arm(("slot", key), ledger.time + command.retention)',
                 'self._deadlines.arm(("slot", key), ledger.time + 2_000)',
             ),

@@ -14,7 +14,7 @@ MUTATIONS = (
         "The clock of a new leader begins five seconds ahead.",
         (
             Edit(
-                "consensus.serving:Serving._first_applied",
+                "consensus.raft.proposals:Serving._first_applied",
                 "        self._clock.start(start, self.now())",
                 "        start += 5000 if index > 3 else 0\n"
                 "        self._clock.start(start, self.now())",
@@ -28,7 +28,7 @@ MUTATIONS = (
         "The clock of every leader but the first runs at twice its pace.",
         (
             Edit(
-                "consensus.clock:ClusterClock.read",
+                "consensus.rules.clock:ClusterClock.read",
                 "int((now - self._read_at) * 1000)",
                 "int((now - self._read_at) * (2000 if self._time > 3000 else 1000))",
             ),
@@ -41,7 +41,7 @@ MUTATIONS = (
         "No time passes between two entries of a leader's.",
         (
             Edit(
-                "consensus.clock:ClusterClock.read",
+                "consensus.rules.clock:ClusterClock.read",
                 "self._time += elapsed",
                 "self._time += elapsed // 10",
             ),
@@ -54,7 +54,7 @@ MUTATIONS = (
         "No entry is written when something is due and nobody asks for anything.",
         (
             Edit(
-                "consensus.serving:Serving._advance_clock",
+                "consensus.raft.proposals:Serving._advance_clock",
                 "if self.settings.advance is None or",
                 "if True or",
             ),
@@ -114,7 +114,7 @@ MUTATIONS = (
         (
             Value("machine.sessions:ENDING", ("wait", "grant", "member")),
             Edit(
-                "machine.transactions:Transactions._over",
+                "machine.transactions.transactions:Transactions._over",
                 "record.session is not None and self._sessions.live(record.session) is None",
                 "False",
             ),
@@ -128,7 +128,7 @@ MUTATIONS = (
         "A refreshed lease begins where the old one would have ended.",
         (
             Edit(
-                "machine.grants:Grants.extend",
+                "machine.locks.grants:Grants.extend",
                 "    extended = replace(",
                 "    if grant.expires is not None:\n"
                 "        expires = grant.expires + ttl\n"
@@ -144,7 +144,7 @@ MUTATIONS = (
         "A lease counts as over a fifth of a second before it is.",
         (
             Edit(
-                "machine.grants:Grants.live",
+                "machine.locks.grants:Grants.live",
                 "grant.expires <= self._ledger.clock",
                 "grant.expires - 200 <= self._ledger.clock",
             ),
@@ -158,7 +158,7 @@ MUTATIONS = (
         "What a snapshot holds of deadlines is not read, so nothing expires that was there.",
         (
             Edit(
-                "machine.state:Machine._load",
+                "machine.machine:Machine._load",
                 "self._deadlines.take(contents.armed)",
                 "self._deadlines.take({})",
             ),
@@ -171,7 +171,7 @@ MUTATIONS = (
         "After a restore tokens are counted from one again.",
         (
             Edit(
-                "machine.state:Machine._load",
+                "machine.machine:Machine._load",
                 "ledger.counters.update(head.counters)",
                 'ledger.counters.update({**head.counters, "token": 0})',
             ),

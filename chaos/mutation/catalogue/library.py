@@ -20,7 +20,7 @@ MUTATIONS = (
         "Who waits for several locks gets them when the first of them is free.",
         (
             Edit(
-                "machine.turns:Turns._may_have_all",
+                "machine.locks.scheduler:Turns._may_have_all",
                 "if lock.taken + waiter.terms.permits > lock.limit:",
                 "if name == waiter.name and lock.taken + waiter.terms.permits > lock.limit:",
             ),
@@ -34,7 +34,7 @@ MUTATIONS = (
         "Who waits for several locks is passed by whoever wants one of them.",
         (
             Edit(
-                "machine.turns:Turns.has_one_of",
+                "machine.locks.scheduler:Turns.has_one_of",
                 "if not waiter.bundle or holder is None or not self.grants.held.get(holder):\n"
                 "        return False",
                 "return waiter.bundle > 0",
@@ -47,7 +47,7 @@ MUTATIONS = (
         "first-release-ends-it",
         "locks",
         "A lock that its holder has twice is free after one release.",
-        (Edit("machine.locks:Locks.release", "if grant.again:", "if False:"),),
+        (Edit("machine.locks.locks:Locks.release", "if grant.again:", "if False:"),),
         within=20,
         focus=SHARING,
     ),

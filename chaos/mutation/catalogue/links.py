@@ -9,7 +9,11 @@ MUTATIONS = (
         "frame-checksum-not-checked",
         "transport",
         "A frame whose checksum is wrong is read.",
-        (Edit("consensus.frames:FrameReader._decode", "zlib.crc32(body) != crc", "False"),),
+        (
+            Edit(
+                "consensus.transport.frames:FrameReader._decode", "zlib.crc32(body) != crc", "False"
+            ),
+        ),
         within=20,
         focus=GARBAGE,
     ),
@@ -19,7 +23,7 @@ MUTATIONS = (
         "A member whose connection broke is not called again.",
         (
             Edit(
-                "consensus.transport:PeerTransport.lost",
+                "consensus.transport.transport:PeerTransport.lost",
                 "            peer.lost(self._edges.monotonic() - connection.linked_at)\n",
                 "            pass\n",
             ),
@@ -32,7 +36,7 @@ MUTATIONS = (
         "A proposal that is sent on to the leader is sent twice.",
         (
             Edit(
-                "consensus.serving:Serving.take_proposals",
+                "consensus.raft.proposals:Serving.take_proposals",
                 "        self.send(self.leader, forward)\n",
                 "        self.send(self.leader, forward)\n"
                 "        self.send(self.leader, forward)\n",
@@ -47,7 +51,7 @@ MUTATIONS = (
         "The members of an entry that was cut from the log stay in force.",
         (
             Edit(
-                "consensus.membership:ConfigurationHistory.cut",
+                "consensus.rules.membership:ConfigurationHistory.cut",
                 "while len(self._known) > 1 and self._known[-1].index >= index:",
                 "while False:",
             ),
@@ -62,7 +66,7 @@ MUTATIONS = (
         "A member that came back as a learner stays one.",
         (
             Edit(
-                "consensus.raft:Raft._promote",
+                "consensus.raft.raft:Raft._promote",
                 "if not member.promote or",
                 "if True or",
             ),

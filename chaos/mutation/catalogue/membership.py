@@ -26,7 +26,7 @@ MUTATIONS = (
         "A leader changes the members before it has committed an entry of its own term.",
         (
             Edit(
-                "consensus.raft:Raft.change_configuration",
+                "consensus.raft.raft:Raft.change_configuration",
                 "first_committed\n        and self._writable\n        and",
                 "True and",
             ),
@@ -40,7 +40,7 @@ MUTATIONS = (
         "A leader changes the members while another change is under way.",
         (
             Edit(
-                "consensus.raft:Raft.change_configuration",
+                "consensus.raft.raft:Raft.change_configuration",
                 "and self.history.index <= self.commit",
                 "",
             ),
@@ -54,7 +54,7 @@ MUTATIONS = (
         "One change may take away two voters.",
         (
             Edit(
-                "consensus.membership:is_single_change",
+                "consensus.rules.membership:is_single_change",
                 "len(old.voters ^ new.voters) <= 1",
                 "len(old.voters ^ new.voters) <= 2",
             ),
@@ -68,7 +68,7 @@ MUTATIONS = (
         "A snapshot holds the members by the log's end, committed or not.",
         (
             Edit(
-                "consensus.packing:Packing.take_snapshot",
+                "consensus.raft.snapshotter:Packing.take_snapshot",
                 "self.history.at(self.applied)",
                 "self.history.current",
             ),

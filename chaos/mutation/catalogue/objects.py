@@ -17,7 +17,7 @@ MUTATIONS = (
         "A lock that is held is given to the next who asks.",
         (
             Edit(
-                "machine.locks:Locks.check_free",
+                "machine.locks.locks:Locks.check_free",
                 "if queued or taken + terms.permits > lock.limit:",
                 "if queued:",
             ),
@@ -30,7 +30,7 @@ MUTATIONS = (
         "A lock that became free counts its tokens anew.",
         (
             Edit(
-                "machine.grants:Grants.give",
+                "machine.locks.grants:Grants.give",
                 'token = ledger.next("token")',
                 'token = ledger.next("token")\n'
                 "    if token % 7 == 0 and token - 3 not in self.table.rows:\n"
@@ -45,23 +45,23 @@ MUTATIONS = (
         "Whoever names a lock may release and refresh it.",
         (
             Edit(
-                "machine.locks:Locks._held",
+                "machine.locks.locks:Locks._held",
                 "grant = self.grants.live(command.token)",
                 "lock = self.table.get(command.name)\n"
                 "    grant = None if lock is None else self.grants.live(lock.token)",
             ),
             Edit(
-                "machine.locks:Locks._held",
+                "machine.locks.locks:Locks._held",
                 "if grant is not None and grant.name == command.name and grant.holder == holder:",
                 "if grant is not None:",
             ),
             Edit(
-                "machine.locks:Locks.release",
+                "machine.locks.locks:Locks.release",
                 'self.turns.free(token, "released", grant)',
                 'self.turns.free(self.table.rows[name].token, "released")',
             ),
             Edit(
-                "machine.locks:Locks.refresh",
+                "machine.locks.locks:Locks.refresh",
                 "self.grants.extend(command.token, grant, ttl)",
                 "self.grants.extend(self.table.rows[command.name].token, grant, ttl)",
             ),
@@ -72,7 +72,13 @@ MUTATIONS = (
         "last-come-first-served",
         "locks",
         "A lock goes to the last who waits.",
-        (Edit("machine.turns:Turns.serve", "sequence = lock.head\n", "sequence = lock.tail\n"),),
+        (
+            Edit(
+                "machine.locks.scheduler:Turns.serve",
+                "sequence = lock.head\n",
+                "sequence = lock.tail\n",
+            ),
+        ),
         within=10,
         focus=LOCKS,
     ),
@@ -82,22 +88,22 @@ MUTATIONS = (
         "A wait goes on when its time is over.",
         (
             Edit(
-                "machine.queue:Queues.append",
+                "machine.locks.queue:Queues.append",
                 'self._deadlines.arm(("wait", sequence), asked.ends)',
                 'self._deadlines.arm(("wait", sequence), asked.ends + 60_000)',
             ),
             Edit(
-                "machine.queue:Queues.lives",
+                "machine.locks.queue:Queues.lives",
                 "any(asked.ends > clock for asked in waiter.asked)",
                 "True",
             ),
             Edit(
-                "machine.turns:Turns._heard",
+                "machine.locks.scheduler:Turns._heard",
                 "if asked.ends <= clock",
                 "if False",
             ),
             Edit(
-                "machine.turns:Turns._heard",
+                "machine.locks.scheduler:Turns._heard",
                 "for asked in waiter.asked if asked.ends > clock",
                 "for asked in waiter.asked",
             ),
@@ -111,7 +117,7 @@ MUTATIONS = (
         "A lock that is released is free, whoever waits for it.",
         (
             Edit(
-                "machine.turns:Turns.free",
+                "machine.locks.scheduler:Turns.free",
                 "Lock(0, lock.head,",
                 'Lock(0, 0 if reason == "released" else lock.head,',
             ),
@@ -126,12 +132,12 @@ MUTATIONS = (
         (
             Value("machine.sessions:ENDING", ("transaction", "grant", "member")),
             Edit(
-                "machine.queue:Queues.lives",
+                "machine.locks.queue:Queues.lives",
                 "session is not None and self._sessions.live(session) is None",
                 "False",
             ),
             Edit(
-                "machine.grants:Grants.expires_in",
+                "machine.locks.grants:Grants.expires_in",
                 "if grant.holder.session is not None:",
                 "if grant.holder.session not in (None, *self._sessions.table.rows):\n"
                 "        return 0\n"
@@ -153,7 +159,7 @@ MUTATIONS = (
         "A member that is changed or leaves makes no new version of its ring.",
         (
             Edit(
-                "machine.rings:Rings._next",
+                "machine.rings.rings:Rings._next",
                 "before.version + 1\n",
                 "before.version + (self._inside[name].get(member_id) is None)\n",
             ),
@@ -166,7 +172,7 @@ MUTATIONS = (
         "A member that leaves is still in the ring, with a new version.",
         (
             Edit(
-                "machine.rings:Rings._place",
+                "machine.rings.rings:Rings._place",
                 "        ledger.unset(inside, member_id)\n",
                 "",
             ),
@@ -179,7 +185,7 @@ MUTATIONS = (
         "A key is looked up in the ring as it was before its last change.",
         (
             Edit(
-                "machine.ring_points:RingPoints.of",
+                "machine.rings.points:RingPoints.of",
                 "kept[0] is ring:",
                 "kept[0].version >= ring.version - 1:",
             ),
@@ -190,7 +196,11 @@ MUTATIONS = (
         "decision-without-a-vote",
         "transactions",
         "A transaction commits although somebody has not voted.",
-        (Edit("machine.transactions:Transactions.commit", "if missing:", "if False:"),),
+        (
+            Edit(
+                "machine.transactions.transactions:Transactions.commit", "if missing:", "if False:"
+            ),
+        ),
         focus=TRANSACTIONS,
     ),
     Mutation(
@@ -199,7 +209,7 @@ MUTATIONS = (
         "With `auto` the first vote decides.",
         (
             Edit(
-                "machine.transactions:Transactions._count",
+                "machine.transactions.transactions:Transactions._count",
                 'if record.decide == "auto" and not record.missing():',
                 'if record.decide == "auto":',
             ),
@@ -212,7 +222,7 @@ MUTATIONS = (
         "A rollback takes a commit back.",
         (
             Edit(
-                "machine.transactions:Transactions.rollback",
+                "machine.transactions.transactions:Transactions.rollback",
                 'if record.decision == "commit":',
                 "if False:",
             ),
@@ -225,12 +235,12 @@ MUTATIONS = (
         "A transaction stays open when its time is over.",
         (
             Edit(
-                "machine.transactions:Transactions._over",
+                "machine.transactions.transactions:Transactions._over",
                 'return "timeout" if record.deadline <= self._ledger.clock else None',
                 "return None",
             ),
             Edit(
-                "machine.transactions:Transactions.expire",
+                "machine.transactions.transactions:Transactions.expire",
                 'self._decide(number, record, "abort", "timeout")',
                 'self._deadlines.disarm(("transaction", number))',
             ),
@@ -244,7 +254,7 @@ MUTATIONS = (
         "A transaction is aborted three tenths of a second before its time.",
         (
             Edit(
-                "machine.transactions:Transactions._over",
+                "machine.transactions.transactions:Transactions._over",
                 "record.deadline <= self._ledger.clock",
                 "record.deadline - 300 <= self._ledger.clock",
             ),
@@ -258,7 +268,7 @@ MUTATIONS = (
         "A participant may change its vote.",
         (
             Edit(
-                "machine.transactions:Transactions.vote",
+                "machine.transactions.transactions:Transactions.vote",
                 "if given[name] not in (None, vote):",
                 "if False:",
             ),
@@ -272,7 +282,7 @@ MUTATIONS = (
         "Of several acknowledgements only the last is kept.",
         (
             Edit(
-                "machine.transactions:Transactions._acked",
+                "machine.transactions.transactions:Transactions._acked",
                 "item.acked or item.name == name",
                 "item.name == name",
             ),
@@ -300,7 +310,7 @@ MUTATIONS = (
         "A lock of the simple protocol is freed by any value.",
         (
             Edit(
-                "machine.locks:Locks.release_simple",
+                "machine.locks.locks:Locks.release_simple",
                 " or grant.holder.owner != value",
                 "",
             ),
@@ -314,7 +324,7 @@ MUTATIONS = (
         "Who waited is let in where one permit is missing.",
         (
             Edit(
-                "machine.turns:Turns.serve",
+                "machine.locks.scheduler:Turns.serve",
                 "if lock.taken + waiter.terms.permits > lock.limit:",
                 "if lock.taken + waiter.terms.permits > lock.limit + 1:",
             ),
@@ -328,7 +338,7 @@ MUTATIONS = (
         "Who shares a lock is let in past those who wait.",
         (
             Edit(
-                "machine.locks:Locks.check_free",
+                "machine.locks.locks:Locks.check_free",
                 "if queued or taken",
                 "if (queued and terms.permits == WHOLE) or taken",
             ),
@@ -342,7 +352,7 @@ MUTATIONS = (
         "A lock is free at once when its holder is lost, whatever delay it asked for.",
         (
             Edit(
-                "machine.grants:Grants.closed_until",
+                "machine.locks.grants:Grants.closed_until",
                 'if reason != "released":',
                 "if False:",
             ),

@@ -12,7 +12,7 @@ MUTATIONS = (
         "A key is settled for its new owner at once, while the former one still serves it.",
         (
             Edit(
-                "machine.ring_handoff:_taken",
+                "machine.rings.handoff:_taken",
                 "former, lost = before, version",
                 "former, lost = NOBODY, 0",
             ),
@@ -25,12 +25,12 @@ MUTATIONS = (
         "A member that acknowledged a version is taken to have let go of what it lost later.",
         (
             Edit(
-                "machine.ring_handoff:Handoff.acknowledge",
+                "machine.rings.handoff:Handoff.acknowledge",
                 "replace(known, released=version)",
                 "replace(known, released=known.lost)",
             ),
             Edit(
-                "machine.ring_handoff:Handoff.acknowledge",
+                "machine.rings.handoff:Handoff.acknowledge",
                 "not known.waited_for or version <= known.released",
                 "not known.waited_for",
             ),
@@ -43,7 +43,7 @@ MUTATIONS = (
         "A new owner of a key gets the token of the one before.",
         (
             Edit(
-                "machine.ring_handoff:_taken",
+                "machine.rings.handoff:_taken",
                 "return Part(part.last, owner, version, former, lost)",
                 "return Part(part.last, owner, part.since, former, lost)",
             ),

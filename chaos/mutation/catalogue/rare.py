@@ -48,7 +48,7 @@ MUTATIONS = (
         "However many commands have no outcome yet, another one is taken.",
         (
             Edit(
-                "server.submissions:Submissions._check_room",
+                "server.gateway.pending_commands:Submissions._check_room",
                 "is_full or span >= WINDOW",
                 "span >= WINDOW",
             ),
@@ -61,7 +61,7 @@ MUTATIONS = (
         "Requests are numbered beyond what the machine keeps answers for.",
         (
             Edit(
-                "server.submissions:Submissions._check_room",
+                "server.gateway.pending_commands:Submissions._check_room",
                 "is_full or span >= WINDOW",
                 "is_full",
             ),
@@ -75,7 +75,7 @@ MUTATIONS = (
         "However many proposals wait for their turn, another one is taken.",
         (
             Edit(
-                "consensus.proposals:ProposalQueue.put",
+                "consensus.raft.pending:ProposalQueue.put",
                 "if len(queue) >= self._limit or size",
                 "if size",
             ),
@@ -88,7 +88,7 @@ MUTATIONS = (
         "However many acquires wait at a node, another one is taken.",
         (
             Edit(
-                "server.waits:AcquireWaits.is_full",
+                "server.gateway.waiters:AcquireWaits.is_full",
                 "return len(self._waits) >= self._limit",
                 "return False",
             ),
@@ -101,7 +101,7 @@ MUTATIONS = (
         "However many reads wait at a node, another one is taken.",
         (
             Edit(
-                "server.reading:Reading.linearizable",
+                "server.gateway.read_batcher:Reading.linearizable",
                 "if pace.is_full(load):",
                 "if False:",
             ),
@@ -114,7 +114,7 @@ MUTATIONS = (
         "Who hangs up while an acquire waits is granted the lock when the turn comes.",
         (
             Edit(
-                "server.waits:AcquireWaits._give_up",
+                "server.gateway.waiters:AcquireWaits._give_up",
                 "wait.abandoned = True\n",
                 "wait.abandoned = False\n    return\n",
             ),
@@ -127,7 +127,7 @@ MUTATIONS = (
         "The place in the queue of who hung up is not given back.",
         (
             Edit(
-                "server.waits:AcquireWaits.finish",
+                "server.gateway.waiters:AcquireWaits.finish",
                 "self.give_back(wait, ended)",
                 "pass",
             ),
@@ -140,7 +140,7 @@ MUTATIONS = (
         "A snapshot took the place of entries, and nobody looks for the waits that ended in them.",
         (
             Edit(
-                "server.gateway:Gateway.resync",
+                "server.gateway.gateway:Gateway.resync",
                 "self.acquires.look_up(self._node.applied)",
                 "pass",
             ),
@@ -154,7 +154,7 @@ MUTATIONS = (
         "The first piece of a snapshot is taken for the whole file.",
         (
             Edit(
-                "consensus.shipping:SnapshotReceiver.chunk",
+                "consensus.raft.snapshot_transfer:SnapshotReceiver.chunk",
                 "last = self._expected >= marker.size",
                 "last = True",
             ),
@@ -167,7 +167,7 @@ MUTATIONS = (
         "A ring that is made again begins at version 1.",
         (
             Edit(
-                "machine.rings:Rings._make",
+                "machine.rings.rings:Rings._make",
                 'self._ledger.counters.get("ring", 0) + 1',
                 "1",
             ),
@@ -181,7 +181,7 @@ MUTATIONS = (
         "A change of a ring's settings makes a version and changes nothing.",
         (
             Edit(
-                "machine.rings:Rings.put",
+                "machine.rings.rings:Rings.put",
                 "self._next(name, Ring(settings, ",
                 "self._next(name, Ring(ring.settings, ",
             ),
@@ -195,7 +195,7 @@ MUTATIONS = (
         "A commit is forgotten while a participant has not acknowledged it.",
         (
             Edit(
-                "machine.transactions:Transactions._decided",
+                "machine.transactions.transactions:Transactions._decided",
                 'forget = decision == "abort" or finished',
                 "forget = True",
             ),
@@ -208,7 +208,7 @@ MUTATIONS = (
         "A read that is to see a certain revision does not wait for it.",
         (
             Edit(
-                "server.gateway:Gateway.read",
+                "server.gateway.gateway:Gateway.read",
                 "if min_revision:",
                 "if False:",
             ),
@@ -221,7 +221,7 @@ MUTATIONS = (
         "What a node has, however old, is shown under the next revision.",
         (
             Edit(
-                "server.reading:Reading.stale",
+                "server.gateway.read_batcher:Reading.stale",
                 "revision = self._reader.applied",
                 "revision = self._reader.applied + 1",
             ),

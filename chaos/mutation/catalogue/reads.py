@@ -11,7 +11,7 @@ MUTATIONS = (
         "A leader answers reads without asking whether it still leads.",
         (
             Edit(
-                "consensus.reads:ReadRounds.serve",
+                "consensus.raft.reads:ReadRounds.serve",
                 "if not has_quorum([*heard, me]):",
                 "if False:",
             ),
@@ -25,7 +25,7 @@ MUTATIONS = (
         "A new leader answers reads before an entry of its own term is committed.",
         (
             Edit(
-                "consensus.replicating:Replicating.send_appends",
+                "consensus.raft.replication:Replicating.send_appends",
                 "self.reads.fresh and self.own_first is not None and self.commit >= self.own_first",
                 "self.reads.fresh",
             ),
@@ -39,7 +39,7 @@ MUTATIONS = (
         "A follower answers reads by what it has.",
         (
             Edit(
-                "consensus.serving:Serving.read",
+                "consensus.raft.proposals:Serving.read",
                 "self._asked_reads.add(self._when_applied(done))",
                 "done(self.applied)",
             ),
@@ -52,7 +52,7 @@ MUTATIONS = (
         "A read is answered when its index is known, whether or not it is applied here.",
         (
             Edit(
-                "consensus.serving:Serving._when_applied",
+                "consensus.raft.proposals:Serving._when_applied",
                 "if index is None or index <= self.applied:",
                 "if True:",
             ),
@@ -66,7 +66,7 @@ MUTATIONS = (
         "The gateway reads what is here, as if a stale read had been asked for.",
         (
             Edit(
-                "server.gateway:Gateway.read",
+                "server.gateway.gateway:Gateway.read",
                 "    if stale:",
                 "    if True:",
             ),
@@ -79,12 +79,12 @@ MUTATIONS = (
         "A read that comes while a barrier is asked for is answered with it.",
         (
             Edit(
-                "server.reading:Reading._pass",
+                "server.gateway.read_batcher:Reading._pass",
                 "batch, self._batch = self._batch, None",
                 "batch = self._batch",
             ),
             Edit(
-                "server.reading:Reading._ask",
+                "server.gateway.read_batcher:Reading._ask",
                 "    def done(index: int | None) -> None:\n",
                 "    def done(index: int | None) -> None:\n"
                 "        if self._batch is batch:\n"
@@ -100,7 +100,7 @@ MUTATIONS = (
         "An acquire is refused by what is here, without asking whether it is still so.",
         (
             Edit(
-                "server.waits:AcquireWaits.begin",
+                "server.gateway.waiters:AcquireWaits.begin",
                 "self._check(lambda revision: self._confirm(wait, revision))",
                 "self._confirm(wait, self._machine.applied)",
             ),

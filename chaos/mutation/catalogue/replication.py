@@ -9,7 +9,7 @@ MUTATIONS = (
         "acknowledge-before-sync",
         "replication",
         "Votes and acknowledgements leave before what they rest on is durable.",
-        (Edit("consensus.core:Core.send_durable", "self.needs <= self.log.synced", "True"),),
+        (Edit("consensus.raft.core:Core.send_durable", "self.needs <= self.log.synced", "True"),),
         focus=POWER,
     ),
     Mutation(
@@ -18,7 +18,7 @@ MUTATIONS = (
         "The leader counts its own copy as soon as it has written it.",
         (
             Edit(
-                "consensus.replicating:Replicating.count_copies",
+                "consensus.raft.replication:Replicating.count_copies",
                 "self.log.synced_index",
                 "self.last().index",
             ),
@@ -29,7 +29,7 @@ MUTATIONS = (
         "refusal-counted",
         "replication",
         "An append that was refused counts as one that was acknowledged.",
-        (Edit("consensus.replication:next_after_answer", "if ok:", "if True:"),),
+        (Edit("consensus.rules.replication:next_after_answer", "if ok:", "if True:"),),
         focus=CUTS,
     ),
     Mutation(
@@ -38,7 +38,7 @@ MUTATIONS = (
         "A follower takes the entries of a leader whose term is over.",
         (
             Edit(
-                "consensus.electing:Electing.heed_leader",
+                "consensus.raft.elections:Electing.heed_leader",
                 "if term < self.term:",
                 "if self.role == LEADER and term < self.term:",
             ),
@@ -52,13 +52,13 @@ MUTATIONS = (
         "A leader commits entries of an older term by counting copies.",
         (
             Edit(
-                "consensus.replication:committed_index",
+                "consensus.rules.replication:committed_index",
                 "index > commit and term_at(index) == term",
                 "index > commit",
             ),
             # One entry each: else the first entry of the leader's own travels with the older ones.
             Edit(
-                "consensus.replicating:Replicating._send_entries",
+                "consensus.raft.replication:Replicating._send_entries",
                 "if batch and size > self.settings.batch:",
                 "if batch:",
             ),
@@ -72,7 +72,7 @@ MUTATIONS = (
         "An entry is committed as soon as one voter has it.",
         (
             Edit(
-                "consensus.replication:committed_index",
+                "consensus.rules.replication:committed_index",
                 "ranked[len(voters) // 2]",
                 "ranked[0]",
             ),
@@ -85,7 +85,7 @@ MUTATIONS = (
         "An append cuts the log also where it holds what the log holds.",
         (
             Edit(
-                "consensus.replication:plan_append",
+                "consensus.rules.replication:plan_append",
                 "if term_at(index) != term:",
                 "if index > commit:",
             ),
@@ -99,7 +99,7 @@ MUTATIONS = (
         "A follower acknowledges one entry more than it has.",
         (
             Edit(
-                "consensus.replicating:Replicating.on_append",
+                "consensus.raft.replication:Replicating.on_append",
                 "self.answer(node, m.round, ok=plan.ok, index=plan.index, carried",
                 "self.answer(node, m.round, ok=plan.ok, index=plan.index + plan.ok, carried",
             ),
@@ -112,7 +112,7 @@ MUTATIONS = (
         "A follower appends behind an entry that is not the leader's.",
         (
             Edit(
-                "consensus.replication:plan_append",
+                "consensus.rules.replication:plan_append",
                 "elif term_at(prev_index) != prev_term:",
                 "elif False:",
             ),
@@ -126,12 +126,12 @@ MUTATIONS = (
         "A follower commits as much as the leader has, also where its own log goes another way.",
         (
             Edit(
-                "consensus.replicating:Replicating.on_append",
+                "consensus.raft.replication:Replicating.on_append",
                 "self._learn_commit(min(m.commit, plan.index))",
                 "self._learn_commit(min(m.commit, self.last().index))",
             ),
             Edit(
-                "consensus.replicating:Replicating.on_append",
+                "consensus.raft.replication:Replicating.on_append",
                 "    if plan.ok:\n        if self._matched",
                 "    if not plan.ok:\n"
                 "        self._learn_commit(min(m.commit, self.last().index))\n"
@@ -147,7 +147,7 @@ MUTATIONS = (
         "A leader applies what it has appended, before anybody else has it.",
         (
             Edit(
-                "consensus.serving:Serving.apply_committed",
+                "consensus.raft.proposals:Serving.apply_committed",
                 "while self.applied < self.commit and",
                 "while self.applied < (self.last().index if self.role == LEADER else self.commit)"
                 " and",
@@ -161,7 +161,7 @@ MUTATIONS = (
         "One entry of fifty is passed over, on every member alike.",
         (
             Edit(
-                "consensus.serving:Serving.apply_committed",
+                "consensus.raft.proposals:Serving.apply_committed",
                 "index = self.applied + 1\n",
                 "index = self.applied + 1\n"
                 "        if index % 50 == 0:\n"
@@ -176,12 +176,12 @@ MUTATIONS = (
         "A caller is told that its entry was applied when another took its place.",
         (
             Edit(
-                "consensus.proposals:WaitingCallers.applied",
+                "consensus.raft.pending:WaitingCallers.applied",
                 "outcome if caller.term == term else refused(NO_LEADER)",
                 "outcome",
             ),
             Edit(
-                "consensus.proposals:WaitingCallers.cut",
+                "consensus.raft.pending:WaitingCallers.cut",
                 "cut = sorted(known for known in self._by_index if known >= index)",
                 "cut: list[int] = []",
             ),
@@ -195,7 +195,7 @@ MUTATIONS = (
         "A caller whose entry was replaced here is told that it is executed nowhere.",
         (
             Edit(
-                "consensus.proposals:WaitingCallers.cut",
+                "consensus.raft.pending:WaitingCallers.cut",
                 'unknown("another leader\'s log replaced the entry here")',
                 "refused(NO_LEADER)",
             ),

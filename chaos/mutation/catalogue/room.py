@@ -25,7 +25,7 @@ MUTATIONS = (
         "A leader whose disk is full appends what clients ask for.",
         (
             Edit(
-                "consensus.replicating:Replicating.has_room",
+                "consensus.raft.replication:Replicating.has_room",
                 "return not self.log.full and is_quorum(self.voters - full, self.voters)",
                 "return True",
             ),
@@ -39,7 +39,7 @@ MUTATIONS = (
         "A leader appends what clients ask for while the disks of most followers are full.",
         (
             Edit(
-                "consensus.replicating:Replicating.has_room",
+                "consensus.raft.replication:Replicating.has_room",
                 "return not self.log.full and is_quorum(self.voters - full, self.voters)",
                 "return not self.log.full",
             ),
@@ -53,7 +53,7 @@ MUTATIONS = (
         "A leader whose disk is full goes on to lead, though others have room.",
         (
             Edit(
-                "consensus.raft:Raft._hand_over_for_room",
+                "consensus.raft.raft:Raft._hand_over_for_room",
                 "for node in self.peers():",
                 "for node in ():",
             ),

@@ -11,7 +11,7 @@ MUTATIONS = (
         "The journal writes, and never syncs.",
         (
             Edit(
-                "consensus.stream:_write",
+                "consensus.storage.writer:_write",
                 "    file.write_durable(batch.offset, data)",
                 "    file.seek(batch.offset)\n        file.write(data)",
             ),
@@ -24,7 +24,7 @@ MUTATIONS = (
         "A member whose sync failed goes on as if it had not.",
         (
             Edit(
-                "consensus.stream:Stream.taken",
+                "consensus.storage.writer:Stream.taken",
                 "if error is not None:\n        raise error",
                 "pass",
             ),
@@ -38,7 +38,7 @@ MUTATIONS = (
         "A record whose checksum is wrong is taken for what was written.",
         (
             Edit(
-                "consensus.records:decode",
+                "consensus.storage.records:decode",
                 "if crc32(payload, crc32(BOUND.pack(offset, length, kind), start)) != crc:",
                 "if False:",
             ),
@@ -52,11 +52,11 @@ MUTATIONS = (
         "Each start of a member has the number of the one before, so request ids come again.",
         (
             Edit(
-                "consensus.journal:Journal._restart",
+                "consensus.storage.journal:Journal._restart",
                 "records.number(contents.boot + 1)",
                 "records.number(contents.boot)",
             ),
-            Edit("consensus.journal:Journal._restart", "contents.boot += 1", "pass"),
+            Edit("consensus.storage.journal:Journal._restart", "contents.boot += 1", "pass"),
         ),
         focus=KILLS,
     ),
@@ -66,7 +66,7 @@ MUTATIONS = (
         "A member that starts with a snapshot drops the entries behind it.",
         (
             Edit(
-                "consensus.journal:Journal._restart",
+                "consensus.storage.journal:Journal._restart",
                 "if marker is not None and not contents.holds(marker.index, marker.term):",
                 "if marker is not None:\n        contents.commit = marker.index",
             ),
@@ -79,7 +79,7 @@ MUTATIONS = (
         "A follower that marks its own snapshot drops what it acknowledged and has not committed.",
         (
             Edit(
-                "consensus.packing:Packing.care_for_snapshots",
+                "consensus.raft.snapshotter:Packing.care_for_snapshots",
                 "        self._marked = None\n",
                 "        self._marked = None\n"
                 "        if self.role != LEADER:\n"
@@ -95,7 +95,7 @@ MUTATIONS = (
         "A snapshot says that it holds one entry more than it does.",
         (
             Edit(
-                "consensus.packing:Packing.take_snapshot",
+                "consensus.raft.snapshotter:Packing.take_snapshot",
                 "        index=self.applied,",
                 "        index=min(self.applied + 1, self.last().index),",
             ),
@@ -109,7 +109,7 @@ MUTATIONS = (
         "A member installs a snapshot and keeps the members that it knew before.",
         (
             Edit(
-                "consensus.packing:Packing._install",
+                "consensus.raft.snapshotter:Packing._install",
                 "    self.restore_history(marker.index, meta.configuration, keep=keep)\n",
                 "",
             ),
@@ -124,7 +124,7 @@ MUTATIONS = (
         "A member installs a snapshot and keeps the state that it had.",
         (
             Edit(
-                "consensus.packing:Packing._install",
+                "consensus.raft.snapshotter:Packing._install",
                 "chain(self._leaving or (), self.machine.become(prepared))",
                 "self._leaving",
             ),
@@ -137,8 +137,8 @@ MUTATIONS = (
         "snapshots",
         "A snapshot is marked in the journal before the file is durable.",
         (
-            Edit("consensus.snapshots:Snapshots.write", "        file.sync()\n", ""),
-            Edit("consensus.snapshots:Snapshots.finish", "    incoming.file.sync()\n", ""),
+            Edit("consensus.storage.snapshots:Snapshots.write", "        file.sync()\n", ""),
+            Edit("consensus.storage.snapshots:Snapshots.finish", "    incoming.file.sync()\n", ""),
         ),
         within=20,
         focus=SNAPSHOTS,
@@ -149,7 +149,7 @@ MUTATIONS = (
         "A snapshot is marked in the journal before its name is durable.",
         (
             Edit(
-                "consensus.snapshots:Snapshots._publish",
+                "consensus.storage.snapshots:Snapshots._publish",
                 "    self._disk.sync_dir(self._folder)\n",
                 "",
             ),
@@ -163,22 +163,22 @@ MUTATIONS = (
         "A damaged snapshot is taken for what was written.",
         (
             Edit(
-                "consensus.snapshot_file:Reader._piece",
+                "consensus.storage.snapshot_file:Reader._piece",
                 "if _piece_crc(at, data) != crc:",
                 "if False:",
             ),
             Edit(
-                "consensus.snapshot_file:Reader.chunks",
+                "consensus.storage.snapshot_file:Reader.chunks",
                 "if (second, size, crc) != (count, self.offset, crc_before):",
                 "if False:",
             ),
             Edit(
-                "consensus.snapshots:_verified",
+                "consensus.storage.snapshots:_verified",
                 "if (reader.offset, reader.crc) != (marker.size, marker.crc):",
                 "if False:",
             ),
             Edit(
-                "machine.snapshot:_frames",
+                "machine.store.snapshot:_frames",
                 "if crc32(body) != int.from_bytes(buffer[start + 4 : start + 8]):",
                 "if False:",
             ),

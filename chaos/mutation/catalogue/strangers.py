@@ -19,7 +19,7 @@ MUTATIONS = (
         "Whoever says hello as a member is taken for it.",
         (
             Edit(
-                "consensus.handshake:Handshake._check_proof",
+                "consensus.transport.handshake:Handshake._check_proof",
                 "if not hmac.compare_digest(self._proof(role), proof):",
                 "if False:",
             ),
@@ -32,7 +32,7 @@ MUTATIONS = (
         "Callers are challenged with the same number each time, so that a record of one will do.",
         (
             Edit(
-                "consensus.handshake:Handshake.__init__",
+                "consensus.transport.handshake:Handshake.__init__",
                 "self._nonce = nonce(_NONCE)",
                 "self._nonce = bytes(_NONCE)",
             ),

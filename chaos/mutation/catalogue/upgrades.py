@@ -18,7 +18,7 @@ MUTATIONS = (
         breaks="The leader appends what only some members know.",
         changes=(
             Edit(
-                "consensus.serving:Serving._append_asked",
+                "consensus.raft.proposals:Serving._append_asked",
                 "not self._is_known(proposal.payload)",
                 "False",
             ),
@@ -32,7 +32,7 @@ MUTATIONS = (
         breaks="The level rises to what all members know but one.",
         changes=(
             Edit(
-                "consensus.raft:Raft._raise_level",
+                "consensus.raft.raft:Raft._raise_level",
                 "common_level([features.known, *(link.level for link in links if link)])",
                 "sorted([features.known, *(link.level for link in links if link)])[1]",
             ),
@@ -46,7 +46,11 @@ MUTATIONS = (
         room="feature levels",
         breaks="The level rises though a member is not there to say what it knows.",
         changes=(
-            Edit("consensus.raft:Raft._raise_level", "len(links) < len(self.others)", "not links"),
+            Edit(
+                "consensus.raft.raft:Raft._raise_level",
+                "len(links) < len(self.others)",
+                "not links",
+            ),
         ),
         base="upgrade",
         focus=_UPGRADES,
@@ -57,7 +61,7 @@ MUTATIONS = (
         breaks="A member that takes a snapshot forgets to what the level had risen.",
         changes=(
             Edit(
-                "machine.state:Machine._load",
+                "machine.machine:Machine._load",
                 "ledger.counters.update(head.counters)",
                 'ledger.counters.update({**head.counters, "level": 1})',
             ),

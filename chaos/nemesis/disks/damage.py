@@ -10,10 +10,10 @@ from pathlib import Path
 
 from chaos.nemesis.fault import CannotInject, Site
 from chaos.nemesis.faulty_nodes import FaultyFault, add_flags
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.edges import RealDisk
-from raftcoord.consensus.recovery import recover
-from raftcoord.consensus.segments import Header
+from raftcoord.consensus.environment import RealDisk
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.recovery import recover
+from raftcoord.consensus.storage.segments import Header
 
 SNAPSHOT_EVERY = 256 << 10
 """Bytes of log behind which a snapshot is taken, where one is wanted soon."""

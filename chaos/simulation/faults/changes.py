@@ -14,13 +14,13 @@ from chaos.simulation.faults.act import Act, Catalogue
 from chaos.simulation.faults.links import cut
 from chaos.simulation.faults.losses import may_leave
 from chaos.simulation.faults.processes import strike
-from raftcoord.consensus.core import LEADER
-from raftcoord.consensus.membership import Member
+from raftcoord.consensus.raft.core import LEADER
+from raftcoord.consensus.rules.membership import Member
 
 if TYPE_CHECKING:
-    from raftcoord.consensus.membership import Configuration
     from raftcoord.consensus.node import Node
-    from raftcoord.consensus.proposals import Outcome
+    from raftcoord.consensus.raft.pending import Outcome
+    from raftcoord.consensus.rules.membership import Configuration
 
 FAULTS = Catalogue()
 

@@ -8,8 +8,8 @@ from chaos.simulation.disk import SimDisk
 from chaos.simulation.faults.act import Act, Catalogue
 from chaos.simulation.faults.losses import may_lose, restart_damaged
 from chaos.simulation.faults.processes import come_back
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.records import Kind
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
 
 FAULTS = Catalogue()
 

@@ -10,9 +10,9 @@ from typing import Any
 from chaos.simulation.faults.act import Act, Catalogue
 from chaos.simulation.faults.strangers import HOST
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.core import REGULAR
-from raftcoord.consensus.frames import FrameWriter
-from raftcoord.consensus.handshake import Hello, Identity
+from raftcoord.consensus.raft.core import REGULAR
+from raftcoord.consensus.transport.frames import FrameWriter
+from raftcoord.consensus.transport.handshake import Hello, Identity
 
 FAULTS = Catalogue()
 

@@ -14,7 +14,7 @@ from chaos.simulation.faults.processes import come_back
 if TYPE_CHECKING:
     from chaos.simulation.members import Member
     from chaos.simulation.world import World
-    from raftcoord.consensus.journal import Journal
+    from raftcoord.consensus.storage.journal import Journal
 
 
 def may_lose(world: World, victim: str) -> bool:

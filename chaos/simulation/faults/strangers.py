@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 from chaos.simulation.faults.act import Act, Catalogue
-from raftcoord.consensus.handshake import Hello, Identity
+from raftcoord.consensus.transport.handshake import Hello, Identity
 
 FAULTS = Catalogue()
 

@@ -12,8 +12,8 @@ from chaos.simulation.faults.damage import JOURNAL, Spot
 from chaos.simulation.faults.links import cut
 from chaos.simulation.faults.losses import may_lose, restart_damaged
 from chaos.simulation.faults.processes import come_back
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.records import Kind
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
 
 FAULTS = Catalogue()
 

@@ -39,7 +39,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import Event
-from raftcoord.machine.state import Applied, Machine
+from raftcoord.machine.machine import Applied, Machine
 
 SAFETY = "state machine safety"
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.clock import MAX_STEP
-from raftcoord.consensus.core import HEADER, REGULAR
+from raftcoord.consensus.raft.core import HEADER, REGULAR
+from raftcoord.consensus.rules.clock import MAX_STEP
 
 LEASES = "leases"
 RATE_ERROR = 0.01

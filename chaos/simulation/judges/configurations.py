@@ -14,9 +14,9 @@ from chaos.simulation.judges.logs import Logs
 from chaos.simulation.judges.membership import voters_of
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.core import CONFIGURATION
-from raftcoord.consensus.membership import Configuration, decode_configuration
-from raftcoord.consensus.snapshot_file import Reader
+from raftcoord.consensus.raft.core import CONFIGURATION
+from raftcoord.consensus.rules.membership import Configuration, decode_configuration
+from raftcoord.consensus.storage.snapshot_file import Reader
 from raftcoord.errors import DataDamaged
 
 SAFETY = "state machine safety"

@@ -25,7 +25,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
 from raftcoord.machine.events import Request
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
 
 ONCE = "applied once"
 _ENDING = (Granted, AllGranted, Refreshed)

@@ -16,7 +16,7 @@ from chaos.simulation.builds import NEW
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import RaiseLevel, decode, level_of
-from raftcoord.consensus.core import HEADER, LEADER, REGULAR
+from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
 
 SAFETY = "feature levels"
 TOO_OLD = "upgrade this node"

@@ -12,9 +12,9 @@ from zlib import crc32
 from chaos.simulation.judges.chronicle import Chronicle
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.contents import PLACEHOLDER
-from raftcoord.consensus.core import CONFIGURATION, HEADER
-from raftcoord.consensus.membership import Configuration, decode_configuration
+from raftcoord.consensus.raft.core import CONFIGURATION, HEADER
+from raftcoord.consensus.rules.membership import Configuration, decode_configuration
+from raftcoord.consensus.storage.contents import PLACEHOLDER
 
 APPEND_ONLY = "leader append-only"
 MATCHING = "log matching"

@@ -12,9 +12,9 @@ from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcquireCancelled, Batch, CancelAcquire, Reply, decode
 from raftcoord.errors import RaftcoordError, Stale, WaitCancelled
-from raftcoord.machine.answers import CHANGING
 from raftcoord.machine.events import Request
-from raftcoord.machine.state import Applied
+from raftcoord.machine.machine import Applied
+from raftcoord.machine.requests.dedup import CHANGING
 
 Key = tuple[str, int, int]
 """A request's: gateway, boot, number."""

@@ -1,7 +1,7 @@
 """What a power cut right now would leave of one member's journal, at the worst: nothing unsynced.
 
 The journal's files are read as they lie on the simulated platter, each record once, as it becomes
-durable; a new process reads them anew. The format is the product's (`raftcoord.consensus.records`),
+durable; a new process reads them anew. The format is the product's (`raftcoord.consensus.storage.records`),
 the reading is not: what the product believes to be durable is not asked.
 """
 
@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Any, cast
 
 from chaos.simulation.violation import Violation
-from raftcoord.consensus import records, segments
-from raftcoord.consensus.records import Kind
-from raftcoord.consensus.segments import Header
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
+from raftcoord.consensus.storage.segments import Header
 
 _SYNCED = b"\x0esynced\xf1"
 _HEAD = records.HEAD.size

@@ -13,7 +13,7 @@ from typing import Any
 from chaos.simulation.judges.logs import Logs
 from chaos.simulation.judges.platter import Platter
 from chaos.simulation.observer import Observer
-from raftcoord.consensus.membership import Configuration
+from raftcoord.consensus.rules.membership import Configuration
 
 FORMER = 4
 """Processes of a member whose platters are remembered."""

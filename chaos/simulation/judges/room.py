@@ -12,8 +12,8 @@ from typing import Any
 from chaos.simulation.judges.calm import is_reachable
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.core import HEADER, LEADER, REGULAR
-from raftcoord.consensus.peers import peer_node
+from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
+from raftcoord.consensus.transport.peers import peer_node
 
 BOUNDS = "bounds"
 LIVENESS = "liveness"

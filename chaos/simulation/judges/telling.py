@@ -13,7 +13,7 @@ from chaos.simulation.judges.decisions import DECISIONS, Decisions
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcknowledgeTransaction, BeginTransaction, TransactionAnswer
-from raftcoord.consensus.core import LEADER
+from raftcoord.consensus.raft.core import LEADER
 
 LATE = 4_500
 """Milliseconds: 3,000 for which a receiver hangs, 1,000 for which what failed is gathered."""

@@ -16,9 +16,9 @@ from chaos.simulation.judges.calm import is_reachable
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.machine.events import Request
-from raftcoord.machine.locks import holder_of
-from raftcoord.machine.queue import Holder
-from raftcoord.machine.state import Applied, Machine
+from raftcoord.machine.locks.locks import holder_of
+from raftcoord.machine.locks.queue import Holder
+from raftcoord.machine.machine import Applied, Machine
 
 ANSWERS = "answers"
 HEARD = 2.0

@@ -2,7 +2,7 @@
 
 import { has, t } from "./texts.js";
 
-/** Sentences of the node, as `raftcoord/server/health.py` makes them; the names in their order. */
+/** Sentences of the node, as `raftcoord/server/operations/health.py` makes them; the names in their order. */
 const SENTENCES = [
   ["no-member", /^(.+) is no member of the cluster, as far as it knows$/],
   [

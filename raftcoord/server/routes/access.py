@@ -17,13 +17,16 @@ from raftcoord.commands.access import (
     Rule,
 )
 from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
-from raftcoord.machine.access import IdentityView, RoleView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.auth import Credential, new_credential
-from raftcoord.server.calls import Body, Call
-from raftcoord.server.conditions import Condition
-from raftcoord.server.front import (
+from raftcoord.machine.access.access import IdentityView, RoleView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.auth import Credential, new_credential
+from raftcoord.server.api.conditions import Condition
+from raftcoord.server.api.problems import problem
+from raftcoord.server.api.request import Body, Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     KEY,
     PAGES,
     READ,
@@ -33,8 +36,6 @@ from raftcoord.server.front import (
     settled,
     submit,
 )
-from raftcoord.server.problems import problem
-from raftcoord.server.router import Route
 from raftcoord.server.routes.sessions import NOTHING
 
 

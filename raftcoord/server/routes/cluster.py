@@ -4,13 +4,14 @@ from msgspec import Struct
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Body, Call
-from raftcoord.server.front import KEY, Front
-from raftcoord.server.health import is_cut_off, problems_of
-from raftcoord.server.members import Members, members_of
-from raftcoord.server.router import Handler, Route
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.context import KEY, Front
+from raftcoord.server.operations.health import is_cut_off, problems_of
+from raftcoord.server.operations.members import Members, members_of
 
 
 class _Transfer(Struct, forbid_unknown_fields=True, gc=False):

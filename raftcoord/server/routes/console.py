@@ -9,15 +9,15 @@ from typing import Final
 
 from raftcoord import __version__
 from raftcoord.errors import NotFound
-from raftcoord.server import shapes
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.conditions import is_known
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.conditions import is_known
+from raftcoord.server.api.media import accepts_html
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
 from raftcoord.server.console import FILES, File
-from raftcoord.server.front import Front
-from raftcoord.server.media import accepts_html
-from raftcoord.server.members import members_of
-from raftcoord.server.router import Route
+from raftcoord.server.context import Front
+from raftcoord.server.operations.members import members_of
 
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'{};"

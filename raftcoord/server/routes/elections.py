@@ -21,11 +21,13 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.elections import LOCK, candidacy
 from raftcoord.errors import Malformed
-from raftcoord.machine.elections import ElectionView, TermView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.front import (
+from raftcoord.machine.locks.elections import ElectionView, TermView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     MAX_REVISION,
     PAGES,
     READ,
@@ -38,7 +40,6 @@ from raftcoord.server.front import (
     settled,
     submit,
 )
-from raftcoord.server.router import Route
 
 _TTL = "seconds, 0.001 to 86400"
 _VALUE = "a JSON value of at most 4096 bytes"

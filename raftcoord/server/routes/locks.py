@@ -21,12 +21,14 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.machine.grants import HolderView
-from raftcoord.machine.locks import LockView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.front import (
+from raftcoord.machine.locks.grants import HolderView
+from raftcoord.machine.locks.locks import LockView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.context import (
     MAX_REVISION,
     PAGES,
     READ,
@@ -38,7 +40,6 @@ from raftcoord.server.front import (
     settled,
     submit,
 )
-from raftcoord.server.router import Handler, Route
 
 _B = TypeVar("_B")
 

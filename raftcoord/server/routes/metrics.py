@@ -2,11 +2,11 @@
 
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.front import Front
-from raftcoord.server.metrics import render
-from raftcoord.server.router import Route
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import Front
+from raftcoord.server.operations.metrics import render
 
 
 async def get_metrics(front: Front, call: Call) -> Answer:

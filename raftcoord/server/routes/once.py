@@ -7,11 +7,13 @@ from msgspec import Struct
 from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
 from raftcoord.commands.once import RETENTION
 from raftcoord.errors import SlotTaken
-from raftcoord.machine.once import SlotView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call
-from raftcoord.server.front import (
+from raftcoord.machine.locks.once import SlotView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     READ,
     Front,
     ago,
@@ -26,8 +28,7 @@ from raftcoord.server.front import (
     still_may,
     submit,
 )
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.router import Route
+from raftcoord.server.gateway.outcomes import Settled
 
 
 class _Claim(Struct, forbid_unknown_fields=True, gc=False):

@@ -6,13 +6,14 @@ from msgspec import Meta, Struct
 
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
-from raftcoord.machine.ring_records import Found
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.front import READ, Front, read
-from raftcoord.server.router import Route
-from raftcoord.server.slices import in_slices
+from raftcoord.machine.rings.records import Found
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.api.slices import in_slices
+from raftcoord.server.context import READ, Front, read
 
 LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25

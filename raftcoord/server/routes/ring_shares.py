@@ -2,14 +2,15 @@
 
 from collections import Counter
 
-from raftcoord.machine.ring_records import Plan
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Call, whole_number
-from raftcoord.server.front import MAX_REVISION, READ, Front, read
-from raftcoord.server.router import Route
+from raftcoord.machine.rings.records import Plan
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.api.slices import in_slices
+from raftcoord.server.context import MAX_REVISION, READ, Front, read
 from raftcoord.server.routes.ring_spans import SLICE
-from raftcoord.server.slices import in_slices
 
 AROUND = 720
 """Positions of the picture: two for each degree."""

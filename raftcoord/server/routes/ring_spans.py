@@ -8,13 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftcoord.errors import Malformed
-from raftcoord.machine.ring_records import Owned, Plan
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Call, whole_number
-from raftcoord.server.front import MAX_REVISION, PAGE, READ, Front, read
-from raftcoord.server.router import Route
-from raftcoord.server.slices import in_slices
+from raftcoord.machine.rings.records import Owned, Plan
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.api.slices import in_slices
+from raftcoord.server.context import MAX_REVISION, PAGE, READ, Front, read
 
 SLICE = 256
 """Ranges that are reckoned before others have their turn: half a millisecond."""

@@ -24,12 +24,15 @@ from raftcoord.errors import (
     UnknownRing,
     VersionConflict,
 )
-from raftcoord.machine.ring_records import MemberView, RingView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.conditions import Condition, entity_tag, is_excluded, is_known
-from raftcoord.server.front import (
+from raftcoord.machine.rings.records import MemberView, RingView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.conditions import Condition, entity_tag, is_excluded, is_known
+from raftcoord.server.api.problems import problem
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     MAX_REVISION,
     READ,
     Front,
@@ -41,9 +44,7 @@ from raftcoord.server.front import (
     settled,
     submit,
 )
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.problems import problem
-from raftcoord.server.router import Route
+from raftcoord.server.gateway.outcomes import Settled
 from raftcoord.server.routes import ring_lookups, ring_shares, ring_spans
 
 _Change = PutRing | JoinRing | LeaveRing | DeleteRing

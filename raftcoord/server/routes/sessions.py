@@ -17,10 +17,12 @@ from raftcoord.commands import (
 from raftcoord.commands.elections import LOCK
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.front import (
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     MAX_REVISION,
     READ,
     Front,
@@ -35,8 +37,7 @@ from raftcoord.server.front import (
     still_may,
     submit,
 )
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.router import Route
+from raftcoord.server.gateway.outcomes import Settled
 
 MAX_ID = MAX_REVISION
 

@@ -19,14 +19,15 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Body, Call
-from raftcoord.server.front import Front, replayed, seconds, submit
-from raftcoord.server.media import media_type
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.problems import problem
-from raftcoord.server.router import Route
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.media import media_type
+from raftcoord.server.api.problems import problem
+from raftcoord.server.api.request import Body, Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import Front, replayed, seconds, submit
+from raftcoord.server.gateway.outcomes import Settled
 
 ROLLBACK = "0"
 _FORM = "application/x-www-form-urlencoded"

@@ -1,10 +1,10 @@
 """/v1/snapshot: a backup of everything."""
 
 from raftcoord.errors import NotReady
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.front import Front
-from raftcoord.server.router import Route
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import Front
 
 
 async def get_snapshot(front: Front, call: Call) -> Answer:

@@ -2,12 +2,12 @@
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
-from raftcoord.server import shapes
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.front import Front
-from raftcoord.server.health import is_cut_off
-from raftcoord.server.router import Route
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import Front
+from raftcoord.server.operations.health import is_cut_off
 
 
 async def get_status(front: Front, call: Call) -> Answer:

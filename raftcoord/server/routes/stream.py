@@ -1,12 +1,12 @@
-"""/v1/stream: all other routes on one WebSocket (`server.stream` says how)."""
+"""/v1/stream: all other routes on one WebSocket (`server.http.stream` says how)."""
 
 from aiohttp.web import WebSocketResponse
 
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Call
-from raftcoord.server.front import Front
-from raftcoord.server.router import Route
+from raftcoord.server.api.request import Call
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import Front
 
 
 async def stream(front: Front, call: Call) -> Answer:

@@ -6,9 +6,9 @@ from msgspec import Struct
 
 from raftcoord.commands import BeginTransaction, Decide, Guard, Vote, bounds
 from raftcoord.errors import Forbidden, Malformed
-from raftcoord.server import fields
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body
 from raftcoord.server.callbacks.urls import AllowList, Unfit
-from raftcoord.server.calls import Body
 
 _GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
 

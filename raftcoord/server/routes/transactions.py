@@ -26,12 +26,14 @@ from raftcoord.errors import (
     TransactionDecided,
     UnknownTransaction,
 )
-from raftcoord.machine.rights import Need
-from raftcoord.machine.transaction_records import ParticipantView, TransactionView
-from raftcoord.server import fields, shapes
-from raftcoord.server.answers import Answer
-from raftcoord.server.calls import Body, Call, whole_number
-from raftcoord.server.front import (
+from raftcoord.machine.access.rights import Need
+from raftcoord.machine.transactions.records import ParticipantView, TransactionView
+from raftcoord.server.api import fields
+from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api.request import Body, Call, whole_number
+from raftcoord.server.api.response import Answer
+from raftcoord.server.api.router import Route
+from raftcoord.server.context import (
     MAX_REVISION,
     READ,
     Found,
@@ -43,8 +45,7 @@ from raftcoord.server.front import (
     settled,
     submit,
 )
-from raftcoord.server.outcomes import Settled
-from raftcoord.server.router import Route
+from raftcoord.server.gateway.outcomes import Settled
 from raftcoord.server.routes.sessions import NOTHING
 from raftcoord.server.routes.transaction_begin import BEGIN, command_of
 

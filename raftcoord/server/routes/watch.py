@@ -7,15 +7,15 @@ from aiohttp.web import BaseRequest
 
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import RevisionForgotten
-from raftcoord.server import fields
-from raftcoord.server.answers import NO_STORE, Answer
-from raftcoord.server.calls import Call, whole_number
-from raftcoord.server.event_stream import Message
-from raftcoord.server.front import MAX_REVISION, PAGE, Front
-from raftcoord.server.gateway import SUBMIT_TIMEOUT
-from raftcoord.server.router import Handler, Route
+from raftcoord.server.api import fields
+from raftcoord.server.api.event_stream import Message
+from raftcoord.server.api.request import Call, whole_number
+from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.context import MAX_REVISION, PAGE, Front
+from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
+from raftcoord.server.gateway.watches import Watch
 from raftcoord.server.routes import elections, locks, once, rings, sessions, transactions
-from raftcoord.server.watches import Watch
 
 HEARTBEAT = 15.0
 

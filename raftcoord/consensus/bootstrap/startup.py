@@ -1,0 +1,77 @@
+"""The data that a node starts with: what is there, or its first.
+
+The rule: a member that may have promised something never begins anew by itself.
+"""
+
+from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, stamp
+from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
+from raftcoord.consensus.settings import NodeSettings
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.consensus.storage.records import Entry
+from raftcoord.errors import DataMissing
+
+
+def require_data(settings: NodeSettings, edges: Edges) -> None:
+    """Raise DataMissing where the node is to go on with data that is not there."""
+    if settings.start == "normal" and not Journal.exists(edges, _path(settings)):
+        raise DataMissing(
+            f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
+            " back as a learner with `serve --join` (in the local cluster: `python3 -m cluster"
+            f" rejoin {settings.id}`); --init is for a new one",
+            path=settings.data,
+        )
+
+
+def open_journal(settings: NodeSettings, edges: Edges) -> Journal:
+    """The node's journal; its first, where it begins. The folder is this process's.
+
+    Raises DataMissing, and what `Journal.open` and `Journal.create` raise.
+    """
+    path = _path(settings)
+    require_data(settings, edges)  # once more: only now is the folder nobody else's
+    if not Journal.exists(edges, path):
+        if settings.start == "init" and edges.disk.exists(f"{settings.data}/snapshots"):
+            # That folder is made after the journal.
+            raise DataMissing(
+                f"{settings.data} had data, and its journal is gone: put it back; or move the"
+                f" folder away, and then bring {settings.id} back as a learner (serve --join),"
+                " or start a new cluster",
+                path=settings.data,
+            )
+        return _create(settings, edges)
+    return Journal.open(
+        edges,
+        path,
+        cluster=settings.cluster,
+        node=settings.id,
+        segment_bytes=settings.segment_bytes,
+    )
+
+
+def _create(settings: NodeSettings, edges: Edges) -> Journal:
+    base: list[Entry] = [(NO_OP, 0, 0)]
+    incarnation = 0
+    if settings.start == "init":
+        members = {
+            name: Member(address.peer, address.http)
+            for name, address in sorted(settings.members.items())
+        }
+        first = stamp(CONFIGURATION, 0, encode_configuration(Configuration(members)))
+        base.append((first, 1, 0))
+    else:
+        incarnation = int.from_bytes(edges.random_bytes(6), "big") + 1
+    return Journal.create(
+        edges,
+        _path(settings),
+        cluster=settings.cluster,
+        node=settings.id,
+        incarnation=incarnation,
+        base=base,
+        commit=base[-1][1],
+        segment_bytes=settings.segment_bytes,
+    )
+
+
+def _path(settings: NodeSettings) -> str:
+    return f"{settings.data}/journal"

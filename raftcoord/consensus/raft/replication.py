@@ -1,0 +1,463 @@
+"""The log from leader to followers: `replication` bound to the core.
+
+The leader sends before its own sync and counts itself only after it; a follower answers after
+the sync that covers what it acknowledges (finding 11). Several appends are under way at once;
+an answer never takes back what an earlier one acknowledged (1, 2).
+"""
+
+import logging
+from collections.abc import Iterable
+from itertools import takewhile
+
+from raftcoord.consensus import messages as msg
+from raftcoord.consensus.raft.core import LEADER, REGULAR
+from raftcoord.consensus.raft.deferral import DeferredAppends
+from raftcoord.consensus.raft.elections import Electing
+from raftcoord.consensus.raft.reads import ReadRounds
+from raftcoord.consensus.rules import replication
+from raftcoord.consensus.rules.digests import Digests
+from raftcoord.consensus.rules.elections import is_quorum
+from raftcoord.consensus.transport.peers import PeerNode, peer_node
+
+_log = logging.getLogger("raftcoord.consensus")
+
+
+class Replicating(Electing):
+    """Appends, acknowledgements, commits."""
+
+    ready_term: int = -1
+    """The last term in which this node had what its leader had committed when they met."""
+
+    def __init__(self, *args: object, **options: object) -> None:
+        self.reads = ReadRounds()
+        self.digests = Digests()
+        self.owed: dict[str, int] = {}
+        self.peer_full: dict[str, bool] = {}
+        self._in_flight: dict[str, int] = {}
+        self._echoed: dict[str, int] = {}
+        self._told: dict[str, int] = {}
+        self._probing: set[str] = set()
+        self._kept: dict[str, tuple[int, int]] = {}
+        self._matched = (0, 0, "")
+        self._seen: dict[str, tuple[int, int]] = {}
+        self.heard_time = (0, 0)
+        self._round = 0
+        self._recount = True
+        self.deferred_appends = DeferredAppends(0.0)
+        super().__init__(*args, **options)
+
+    def become_leader(self) -> None:
+        """Start with nothing known of the followers (Raft paper, §5.3)."""
+        for node in self.others:
+            self._note_position(node, self.match_index[node])
+        _, index, leader = self._matched
+        if leader:
+            self._note_position(peer_node(leader), index)
+        self.owed, self.peer_full, self._in_flight = {}, {}, {}
+        self._echoed, self._told, self._probing, self._kept = {}, {}, set(), {}
+        self._recount = True
+        self.deferred_appends = DeferredAppends(self.settings.deferral)
+        self.lead_from_here()
+        self.host.leader_changed()
+
+    def synced(self) -> None:
+        """The journal's sync moved on."""
+        # The own copy commits nothing before a follower has one, unless this is the only voter.
+        if self.role == LEADER:
+            acknowledged = max(self.match_index.values(), default=0) > self.commit
+            self._recount = self._recount or acknowledged or len(self.voters) == 1
+        else:
+            self.count_votes()
+        self.release()
+
+    # As a leader.
+
+    def count_copies(self) -> None:
+        """Commit what a majority of the voters holds durably (§5.3, §5.4.2)."""
+        if not self._recount:
+            return
+        self._recount = False
+        if self.commit == self.last_index():
+            return
+        durable = {node.id: index for node, index in self.match_index.items()}
+        if self.is_voter():
+            durable[self.me] = self.log.synced_index
+        commit = replication.committed_index(
+            match=durable,
+            voters=self.voters,
+            commit=self.commit,
+            term=self.term,
+            term_at=self.term_at,
+        )
+        if commit == self.commit:
+            return
+        self.set_commit(commit)
+        self.deferred_appends.committed(commit, self.match_index, self.next_index, self.now())
+        # A follower where a caller waits hears of it at once, not with the next beat (24).
+        for member, index in list(self.owed.items()):
+            if index <= commit:
+                del self.owed[member]
+                self.push_commit(peer_node(member), index)
+
+    def has_room(self) -> bool:
+        """Whether this node's disk, and those of a majority, take more entries."""
+        if True not in self.peer_full.values():
+            return not self.log.full
+        full = {member for member, is_full in self.peer_full.items() if is_full}
+        return not self.log.full and is_quorum(self.voters - full, self.voters)
+
+    def push_commit(self, node: PeerNode, index: int) -> None:
+        """Tell a follower that `index` is committed, unless it was told."""
+        if self._told.get(node.id, 0) < index and node in self.linked and node in self.next_index:
+            self._told[node.id] = self.commit
+            self.send(node, msg.Committed(term=self.term, commit=self.commit))
+
+    def hears_quorum(self) -> bool:
+        """Whether a majority answered within the longest election timeout (finding 18)."""
+        return is_quorum([*self.answering(), self.me], self.voters)
+
+    def answering(self) -> list[str]:
+        """The others who answered this leader within the longest election timeout."""
+        since = self.now() - self.settings.election_max
+        return [node.id for node, at in self.heard.items() if at > since]
+
+    def send_appends(self, *, beat: bool) -> None:
+        """Send each follower what it misses, as far as its window goes.
+
+        beat: a heartbeat is due. A read that waits for a round makes every follower one as well.
+        The next is due when all of them have heard nothing for so long: in busy times the entries
+        say that there is a leader, and up to where they are committed (Raft paper, §5.2).
+        """
+        reads = self.reads.fresh and self.own_first is not None and self.commit >= self.own_first
+        everybody = beat or reads
+        if everybody:
+            self._round += 1
+        if reads:
+            self.reads.begin(self._round, self.commit)
+            self._serve_reads()
+        last = self.last_index()
+        deferred = self.deferred_appends
+        if deferred.followers and self.now() >= deferred.until:
+            deferred.end_period(self.next_index)
+        if not everybody and not self.has_unsent(last):
+            return
+        told = 0
+        for node in self.peers():
+            if everybody or node not in deferred.followers:
+                told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
+        if beat or told == len(self.peers()):
+            self.beat_due = self.now() + self.settings.heartbeat
+
+    def has_unsent(self, last: int) -> bool:
+        """Return whether a follower that is not deferred was not sent all entries up to `last`."""
+        deferred = self.deferred_appends.followers
+        for node, following in self.next_index.items():
+            if following <= last and node not in deferred:
+                return True
+        return False
+
+    def _send_what_is_due(self, node: PeerNode, last: int, *, beat: bool, everybody: bool) -> bool:
+        """Whether the follower was sent an append. everybody: it is to hear something."""
+        following = self.next_index[node]
+        if following <= self._entries[0][1]:
+            if everybody:
+                self.send(
+                    node,
+                    msg.Heartbeat(term=self.term, round=self._round, time=self.leader_time()),
+                )
+            self.send_snapshot(node)
+            return False
+        full = self.peer_full.get(node.id, False)
+        if following <= last and (beat or not full):
+            # A follower whose disk is full is tried with each beat, not with each entry; one
+            # that refused, with one append until the logs match again.
+            careful = full or node.id in self._probing
+            self._send_entries(node, last, 1 if careful else self.settings.window)
+        if self.next_index[node] > following:
+            return True
+        if everybody:
+            self._send_append(node, [])
+        return everybody
+
+    def _send_entries(self, node: PeerNode, last: int, window: int) -> None:
+        first = self._entries[0][1]
+        while (
+            self.next_index[node] <= last
+            and self._in_flight.get(node.id, 0) < window
+            and self.net.takes_more(node)
+        ):
+            start = self.next_index[node] - first
+            batch: list[tuple[int, bytes]] = []
+            size = 0
+            for command, _, term in self._entries[start : start + 2048]:
+                size += len(command) + 16
+                if batch and size > self.settings.batch:
+                    break
+                batch.append((term, command))
+            self._send_append(node, batch)
+            self.next_index[node] += len(batch)
+            self._in_flight[node.id] = self._in_flight.get(node.id, 0) + 1
+
+    def _send_append(self, node: PeerNode, entries: list[tuple[int, bytes]]) -> None:
+        previous = self.entry_at(self.next_index[node] - 1)
+        if previous is None:
+            self.send(
+                node, msg.Heartbeat(term=self.term, round=self._round, time=self.leader_time())
+            )
+            return
+        self._told[node.id] = self.commit
+        append = msg.Append(
+            term=self.term,
+            round=self._round,
+            time=self.leader_time(),
+            commit=self.commit,
+            prev_index=previous[1],
+            prev_term=previous[2],
+            entries=entries,
+        )
+        self.send(node, append)
+
+    def leader_time(self) -> int:
+        """Cluster time in ms by this leader's clock; 0 before that has started."""
+        raise AssertionError
+
+    def send_snapshot(self, node: PeerNode) -> None:
+        """The follower misses what is no longer in the log."""
+        raise AssertionError
+
+    def restart_peer(self, node: PeerNode) -> None:
+        """What was under way to this follower is lost; begin behind what it acknowledged."""
+        self._in_flight[node.id] = 0
+        self.deferred_appends.exempt(node)
+        self._probing.discard(node.id)
+        self.digests.forget(node.id)
+        self._told.pop(node.id, None)
+        if node not in self.next_index:
+            return
+        match = self.match_index[node]
+        if match and not self.same_folder(node):
+            self._kept[node.id] = self._folder_of(node), match
+            self._note_position(node, match)
+            self.match_index[node] = match = 0
+        self.next_index[node] = match + 1 if match else self.last_index() + 1
+
+    def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
+        """Findings 1, 2, 5, 6: of this term, from this folder, never backwards."""
+        if m.term != self.term or self.role != LEADER or node not in self.next_index:
+            return
+        known = self.same_folder(node)
+        if known:
+            self.heard[node] = self.now()
+        self.peer_full[node.id] = m.full
+        self._echoed[node.id] = max(m.round, self._echoed.get(node.id, 0))
+        self._serve_reads()
+        if m.digest is not None:
+            self._compare_digests(node.id, *m.digest)
+        if m.idle and m.ok and node.id not in self.owed:
+            self.deferred_appends.allow(node)
+        else:
+            self.deferred_appends.exempt(node)
+        if not m.matched:
+            return
+        if m.ok:
+            self._probing.discard(node.id)
+        else:
+            self._probing.add(node.id)
+            if known and m.counts:
+                self._look_back(node, m.index)
+        if m.carried or not m.ok:
+            left = self._in_flight.get(node.id, 0) - 1
+            self._in_flight[node.id] = max(left, 0) if m.ok else 0
+        match, following = replication.next_after_answer(
+            ok=m.ok,
+            index=m.index,
+            match=self.match_index[node],
+            next_index=self.next_index[node],
+            last=self.last_index(),
+        )
+        self.next_index[node] = following
+        if not m.counts or not known:
+            match = 0
+        self._recount = self._recount or match > self.match_index[node]
+        self.match_index[node] = match
+
+    def _note_position(self, node: PeerNode, index: int) -> None:
+        """Remember a member's position if it is the highest of its data folder so far."""
+        folder = self._folder_of(node)
+        known, before = self._seen.get(node.id, (folder, 0))
+        self._seen[node.id] = folder, max(index, before if known == folder else 0)
+
+    def position(self, node: PeerNode) -> int | None:
+        """Return the last entry that a member is known to have had, None if nothing is known.
+
+        For people only: a member that does not answer may have lost that entry since.
+        """
+        if match := self.match_index.get(node, 0):
+            return match
+        folder, index = self._seen.get(node.id, (0, 0))
+        if not index or folder != self._folder_of(node):
+            return None
+        return min(index, self.last_index())
+
+    def _folder_of(self, node: PeerNode) -> int:
+        member = self.history.current.members.get(node.id)
+        return 0 if member is None else member.incarnation
+
+    def _look_back(self, node: PeerNode, missing: int) -> None:
+        """Complain of a follower that came back without what it had made durable: an older copy of
+        its folder was put back, or its disk forgets. It gets all of it again; had others elected a
+        leader with it before that, what only it and this one held would be lost."""
+        folder, kept = self._kept.pop(node.id, (0, 0))
+        if missing <= kept and folder == self._folder_of(node):
+            _log.error(
+                "%s had acknowledged entry %d, and came back without entry %d: is its data an older"
+                " copy? That can lose what was acknowledged; start it empty instead, with --join",
+                node.id,
+                kept,
+                missing,
+            )
+
+    def _serve_reads(self) -> None:
+        if not self.reads.waiting:
+            return
+
+        def quorum(ids: list[str]) -> bool:
+            return is_quorum(ids, self.voters)
+
+        echoed = {name: n for name, n in self._echoed.items() if self.votes_as(peer_node(name))}
+        for done, index in self.reads.serve(echoed, quorum, self.me):
+            done(index)
+
+    def _compare_digests(self, member: str, index: int, digest: int) -> None:
+        if not self.digests.report(member, index, digest):
+            return
+        for differs, at in list(self.digests.diverged(self.voters)):
+            if differs == self.me:
+                self.stop_process(f"its state differs from the majority's at entry {at}")
+            _log.critical("state of %s differs from the majority's at entry %d", differs, at)
+            self.send(peer_node(differs), msg.Diverged(term=self.term, index=at))
+            self.digests.forget(differs)
+
+    # As a follower.
+
+    def answer(
+        self,
+        node: PeerNode,
+        number: int,
+        *,
+        ok: bool,
+        index: int,
+        matched: bool = True,
+        carried: bool = False,
+    ) -> None:
+        """Tell the leader where the log stands, once that is durable."""
+        self.send_durable(
+            node,
+            msg.AppendAnswer(
+                term=self.term,
+                round=number,
+                ok=ok,
+                index=index,
+                counts=not self.log.tail_cut,
+                full=self.log.full,
+                digest=self.digests.last,
+                matched=matched,
+                carried=carried,
+                idle=self.settings.deferral > 0 and not self.host.has_waiters(),
+            ),
+        )
+
+    def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
+        """Nothing is committed by it: it does not say that the logs match (finding 4)."""
+        if self.heed_leader(node, m.term):
+            self.heard_time = (m.term, m.time)
+            self.answer(node, m.round, ok=True, index=0, matched=False)
+        else:
+            self.answer(node, 0, ok=False, index=0, matched=False)
+
+    def on_append(self, node: PeerNode, m: msg.Append) -> None:
+        """Findings 1-4, 21: only a conflict cuts; only what matches is committed and told."""
+        if not self.heed_leader(node, m.term):
+            self.answer(node, 0, ok=False, index=0, matched=False)
+            return
+        self.heard_time = (m.term, m.time)
+        room = self._room_for(m)
+        if room == 0 and m.entries:
+            if self.log.full:
+                # Acknowledge nothing more, but say where the log ends.
+                self.answer(node, m.round, ok=False, index=self.last_index() + 1)
+            else:
+                # The next file is being made: they come again with a later beat.
+                self.answer(node, m.round, ok=True, index=0, matched=False)
+            return
+        if m.prev_index <= self.commit:
+            mine = self.term_at(m.prev_index)
+            if mine not in (None, m.prev_term):
+                theirs = f"{node.id} has {m.prev_term}"
+                self.broken(f"entry {m.prev_index} is committed in term {mine} and {theirs}")
+        first = m.prev_index + 1
+        plan = replication.plan_append(
+            first=self._entries[0][1],
+            last=self.last_index(),
+            term_at=self.term_at,
+            commit=self.commit,
+            prev_index=m.prev_index,
+            prev_term=m.prev_term,
+            entries=[
+                (command, first + n, term) for n, (term, command) in enumerate(m.entries[:room])
+            ],
+        )
+        if plan.cut is not None:
+            self.cut_entries(plan.cut)
+            self.entries_cut(plan.cut)
+        for command, index, term in plan.add:
+            self.add_entry(command, index, term)
+        if plan.ok:
+            if self._matched[0] != m.term or plan.index > self._matched[1]:
+                self._matched = (m.term, plan.index, node.id)
+            self._learn_commit(min(m.commit, plan.index))
+            if plan.index >= m.commit:
+                self._holds_commit(m)
+        self.answer(node, m.round, ok=plan.ok, index=plan.index, carried=bool(m.entries))
+
+    def _room_for(self, m: msg.Append) -> int:
+        """How many of its entries can be made durable. What waited in memory for a file would
+        stand before every vote and answer.
+
+        A full disk takes a new leader's first entry, without which nobody could be told anything,
+        what that leader has from before, and members; nothing that a client asked for since.
+        """
+        entries: Iterable[tuple[int, bytes]] = m.entries
+        if self.log.full:
+            entries = takewhile(lambda it: it[0] < m.term or it[1][:1] != REGULAR, entries)
+        return self.log.fitting([len(command) for _, command in entries])
+
+    def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
+        """Finding 4: a commit index counts only where the logs are known to match."""
+        if self.heed_leader(node, m.term) and self._matched[0] == m.term:
+            self._learn_commit(min(m.commit, self._matched[1]))
+
+    def entries_cut(self, index: int) -> None:
+        """Callers may wait for entries that were deleted."""
+        raise AssertionError
+
+    def _learn_commit(self, commit: int) -> None:
+        if commit > self.commit:
+            self.set_commit(commit)
+
+    def _holds_commit(self, m: msg.Append) -> None:
+        if self.term_at(m.commit) != m.term:
+            return
+        # The leader committed in its own term: its commit index covers all that was ever
+        # acknowledged to anybody, also what damage took from this log.
+        if self.log.tail_cut:
+            self.log.heal()
+            self.needs = self.log.position
+        if self.ready_term != m.term:
+            self.ready_term = m.term
+            self.host.leader_changed()
+
+    def on_diverged(self, node: PeerNode, m: msg.Diverged) -> None:
+        """Another state than the majority's: every answer from here may be wrong."""
+        if m.term == self.term and node == self.leader:
+            self.stop_process(f"its state differs from the majority's at entry {m.index}")

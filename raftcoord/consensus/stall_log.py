@@ -1,0 +1,87 @@
+"""Log lines about slow commits and missing leaders, checked a few times a second.
+
+`Late` reports entries that wait too long for a majority, with their requests and the members that
+have not acknowledged them. `Leaderless` reports a node that finds no leader.
+"""
+
+import logging
+from typing import Final
+
+from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR, time_of
+from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.slowness import Sparing
+
+_log = logging.getLogger("raftcoord.node")
+
+NAMED: Final = 5
+"""Requests that a line names."""
+
+
+AGAIN: Final = 60.0
+"""Seconds between two lines of a node that finds no leader."""
+
+
+class Leaderless:
+    """Warns if the node has found no leader for `patience` seconds, and then every minute."""
+
+    def __init__(self, patience: float = 5.0) -> None:
+        self._patience = self._due = patience
+
+    def look(self, raft: Raft) -> None:
+        """Compare how long the search for a leader has lasted."""
+        lasted = raft.leaderless()
+        if lasted < self._patience:
+            self._due = self._patience
+        elif lasted >= self._due:
+            self._due = lasted + AGAIN
+            missing = ", ".join(raft.net.unreached()) or "none"
+            text = "%s has found no leader for %.0f s; not connected: %s"
+            _log.warning(text, raft.me, lasted, missing)
+
+
+class Late:
+    """Says it once for each entry that holds up the others. slow: seconds; 0: never."""
+
+    def __init__(self, slow: float) -> None:
+        self._slow = slow or float("inf")
+        self._said = 0
+        self._lines = Sparing()
+
+    def look(self, raft: Raft) -> None:
+        """Look at the first entry that is not committed."""
+        first = raft.commit + 1
+        if raft.role != LEADER or first == self._said or first > raft.last_index():
+            return
+        entry = raft.entry_at(first)
+        written = 0 if entry is None else time_of(entry[0])
+        waited = (raft.cluster_time() - written) / 1000
+        if not written or waited < self._slow:  # a leader's own first entry carries no time
+            return
+        self._said = first
+        if self._lines.passes(raft.now()):
+            about = {
+                "seconds": round(waited, 3),
+                "entry": first,
+                "entries": raft.last_index() - raft.commit,
+                "missing_at": ",".join(_without(raft, first)),
+                "requests": ",".join(_requests(raft, first)),
+            }
+            self._lines.say(logging.WARNING, "entries wait for a majority", about)
+
+
+def _without(raft: Raft, index: int) -> list[str]:
+    """The voters that have not said that they hold an entry."""
+    held = {node.id: match for node, match in raft.match_index.items()}
+    held[raft.me] = raft.log.synced_index
+    return sorted(name for name in raft.voters if held.get(name, 0) < index)
+
+
+def _requests(raft: Raft, first: int) -> list[str]:
+    """What the requests of the first entries are called."""
+    found = []
+    for index in range(first, min(first + NAMED, raft.last_index() + 1)):
+        entry = raft.entry_at(index)
+        if entry is not None and entry[0][:1] == REGULAR:
+            mark, _ = raft.marked.get(index, (None, 0.0))
+            found.append(raft.name_of(entry[0][HEADER:], mark))
+    return [name for name in found if name]

@@ -1,0 +1,168 @@
+"""Calling a member, and calling again.
+
+The first call is made at once, by both sides: a node that comes back finds the others, however
+long they have been waiting for it. After a lost connection the lower id calls at once and the
+higher one a little later, in case the lower one cannot (it does not know us yet, or cannot reach
+us). Then the pauses grow from FIRST to LONGEST seconds, with jitter, so that a dead member costs
+its peers next to nothing.
+
+A member may have moved: each failed call goes to the next of its known addresses. The host name is
+resolved again for every call, and each IP address it stands for gets its share of the time: one of
+them may swallow packets. While names cannot be resolved, the last known IP addresses are called.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable, Sequence
+
+from raftcoord.consensus.transport.connection import PeerConnection
+from raftcoord.consensus.transport.peers import PeerAddress, is_ip
+
+FIRST = 0.02
+LONGEST = 1.0
+PATIENCE = 0.25
+"""Seconds the higher id leaves to the lower one."""
+
+
+class Dialing:
+    """The calls to one member.
+
+    Args:
+        addresses: at least one; the first is called first.
+        connect: makes the protocol object of one call.
+        random: a number in [0, 1), from the edges.
+        patience: seconds to leave to the other side after a lost connection.
+        timeout: seconds until a call that nobody takes is given up.
+
+    Attributes:
+        problem: the address of the last call that failed, and the reason.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[PeerAddress],
+        connect: Callable[[], PeerConnection],
+        random: Callable[[], float],
+        patience: float,
+        timeout: float,
+    ) -> None:
+        self.addresses = tuple(addresses)
+        self.calls = 0
+        self.problem = ""
+        self.calling: PeerConnection | None = None
+        self._connect = connect
+        self._random = random
+        self._patience = patience
+        self._timeout = timeout
+        self._attempts = 0
+        self._at = 0
+        self._resolved: dict[PeerAddress, list[str]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def address(self) -> PeerAddress:
+        """The address of the present call, or of the next one."""
+        return self.addresses[self._at]
+
+    @property
+    def in_handshake(self) -> bool:
+        """Whether a call was taken and its handshake is under way."""
+        return self.calling is not None and self.calling.is_open and self.calling.order > 0
+
+    def start(self, delay: float = 0.0) -> None:
+        """Call after `delay` seconds, unless a call is under way."""
+        if self._task is None and self._timer is None and self.calling is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(delay, self._call, loop)
+
+    def linked(self, connection: PeerConnection) -> None:
+        """There is a connection to the member: end all calls but the one that made it."""
+        self.problem = ""
+        if self.calling is connection:
+            # Its task may not have returned yet, and cancelling it would close the connection.
+            self.calling = self._task = None
+        self.stop()
+
+    def lost(self, lasted: float) -> None:
+        """A connection that lasted so many seconds is gone: call again."""
+        if lasted > LONGEST:
+            self._attempts = 0
+        pause = self._pause() if self._attempts else 0.0
+        self._attempts += 1
+        self.start(self._patience + pause)
+
+    def failed(self) -> None:
+        """The call came to nothing: call again, later each time."""
+        self.calling = self._task = None
+        self._at = (self._at + 1) % len(self.addresses)
+        pause = self._pause()
+        self._attempts += 1
+        self.start(pause)
+
+    def stop(self) -> None:
+        """No call is needed: end those under way."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        if self.calling is not None:
+            calling, self.calling = self.calling, None
+            calling.close()
+
+    def _pause(self) -> float:
+        longest = min(LONGEST, FIRST * (1 << min(self._attempts, 16)))
+        return longest * (0.5 + self._random() / 2)
+
+    def _call(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._timer = None
+        self._task = loop.create_task(self._dial(loop), name=f"call {self.address}")
+
+    async def _dial(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.calls += 1
+        connection = self.calling = self._connect()
+        address = self.address
+        reason = "it ended the handshake, and its log says why"
+        try:
+            hosts = await self._resolve(loop, address)
+            for host in hosts:
+                try:
+                    async with asyncio.timeout(self._timeout / len(hosts)):
+                        await loop.create_connection(connection.begin, host, address.port)
+                except OSError as error:
+                    reason = _reason(error)
+                if connection.order:  # the call was taken, whatever came of it
+                    break
+        except (OSError, ValueError, OverflowError) as error:  # the last two: no name or port
+            reason = _reason(error)
+        self.problem = f"{address}: {reason}"
+        if self.calling is connection:
+            self._task = None
+            if connection.order == 0:
+                self.failed()
+
+    async def _resolve(self, loop: asyncio.AbstractEventLoop, address: PeerAddress) -> list[str]:
+        """Return the IP addresses of a member's host. Raises OSError if none was ever known."""
+        if is_ip(address.host):
+            return [address.host]
+        try:
+            async with asyncio.timeout(self._timeout):
+                kind = socket.SOCK_STREAM
+                found = await loop.getaddrinfo(address.host, address.port, type=kind)
+        except OSError:
+            if address not in self._resolved:
+                raise
+        else:
+            self._resolved[address] = list(dict.fromkeys(str(info[4][0]) for info in found))
+        return self._resolved[address]
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    if isinstance(error, OSError) and not isinstance(error, socket.gaierror) and error.errno:
+        return os.strerror(error.errno)  # asyncio's own text repeats the address
+    return getattr(error, "strerror", None) or str(error)

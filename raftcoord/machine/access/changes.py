@@ -1,0 +1,213 @@
+"""Changes of who may do what.
+
+Somebody can always change these tables: what would take that from the last one is refused. An
+identity that shows certificates alone does not count: whether it still can is not known here.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from raftcoord.commands import Envelope, bounds
+from raftcoord.commands.access import (
+    OPERATOR,
+    AccessChanged,
+    BeginAccess,
+    DeleteCredential,
+    DeleteIdentity,
+    DeleteRole,
+    PutCredential,
+    PutIdentity,
+    PutRole,
+    Rule,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import (
+    AccessBegun,
+    AccessOpen,
+    LastAdmin,
+    LimitReached,
+    Malformed,
+    PreconditionFailed,
+    RoleInUse,
+    UnknownCredential,
+    UnknownIdentity,
+    UnknownRole,
+)
+from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Identity, Role, covers
+from raftcoord.machine.store.tables import Ledger, Table
+
+ADMIN = "admin"
+"""The role that access begins with."""
+
+
+class Changes:
+    """The commands that change the tables of access.
+
+    Args:
+        changed: is called after each that changes what an identity may do.
+    """
+
+    def __init__(self, ledger: Ledger, access: Access, changed: Callable[[], None]) -> None:
+        self._ledger = ledger
+        self._access = access
+        self._changed = changed
+        self.roles, self.identities = access.roles, access.identities
+        self.credentials = access.credentials
+
+    def handlers(self) -> dict[type, Callable[[Any, Envelope], AccessChanged]]:
+        """Command → what carries it out."""
+        return {
+            BeginAccess: self._told(self.begin),
+            PutRole: self._told(self.put_role),
+            PutIdentity: self._told(self.put_identity),
+            DeleteIdentity: self._told(self.delete_identity),
+            # What nobody has, or shows, gives and takes no rights.
+            DeleteRole: lambda command, envelope: self.delete_role(command),
+            PutCredential: lambda command, envelope: self.put_credential(command),
+            DeleteCredential: lambda command, envelope: self.delete_credential(command),
+        }
+
+    def _told(
+        self, change: Callable[[Any], AccessChanged]
+    ) -> Callable[[Any, Envelope], AccessChanged]:
+        def carry_out(command: Any, envelope: Envelope) -> AccessChanged:
+            reply = change(command)
+            self._changed()
+            return reply
+
+        return carry_out
+
+    def begin(self, command: BeginAccess) -> AccessChanged:
+        """Ask everybody from here on."""
+        if self._access.begun:
+            raise refuse(AccessBegun)
+        _check_name(command.identity)
+        put, known = self._ledger.put, self.identities.get(command.identity)
+        others = () if known is None else tuple(role for role in known.roles if role != ADMIN)
+        put(self.roles, ADMIN, Role((Rule("admin", "*"),)))
+        put(self.identities, command.identity, Identity((ADMIN, *others)))
+        put(self.credentials, command.credential, Credential(command.identity, command.digest))
+        return AccessChanged(command.identity)
+
+    def put_role(self, command: PutRole) -> AccessChanged:
+        """Make a role, or change it."""
+        exists = self.roles.get(command.name) is not None
+        if command.if_exists is True and not exists:
+            raise _unknown_role(command.name)
+        _check_absent("role", command, exists=exists)
+        _check_room(self.roles, command.name, bounds.ROLES, "roles")
+        if len(command.rules) > bounds.RULES:
+            raise refuse(LimitReached, field="rules", limit=bounds.RULES, reason="rules")
+        self._keep_an_admin(roles={command.name: Role(command.rules)})
+        self._ledger.put(self.roles, command.name, Role(command.rules))
+        return AccessChanged(command.name)
+
+    def delete_role(self, command: DeleteRole) -> AccessChanged:
+        """Delete a role that nobody has."""
+        if self.roles.get(command.name) is None:
+            raise _unknown_role(command.name)
+        for name, record in self.identities.rows.items():
+            if command.name in record.roles:
+                raise refuse(RoleInUse, role=command.name, identity=name)
+        self._ledger.delete(self.roles, command.name)
+        return AccessChanged(command.name)
+
+    def put_identity(self, command: PutIdentity) -> AccessChanged:
+        """Make an identity, or change its roles."""
+        _check_name(command.name)
+        exists = self.identities.get(command.name) is not None
+        if command.if_exists is True and not exists:
+            raise _unknown_identity(command.name)
+        _check_absent("identity", command, exists=exists)
+        _check_room(self.identities, command.name, bounds.IDENTITIES, "identities")
+        if len(command.roles) > bounds.ROLES_OF_ONE:
+            limit = bounds.ROLES_OF_ONE
+            raise refuse(LimitReached, field="roles", limit=limit, reason="roles-of-one")
+        for role in command.roles:
+            if self.roles.get(role) is None:
+                raise _unknown_role(role)
+        self._keep_an_admin(identities={command.name: Identity(command.roles)})
+        self._ledger.put(self.identities, command.name, Identity(command.roles))
+        return AccessChanged(command.name)
+
+    def delete_identity(self, command: DeleteIdentity) -> AccessChanged:
+        """Delete an identity with its credentials."""
+        if self.identities.get(command.name) is None:
+            raise _unknown_identity(command.name)
+        self._keep_an_admin(identities={command.name: Identity(())})
+        for credential in list(self._access.credentials_of(command.name)):
+            self._ledger.delete(self.credentials, credential)
+        self._ledger.delete(self.identities, command.name)
+        return AccessChanged(command.name)
+
+    def put_credential(self, command: PutCredential) -> AccessChanged:
+        """Give an identity one more."""
+        if not self._access.begun:
+            raise refuse(AccessOpen)
+        if self.identities.get(command.identity) is None:
+            raise _unknown_identity(command.identity)
+        if len(list(self._access.credentials_of(command.identity))) >= bounds.CREDENTIALS:
+            raise refuse(
+                LimitReached,
+                field="credentials",
+                limit=bounds.CREDENTIALS,
+                reason="credentials",
+                identity=command.identity,
+            )
+        record = Credential(command.identity, command.digest)
+        self._ledger.put(self.credentials, command.credential, record)
+        return AccessChanged(command.identity)
+
+    def delete_credential(self, command: DeleteCredential) -> AccessChanged:
+        """Let it stand for nobody."""
+        record = self.credentials.get(command.credential)
+        if record is None:
+            raise refuse(UnknownCredential, credential=command.credential)
+        self._keep_an_admin(without=command.credential)
+        self._ledger.delete(self.credentials, command.credential)
+        return AccessChanged(record.identity)
+
+    # The parts.
+
+    def _keep_an_admin(
+        self,
+        roles: dict[str, Role] | None = None,
+        identities: dict[str, Identity] | None = None,
+        without: str = "",
+    ) -> None:
+        """Refuse a change after which nobody with a credential could change these tables."""
+        if not self._access.begun:
+            return
+        all_roles = {**self.roles.rows, **(roles or {})}
+        all_identities = {**self.identities.rows, **(identities or {})}
+        for name, credential in self.credentials.rows.items():
+            if name != without and any(
+                covers(rule, EVERYTHING)
+                for role in all_identities[credential.identity].roles
+                for rule in all_roles[role].rules
+            ):
+                return
+        raise refuse(LastAdmin)
+
+
+def _check_name(identity: str) -> None:
+    if identity.startswith(OPERATOR[0]):
+        raise refuse(Malformed, field="identity", allowed="^[^@]", reason="identity")
+
+
+def _check_room(table: Table[str, Any], name: str, most: int, field: str) -> None:
+    if len(table) >= most and table.get(name) is None:
+        raise refuse(LimitReached, field=field, limit=most, reason="entries")
+
+
+def _check_absent(kind: str, command: PutRole | PutIdentity, *, exists: bool) -> None:
+    if command.if_exists is False and exists:
+        raise refuse(PreconditionFailed, name=command.name, reason=kind)
+
+
+def _unknown_role(name: str) -> UnknownRole:
+    return refuse(UnknownRole, role=name)
+
+
+def _unknown_identity(name: str) -> UnknownIdentity:
+    return refuse(UnknownIdentity, identity=name)

@@ -1,0 +1,297 @@
+"""Who holds what: one record for each grant, by its token.
+
+A grant lives while its own lease (`expires`, where it has one) and its session (where it has one)
+live. Tokens come from one counter of the whole cluster.
+
+What a grant took can stay taken when its holder has it no more: because the holder was lost
+(`delay`), or gave it back early (`at_least`). Such a grant is closed: it belongs to nobody, and
+its record goes when its time is over.
+
+An exclusive grant is found by the token in its lock's record. For the others there are two
+indexes: lock → its tokens, those of closed grants apart, and (lock, holder) → token. `held` counts
+the grants of each holder.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftcoord.commands import Granted, Meta
+from raftcoord.machine.events import SIMPLE_OWNER, LockGranted, LockReleased, Request
+from raftcoord.machine.locks.options import WHOLE, Terms, mode
+from raftcoord.machine.locks.queue import Holder, Lock
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Ledger, PackedTable, Record
+
+AT_ONCE = ("cancelled", "forced")
+"""Why a grant ends that leaves nothing taken: nobody heard of it, or it was taken away."""
+
+
+class Grant(Record, frozen=True):
+    """A grant of lock `name`.
+
+    Args:
+        ttl, expires: the length of its own lease in ms and its end in cluster time; None where
+            it lives with its session alone.
+        requests: whom it was answered to; a cancel must name one of them.
+        simple: taken by the simple protocol, with the owner as its value.
+        since: cluster time of the grant.
+        again: for each time that a reentrant holder took it once more and did not release: the
+            requests that were answered so.
+        closed: nobody holds it, and what it took is free at `expires`.
+    """
+
+    name: str
+    holder: Holder
+    ttl: int | None
+    expires: int | None
+    meta: Meta | None
+    requests: tuple[Request, ...]
+    simple: bool
+    terms: Terms
+    since: int
+    again: tuple[tuple[Request, ...], ...] = ()
+    closed: bool = False
+
+    def is_of(self, request: Request) -> bool:
+        """Whether the request was answered with it."""
+        return request in self.requests or any(request in one for one in self.again)
+
+
+class HolderView(Struct, frozen=True, gc=False):
+    """A holder as callers see it; `expires_in` and `held_for` in ms."""
+
+    session: int | None
+    owner: str
+    token: int
+    mode: str
+    expires_in: int
+    meta: Meta | None
+    held_for: int
+    permits: int | None
+
+
+class Grants:
+    """The table of grants."""
+
+    def __init__(self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions) -> None:
+        self._ledger = ledger
+        self._deadlines = deadlines
+        self._sessions = sessions
+        self.table: PackedTable[int, Grant] = PackedTable("grants", int, Grant)
+        self._several: dict[str, tuple[dict[int, bool], dict[int, bool]]] = {}
+        self._tokens: dict[tuple[str, Holder], int] = {}
+        self.held: dict[Holder, int] = {}
+
+    def live(self, token: int) -> Grant | None:
+        """The grant; None when it is over, collected or not."""
+        grant = self.table.get(token)
+        if grant is None or grant.closed:
+            return None
+        if grant.expires is not None and grant.expires <= self._ledger.clock:
+            return None
+        session = grant.holder.session
+        if session is not None and self._sessions.live(session) is None:
+            return None
+        return grant
+
+    def of(self, name: str, lock: Lock, holder: Holder | None) -> tuple[int, Grant] | None:
+        """The living grant by which this holder has the lock."""
+        if holder is None:
+            return None
+        token = lock.token or self.token(name, holder)
+        grant = self.live(token)
+        return None if grant is None or grant.holder != holder else (token, grant)
+
+    def token(self, name: str, holder: Holder) -> int:
+        """Of the grant by which the holder has, or had, the lock beside others; else 0."""
+        return self._tokens.get((name, holder)) or 0
+
+    def all_of(self, name: str, lock: Lock) -> Iterator[tuple[int, Grant]]:
+        """All grants that take something of the lock now, the closed ones last."""
+        if lock.token:
+            yield lock.token, self.table[lock.token]
+            return
+        for tokens in self._several.get(name) or ():
+            for token, there in tokens.items():
+                if there:
+                    yield token, self.table[token]
+
+    def why_over(self, token: int) -> str:
+        """Why a grant that is not collected yet does not live."""
+        session = self.table[token].holder.session
+        gone = session is not None and self._sessions.live(session) is None
+        return "session-gone" if gone else "expired"
+
+    def closed_until(self, grant: Grant, reason: str) -> int:
+        """Until when what it took stays taken if it ends now for this reason; 0 where it does
+        not."""
+        terms = grant.terms
+        if grant.closed or reason in AT_ONCE or not (terms.delay or terms.at_least):
+            return 0
+        now = self._ledger.time
+        until = max(now, grant.since + terms.at_least)
+        if reason != "released":
+            until = max(until, now + terms.delay)
+        return until if until > now else 0
+
+    def is_over(self, token: int) -> bool:
+        """Whether nothing but the record is left of an exclusive grant."""
+        grant = self.table[token]
+        if grant.closed:
+            assert grant.expires is not None
+            return grant.expires <= self._ledger.clock
+        return self.live(token) is None and not self.closed_until(grant, "expired")
+
+    def expires_in(self, grant: Grant) -> int:
+        """Milliseconds a living grant has left if nothing is refreshed or kept alive."""
+        ends = [] if grant.expires is None else [grant.expires]
+        if grant.holder.session is not None:
+            ends.append(self._sessions.get(grant.holder.session).expires)
+        return max(min(ends) - self._ledger.time, 0)
+
+    def view(self, token: int, grant: Grant, limit: int) -> HolderView:
+        """The holder of a lock with so many permits as callers see it. A value of the simple
+        protocol frees the lock, so it is shown to nobody."""
+        holder, permits = grant.holder, grant.terms.permits
+        return HolderView(
+            holder.session,
+            SIMPLE_OWNER if grant.simple else holder.owner,
+            token,
+            mode(permits, limit),
+            self.expires_in(grant),
+            grant.meta,
+            max(self._ledger.time - grant.since, 0),
+            None if limit == WHOLE else permits,
+        )
+
+    def give(
+        self,
+        name: str,
+        holder: Holder,
+        ttl: int | None,
+        meta: Meta | None,
+        terms: Terms,
+        requests: tuple[Request, ...],
+        *,
+        simple: bool = False,
+        together: bool = False,
+    ) -> Granted:
+        """Make a grant; the lock's record is the caller's business.
+
+        Args:
+            together: with others, and one answer is given for all.
+        """
+        ledger = self._ledger
+        token = ledger.next("token")
+        now = ledger.time
+        expires = _end(now, now, ttl, terms)
+        grant = Grant(name, holder, ttl, expires, meta, requests, simple, terms, now)
+        ledger.put(self.table, token, grant)
+        if expires is not None:
+            self._deadlines.arm(("grant", token), expires)
+        if holder.session is not None:
+            self._sessions.hold(holder.session, token)
+        ledger.set(self.held, holder, (self.held.get(holder) or 0) + 1)
+        if terms.permits != WHOLE:
+            if not self._several.get(name):
+                ledger.set(self._several, name, ({}, {}))
+            ledger.set(self._several[name][False], token, True)
+            ledger.set(self._tokens, (name, holder), token)
+        reply = Granted(name, token, holder.owner, holder.session, self.expires_in(grant))
+        told = () if together else requests
+        ledger.emit("lock.granted", name, LockGranted(told, reply, simple))
+        return reply
+
+    def end(self, token: int, grant: Grant, reason: str, *, last: bool) -> None:
+        """End a grant; the lock's record is the caller's business.
+
+        Args:
+            last: nothing of the lock is taken any more.
+        """
+        ledger = self._ledger
+        ledger.delete(self.table, token)
+        if grant.expires is not None:
+            self._deadlines.disarm(("grant", token))
+        if grant.terms.permits != WHOLE:
+            if last:
+                ledger.unset(self._several, grant.name)
+            else:
+                ledger.unset(self._several[grant.name][grant.closed], token)
+        if not grant.closed:
+            self._lose(token, grant, reason)
+
+    def close(self, token: int, grant: Grant, until: int, reason: str) -> None:
+        """Let nobody hold the grant any more, and what it took stay taken until then."""
+        closed = replace(
+            grant, ttl=None, expires=until, meta=None, requests=(), again=(), closed=True
+        )
+        self._ledger.put(self.table, token, closed)
+        self._deadlines.arm(("grant", token), until)
+        if grant.terms.permits != WHOLE:
+            tokens, of_closed = self._several[grant.name]
+            self._ledger.unset(tokens, token)
+            self._ledger.set(of_closed, token, True)
+        self._lose(token, grant, reason)
+
+    def _lose(self, token: int, grant: Grant, reason: str) -> None:
+        holder = grant.holder
+        others = self.held[holder] - 1
+        if others:
+            self._ledger.set(self.held, holder, others)
+        else:
+            self._ledger.unset(self.held, holder)
+        if holder.session is not None:
+            self._sessions.let_go(holder.session, token)
+        if grant.terms.permits != WHOLE:
+            self._ledger.unset(self._tokens, (grant.name, holder))
+        released = LockReleased(token, holder.session, holder.owner, reason, grant.simple)
+        self._ledger.emit("lock.released", grant.name, released)
+
+    def extend(self, token: int, grant: Grant, ttl: int) -> Grant:
+        """Let the grant's own lease start anew, with this length."""
+        expires = _end(self._ledger.time, grant.since, ttl, grant.terms)
+        assert expires is not None
+        extended = replace(grant, ttl=ttl, expires=expires)
+        self._ledger.put(self.table, token, extended)
+        self._deadlines.arm(("grant", token), expires)
+        return extended
+
+    def answer_to(
+        self,
+        token: int,
+        grant: Grant,
+        requests: tuple[Request, ...],
+        again: tuple[tuple[Request, ...], ...],
+    ) -> None:
+        """The grant belongs to these requests from now on."""
+        self._ledger.put(self.table, token, replace(grant, requests=requests, again=again))
+
+    def rebuild(self) -> Iterator[None]:
+        """Make the indexes, and what the sessions hold, from the table; by steps."""
+        self._several, self._tokens, self.held = {}, {}, {}
+        held, holdings = self.held, self._sessions.holdings
+        for tokens, grants in self.table.scan():
+            yield
+            for token, grant in zip(tokens, grants, strict=True):
+                holder = grant.holder
+                if grant.terms.permits != WHOLE:
+                    self._several.setdefault(grant.name, ({}, {}))[grant.closed][token] = True
+                    if not grant.closed:
+                        self._tokens[grant.name, holder] = token
+                if holder.session is not None and not grant.closed:
+                    holdings[holder.session][token] = True
+            for holder, same in groupby([grant.holder for grant in grants if not grant.closed]):
+                held[holder] = held.get(holder, 0) + len(list(same))
+
+
+def _end(now: int, since: int, ttl: int | None, terms: Terms) -> int | None:
+    """When a lease ends that starts now, of a grant of then."""
+    end = None if ttl is None else now + ttl
+    if terms.at_most:
+        last = since + terms.at_most
+        return last if end is None else min(end, last)
+    return end

@@ -1,0 +1,421 @@
+"""Locks: who may have them, first come first served, a token for every grant.
+
+What a lock has room for stands in `terms`, whose turn it is in `turns`. Here are the commands:
+
+- The same holder again is refused with its grant, joins its own wait, or, where it asks for that,
+  has the lock once more: then it is to release it as often.
+- As long as a name is held or waited for, it stays a semaphore of that limit, or none.
+"""
+
+from itertools import islice
+
+from msgspec import Struct
+
+from raftcoord.commands import (
+    AcquireCancelled,
+    AcquireLock,
+    CancelAcquire,
+    CancelWait,
+    Envelope,
+    ForceRelease,
+    ForceReleased,
+    Granted,
+    Queued,
+    Refreshed,
+    RefreshLock,
+    Released,
+    ReleaseLock,
+    bounds,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
+from raftcoord.machine.events import Request
+from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks.deadlocks import Deadlocks
+from raftcoord.machine.locks.grants import Grant, HolderView
+from raftcoord.machine.locks.options import PLAIN, WHOLE, Terms, wanted
+from raftcoord.machine.locks.queue import FIRST, Asked, Holder, Waiter
+from raftcoord.machine.locks.scheduler import SHOWN, Turns
+from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Ledger
+
+HOLDERS = 1_000
+"""Holders that one look at a lock shows at most."""
+
+FORCED = 1_000
+"""Grants that one forced release ends at most."""
+
+
+class LockView(Struct, frozen=True, gc=False):
+    """A lock as callers see it.
+
+    Args:
+        holders: the first of them. queue: how many holders wait.
+        taken: permits of a semaphore in use, or how many share it; None where one has it alone.
+        limit: of a semaphore, else None.
+        opens_in: milliseconds it stays closed where it is and nobody has it, else None.
+    """
+
+    name: str
+    holders: tuple[HolderView, ...]
+    queue: int
+    taken: int | None
+    limit: int | None
+    opens_in: int | None
+
+
+class Locks:
+    """The locks of a cluster."""
+
+    def __init__(
+        self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions, answers: Answers
+    ) -> None:
+        self._ledger = ledger
+        self._sessions = sessions
+        self._answers = answers
+        self.turns = Turns(ledger, deadlines, sessions, answers)
+        self.deadlocks = Deadlocks(self.turns)
+        self.table = self.turns.table
+        self.grants = self.turns.grants
+        self.queues = self.turns.queues
+        self.go_on = self.turns.go_on
+        self.rebuild = self.turns.rebuild
+        sessions.on_end("grant", self.session_ended)
+        sessions.on_end("wait", self.waiter_gone)
+
+    # Reads.
+
+    def get(self, name: str, most: int = HOLDERS) -> LockView:
+        """The lock with so many of its holders at most; a free one has none."""
+        lock = self.table.get(name)
+        if lock is None:
+            return LockView(name, (), 0, None, None, None)
+        limit = None if lock.limit == WHOLE else lock.limit
+        holders, opens_in = self.turns.holders(name, lock, most)
+        alone = limit is None and (lock.token or not lock.taken)
+        taken = None if alone else lock.taken
+        return LockView(name, tuple(holders), lock.waiting, taken, limit, opens_in)
+
+    def check(self, name: str, token: int) -> HolderView | None:
+        """The holder of that grant of the lock; None when it is over or was never given."""
+        grant = self.grants.live(token)
+        if grant is None or grant.name != name:
+            return None
+        return self.grants.view(token, grant, self.table.rows[name].limit)
+
+    def held_by(self, name: str, holder: Holder) -> tuple[int, Grant] | None:
+        """The living grant by which this holder has the lock."""
+        lock = self.table.get(name)
+        return None if lock is None else self.grants.of(name, lock, holder)
+
+    def page(self, prefix: str = "", after: str | None = None, limit: int = 100) -> list[LockView]:
+        """Locks that are held or waited for, by name: of this prefix, behind `after`."""
+        found: list[LockView] = []
+        assert self.table.order is not None
+        if prefix and (after is None or after < prefix):
+            if prefix in self.table.rows:
+                found.append(self.get(prefix, SHOWN))
+            after = prefix
+        for name in self.table.order.after(after or FIRST):
+            if len(found) >= limit or not name.startswith(prefix):
+                break
+            found.append(self.get(name, SHOWN))
+        return found
+
+    def require_holder(self, command: ReleaseLock, envelope: Envelope) -> None:
+        """Raise what the release would be refused with; it is not done."""
+        self._held(command, envelope)
+
+    def refusal(self, command: AcquireLock, identity: str) -> RaftcoordError | None:
+        """What an acquire with wait 0 would be refused with now; None when it may be granted.
+
+        For the leader: behind a read barrier such a refusal needs no log entry.
+        """
+        try:
+            holder = self.who(command.session, identity, command.owner)
+            terms, limit = wanted(command)
+            held = self.held_by(command.name, holder)
+            if held is not None:
+                self.check_again(command, terms, limit, *held)
+            else:
+                self.check_free(command.name, holder, terms, limit)
+        except RaftcoordError as error:
+            return error
+        return None
+
+    def simple_refusal(self, name: str) -> RaftcoordError | None:
+        """The same for the simple protocol, where nobody is the holder."""
+        try:
+            self.check_free(name, None, PLAIN, None)
+        except RaftcoordError as error:
+            return error
+        return None
+
+    # Commands.
+
+    def acquire(self, command: AcquireLock, envelope: Envelope) -> Granted | Queued:
+        """Take the lock, or queue for it."""
+        name, session = command.name, command.session
+        holder = self.who(session, envelope.identity, command.owner)
+        check_ttl(session, command.ttl)
+        terms, limit = wanted(command)
+        if name in self.table.rows:
+            held = self.held_by(name, holder)
+            if held is not None:
+                self.check_again(command, terms, limit, *held)
+                return self._once_more(name, *held, request_of(envelope))
+            if command.wait > 0:
+                place = self._own_place(name, holder)
+                if place is not None:
+                    return self._join(name, *place, terms, limit, self._asked(command, envelope))
+            try:
+                self.check_free(name, holder, terms, limit)
+            except LockHeld:
+                if command.wait <= 0:
+                    raise
+                self.check_queue(name)
+                if session is not None:
+                    self._sessions.check_room(session)
+                self.deadlocks.check(holder, (name,), terms.permits)
+                self.turns.collect(name, holder)
+                if not self.turns.has_room(name, holder, terms):
+                    return self._enqueue(command, holder, terms, self._asked(command, envelope))
+        if session is not None:
+            self._sessions.check_room(session)
+        return self.turns.take(
+            name, holder, command.ttl, command.meta, terms, limit, request_of(envelope)
+        )
+
+    def take_simple(
+        self, name: str, expire: int, value: str, identity: str, request: Request
+    ) -> Granted:
+        """Take the lock for the simple protocol: `value` frees it, and is no identity."""
+        self.check_free(name, None, PLAIN, None)
+        holder = Holder(None, identity, value)
+        return self.turns.take(name, holder, expire, None, PLAIN, WHOLE, request, simple=True)
+
+    def release(self, command: ReleaseLock, envelope: Envelope) -> Released:
+        """Give the lock back, or once where its holder has it more often."""
+        name, token = command.name, command.token
+        grant = self._held(command, envelope)
+        if grant.again:
+            # The first of them: what its caller did not hear of is cancelled, and soon.
+            again = grant.again[1:]
+            self.grants.answer_to(token, grant, grant.requests, again)
+            return Released(name, token, len(again) + 1)
+        self.turns.free(token, "released", grant)
+        return Released(name, token)
+
+    def release_simple(self, name: str, value: str) -> Released:
+        """Give the lock back that the simple protocol took with this value."""
+        lock = self.table.get(name)
+        grant = None if lock is None else self.grants.live(lock.token)
+        if lock is None or grant is None or not grant.simple or grant.holder.owner != value:
+            raise refuse(NotHolder, name=name, reason="value")
+        self.turns.free(lock.token, "released")
+        return Released(name, lock.token)
+
+    def refresh(self, command: RefreshLock, envelope: Envelope) -> Refreshed:
+        """Let the grant's lease start anew."""
+        if command.ttl is not None and not 0 < command.ttl <= bounds.LOCK_TTL:
+            raise refuse(Malformed, field="ttl", reason="lock-ttl")
+        grant = self._held(command, envelope)
+        last = grant.terms.at_most and grant.since + grant.terms.at_most
+        if last and last <= self._ledger.time:  # it came late, and the lease has no more to give
+            raise refusals.not_holder(command.name, command.owner, command.token)
+        ttl = grant.ttl if command.ttl is None else command.ttl
+        if ttl is not None:
+            grant = self.grants.extend(command.token, grant, ttl)
+        return Refreshed(command.name, command.token, self.grants.expires_in(grant))
+
+    def cancel(self, command: CancelAcquire, envelope: Envelope) -> AcquireCancelled:
+        """Take one acquire back: its wait, its grant, or its coming."""
+        name, identity = command.name, envelope.identity
+        holder = holder_of(command.session, identity, command.owner)
+        request = Request(command.gateway, command.boot, command.seq)
+        error = refuse(WaitCancelled, name=name, reason="acquire")
+        place = self.queues.place(name, holder)
+        if place is not None and request in place[1].requests():
+            self.turns.leave_all(place[1], (request,), error)
+            return AcquireCancelled(name, "waiting")
+        found = [self.held_by(one, holder) for one in (name, *command.others)]
+        held = [one for one in found if one is not None and one[1].is_of(request)]
+        if not held:
+            self._answers.forbid(request, error)
+            return AcquireCancelled(name, "nothing")
+        self._answers.settle((request,), error)
+        for token, grant in held:
+            self._give_up(token, grant, request)
+        return AcquireCancelled(name, "granted")
+
+    def _give_up(self, token: int, grant: Grant, request: Request) -> None:
+        """The grant is not this request's any more, and ends where it is nobody's."""
+        times = [
+            tuple([other for other in one if other != request])
+            for one in (grant.requests, *grant.again)
+        ]
+        left = [one for one in times if one]
+        if left:  # who took it once more may hold it by that now
+            self.grants.answer_to(token, grant, left[0], tuple(left[1:]))
+        else:
+            self.turns.free(token, "cancelled")
+
+    def cancel_wait(self, command: CancelWait, envelope: Envelope) -> AcquireCancelled:
+        """End the holder's wait, for all of his requests that joined it."""
+        name, holder = command.name, self.who(command.session, envelope.identity, command.owner)
+        place = self._own_place(name, holder)
+        if place is not None:
+            error = refuse(WaitCancelled, name=name, reason="wait")
+            self.turns.leave_all(place[1], place[1].requests(), error)
+            return AcquireCancelled(name, "waiting")
+        held = self.held_by(name, holder)
+        if held is not None:
+            view = self.grants.view(*held, self.table.rows[name].limit)
+            raise refusals.already_held(name, view)
+        return AcquireCancelled(name, "nothing")
+
+    def force_release(self, command: ForceRelease, envelope: Envelope) -> ForceReleased:
+        """Take the lock away from those who hold it now; who waits goes on, and may get it."""
+        name, lock = command.name, self.table.get(command.name)
+        if command.token is not None:
+            grant = self.grants.table.get(command.token)
+            tokens = [command.token] if grant is not None and grant.name == name else []
+        else:
+            grants = () if lock is None else self.grants.all_of(name, lock)
+            tokens = [token for token, _ in islice(grants, FORCED + 1)]
+        revoked: dict[int, list[int]] = {}
+        for token in tokens[:FORCED]:
+            grant = self.grants.live(token)
+            if grant is not None and grant.holder.session is not None:
+                revoked.setdefault(grant.holder.session, []).append(token)
+        for session, its_tokens in revoked.items():
+            self._sessions.revoke(session, name, its_tokens, envelope.identity)
+        for token in tokens[:FORCED]:
+            self.turns.free(token, "forced")
+        return ForceReleased(name, tuple(tokens[:FORCED]), len(tokens) > FORCED)
+
+    # What becomes due, and what ends with a session.
+
+    def lease_over(self, token: int) -> None:
+        """A grant's own lease is over, or the time for which it stayed closed."""
+        self.turns.free(token, "expired")
+
+    def session_ended(self, token: int) -> None:
+        """The session of a grant has ended."""
+        self.turns.free(token, "session-gone")
+
+    def wait_over(self, sequence: int) -> None:
+        """The wait of some request at this place is over, or it is none that may go on."""
+        waiter, clock = self.queues.waiters.rows[sequence], self._ledger.clock
+        forbidden = self.queues.refusal(waiter)
+        if forbidden is not None:
+            self.turns.leave_all(waiter, waiter.requests(), forbidden)
+            return
+        over = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
+        self.turns.leave(sequence, waiter, over, self.turns.still_held(sequence, waiter))
+
+    def waiter_gone(self, sequence: int) -> None:
+        """The session of a waiter has ended."""
+        waiter = self.queues.waiters.get(sequence)
+        if waiter is None:  # another's going brought its turn, and it was found dead
+            return
+        error = self.turns.late(waiter, self.table.rows[waiter.name])
+        self.turns.leave(sequence, waiter, waiter.requests(), error)
+
+    # The parts.
+
+    def who(self, session: int | None, identity: str, owner: str) -> Holder:
+        """Who asks. Raises SessionGone where its session has ended."""
+        if session is not None:
+            self._sessions.require(session)
+        return holder_of(session, identity, owner)
+
+    def _own_place(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:
+        place = self.queues.place(name, holder)
+        return place if place is not None and self.queues.lives(place[1]) else None
+
+    def check_free(self, name: str, holder: Holder | None, terms: Terms, limit: int | None) -> None:
+        """Raise LockHeld where the lock has no room for these terms, and ModeConflict or
+        LimitMismatch where it is of another kind now."""
+        lock = self.table.get(name)
+        if lock is None:
+            return
+        taken, queued = self.turns.taken(lock), self.turns.barred(lock, holder)
+        if limit not in (lock.limit, None) and (taken or queued):
+            raise refusals.other_kind(name, lock.limit, limit)
+        if queued or taken + terms.permits > lock.limit:
+            raise self.turns.held_error(name, lock, lock.waiting, queued=queued)
+
+    def check_again(
+        self, command: AcquireLock, terms: Terms, limit: int, token: int, grant: Grant
+    ) -> None:
+        """The holder has the lock: may it take it once more?"""
+        present = self.table.rows[grant.name].limit
+        if terms.permits != grant.terms.permits or limit != present:
+            raise refusals.other_mode(grant.name, command.owner, grant.terms.permits, present)
+        if not command.reentrant:
+            raise refusals.already_held(grant.name, self.grants.view(token, grant, present))
+        if len(grant.again) >= bounds.REENTRIES - 1:
+            raise refusals.too_often(grant.name)
+
+    def _once_more(self, name: str, token: int, grant: Grant, request: Request) -> Granted:
+        again = (*grant.again, (request,))
+        self.grants.answer_to(token, grant, grant.requests, again)
+        holder, left = grant.holder, self.grants.expires_in(grant)
+        return Granted(name, token, holder.owner, holder.session, left, len(again) + 1)
+
+    def check_queue(self, name: str) -> None:
+        """Raise LimitReached where as many wait as may wait."""
+        lock = self.table.get(name)
+        if lock is not None and lock.waiting >= bounds.QUEUE:
+            raise refusals.queue_full(name)
+
+    def _enqueue(self, command: AcquireLock, holder: Holder, terms: Terms, asked: Asked) -> Queued:
+        waiter = Waiter(command.name, holder, command.ttl, command.meta, terms, (asked,))
+        waiting = self.turns.enqueue(waiter)
+        return Queued(command.name, waiting, asked.ends - self._ledger.time)
+
+    def _join(
+        self, name: str, sequence: int, waiter: Waiter, terms: Terms, limit: int, asked: Asked
+    ) -> Queued:
+        lock = self.table.rows[name]
+        if waiter.bundle or terms.permits != waiter.terms.permits or limit != lock.limit:
+            raise refusals.other_mode(name, waiter.holder.owner, waiter.terms.permits, lock.limit)
+        if len(waiter.asked) >= bounds.JOINED_REQUESTS:
+            raise refusals.too_many_joined(name)
+        self.queues.set_asked(sequence, waiter, (*waiter.asked, asked))
+        return Queued(name, lock.waiting, asked.ends - self._ledger.time)
+
+    def _held(self, command: ReleaseLock | RefreshLock, envelope: Envelope) -> Grant:
+        holder = self.who(command.session, envelope.identity, command.owner)
+        grant = self.grants.live(command.token)
+        if grant is not None and grant.name == command.name and grant.holder == holder:
+            return grant
+        if command.session is not None:
+            for revoked in self._sessions.revoked_from(command.session) or ():
+                if (revoked.name, revoked.token) == (command.name, command.token):
+                    raise refusals.forced(command.name, command.owner, command.token, revoked.by)
+        raise refusals.not_holder(command.name, command.owner, command.token)
+
+    def _asked(self, command: AcquireLock, envelope: Envelope) -> Asked:
+        return Asked(request_of(envelope), self._ledger.time + min(command.wait, bounds.WAIT))
+
+
+def check_ttl(session: int | None, ttl: int | None) -> None:
+    """Raise Malformed for a lease that may not be."""
+    if session is None and ttl is None:
+        raise refuse(Malformed, field="ttl", reason="no-lease")
+    if ttl is not None and not 0 < ttl <= bounds.LOCK_TTL:
+        raise refuse(Malformed, field="ttl", reason="lock-ttl")
+
+
+def holder_of(session: int | None, identity: str, owner: str) -> Holder:
+    """Who holds by this session, or by this identity where there is none."""
+    return Holder(session, identity if session is None else "", owner)
+
+
+def request_of(envelope: Envelope) -> Request:
+    """The id of the request that brought the command."""
+    return Request(envelope.gateway, envelope.boot, envelope.seq)

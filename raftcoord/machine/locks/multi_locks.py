@@ -1,0 +1,149 @@
+"""Several locks at once: all of them or none, in one entry, also for who had to wait.
+
+Each of them is a grant with a token of its own. How a bundle waits stands in `turns`.
+"""
+
+from raftcoord.commands import (
+    AcquireLocks,
+    AllGranted,
+    AllReleased,
+    Envelope,
+    Queued,
+    ReleaseLock,
+    ReleaseLocks,
+    bounds,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import LockHeld, Malformed, RaftcoordError
+from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
+from raftcoord.machine.locks.options import Terms, wanted
+from raftcoord.machine.locks.queue import Asked, Holder, Waiter
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.tables import Ledger
+
+
+class Bundles:
+    """The commands for several locks."""
+
+    def __init__(self, ledger: Ledger, sessions: Sessions, locks: Locks) -> None:
+        self._ledger = ledger
+        self._sessions = sessions
+        self._locks = locks
+
+    def refusal(self, command: AcquireLocks, identity: str) -> RaftcoordError | None:
+        """As `Locks.refusal`."""
+        try:
+            holder = self._locks.who(command.session, identity, command.owner)
+            return self._obstacle(command, holder, *wanted(command.single(command.names[0])))
+        except RaftcoordError as error:
+            return error
+
+    def acquire(self, command: AcquireLocks, envelope: Envelope) -> AllGranted | Queued:
+        """Take all of the locks, or queue for all."""
+        names, session = command.names, command.session
+        if not 0 < len(names) <= bounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
+            limit = bounds.LOCKS_AT_ONCE
+            raise refuse(Malformed, field="names", limit=limit, reason="lock-names")
+        holder = self._locks.who(session, envelope.identity, command.owner)
+        check_ttl(session, command.ttl)
+        terms, limit = wanted(command.single(names[0]))
+        wait = min(command.wait, bounds.WAIT)
+        asked = Asked(request_of(envelope), self._ledger.time + wait)
+        if wait > 0 and (waiters := self._places(names, holder)):
+            return self._join(command, terms, waiters, asked)
+        obstacle = self._obstacle(command, holder, terms, limit)
+        if obstacle is not None:
+            if wait <= 0:
+                raise obstacle
+            self._check_queues(names, session)
+            self._locks.deadlocks.check(holder, names, terms.permits)
+            for name in names:
+                self._locks.turns.collect(name, holder)
+            if not all(self._locks.turns.has_room(name, holder, terms) for name in names):
+                return self._enqueue(command, holder, terms, asked)
+        elif session is not None:
+            self._sessions.check_room(session, len(names))
+        return self._take(command, holder, terms, limit, asked)
+
+    def release(self, command: ReleaseLocks, envelope: Envelope) -> AllReleased:
+        """Give all of them back, or none where one is not held."""
+        releases = [
+            ReleaseLock(name, command.owner, token, command.session)
+            for name, token in command.tokens.items()
+        ]
+        for release in releases:
+            self._locks.require_holder(release, envelope)
+        for release in releases:
+            self._locks.release(release, envelope)
+        return AllReleased(command.tokens)
+
+    def _obstacle(
+        self, command: AcquireLocks, holder: Holder, terms: Terms, limit: int
+    ) -> LockHeld | None:
+        """The first lock that has no room now. What can never be is raised."""
+        first: LockHeld | None = None
+        for name in command.names:
+            held = self._locks.held_by(name, holder)
+            if held is not None:
+                raise refusals.already_held(name, self._locks.grants.view(*held, limit))
+            try:
+                self._locks.check_free(name, holder, terms, limit)
+            except LockHeld as error:
+                first = first or error
+        return first
+
+    def _places(self, names: tuple[str, ...], holder: Holder) -> list[tuple[int, Waiter]]:
+        """The holder's living places in the queues of these locks."""
+        queues = self._locks.queues
+        places = [queues.place(name, holder) for name in names]
+        return [place for place in places if place is not None and queues.lives(place[1])]
+
+    def _join(
+        self,
+        command: AcquireLocks,
+        terms: Terms,
+        places: list[tuple[int, Waiter]],
+        asked: Asked,
+    ) -> Queued:
+        queues, waiter = self._locks.queues, places[0][1]
+        lock = self._locks.table.rows[waiter.name]
+        if queues.names(waiter) != command.names or waiter.terms.permits != terms.permits:
+            permits = waiter.terms.permits
+            raise refusals.other_mode(waiter.name, command.owner, permits, lock.limit)
+        if len(waiter.asked) >= bounds.JOINED_REQUESTS:
+            raise refusals.too_many_joined(waiter.name)
+        for sequence, place in places:
+            queues.set_asked(sequence, place, (*place.asked, asked))
+        return Queued(waiter.name, lock.waiting, asked.ends - self._ledger.time)
+
+    def _check_queues(self, names: tuple[str, ...], session: int | None) -> None:
+        for name in names:
+            self._locks.check_queue(name)
+        if session is not None:
+            self._sessions.check_room(session, len(names))
+
+    def _enqueue(self, command: AcquireLocks, holder: Holder, terms: Terms, asked: Asked) -> Queued:
+        names, ttl, meta = command.names, command.ttl, command.meta
+        bundle = self._ledger.next("sequence")
+        self._ledger.put(self._locks.queues.bundles, bundle, names)
+        waiting = 0
+        for name in names:
+            silent = name != names[0]
+            waiter = Waiter(name, holder, ttl, meta, terms, (asked,), bundle=bundle, silent=silent)
+            waiting = max(waiting, self._locks.turns.enqueue(waiter))
+        return Queued(names[0], waiting, asked.ends - self._ledger.time)
+
+    def _take(
+        self, command: AcquireLocks, holder: Holder, terms: Terms, limit: int, asked: Asked
+    ) -> AllGranted:
+        ttl, meta = command.ttl, command.meta
+        replies = [
+            self._locks.turns.take(
+                name, holder, ttl, meta, terms, limit, asked.request, together=True
+            )
+            for name in command.names
+        ]
+        tokens = {reply.name: reply.token for reply in replies}
+        left = min(reply.expires_in for reply in replies)
+        return AllGranted(tokens, holder.owner, holder.session, left)

@@ -1,0 +1,451 @@
+"""The replicated state machine: entries in log order in, replies and events out.
+
+The rule: `apply` is a function of the state and the entry. What it does, in this order:
+
+1. decodes the entry; what this build does not know stops it here, before anything changed;
+2. sets clock = max(clock, the entry's time), and runs what is due (`execution`);
+3. runs the command, or all commands of a batch, and keeps the answers for the gateway's retries.
+
+A command with priority keeps somebody alive or lets go of something. It moves the clock only to a
+second before its time, so one that waited in the leader's sockets beside others ends none of
+those. What begins with it (a lease that is renewed, the grant of who waited for a release) begins
+at its time all the same: counted from the clock, it would end early.
+
+Running out of memory is no bug of a command: everything of the entry is undone and the error goes
+on to the node, which stops.
+
+The revision counts what was applied: every command has its own, and so has every entry without
+one. While no entry holds more than one command, it is the index of the log.
+
+Callers reach the tables through the machine's attributes each time: `become` puts others there.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from msgspec import DecodeError, Struct
+
+from raftcoord.commands import (
+    AcknowledgeRing,
+    AcknowledgeTransaction,
+    AcquireLock,
+    AcquireLocks,
+    AdvanceClock,
+    AllGranted,
+    Batch,
+    BatchDone,
+    BeginTransaction,
+    CancelAcquire,
+    CancelWait,
+    ClaimSlot,
+    ClockAdvanced,
+    CloseSession,
+    CommitTransaction,
+    DeleteRing,
+    Envelope,
+    ForceRelease,
+    ForgetTransaction,
+    Granted,
+    JoinRing,
+    KeepAlive,
+    KeptAlive,
+    LeaveRing,
+    NoteCallbacks,
+    OpenSession,
+    ProclaimValue,
+    PutRing,
+    Refreshed,
+    RefreshLock,
+    ReleaseLock,
+    ReleaseLocks,
+    Reply,
+    RetryCallbacks,
+    RollbackTransaction,
+    SimpleCommit,
+    SimpleLock,
+    SimplePrepare,
+    SimpleRollback,
+    SimpleUnlock,
+    VoteTransaction,
+    decode,
+)
+from raftcoord.commands.level import LevelRaised, RaiseLevel
+from raftcoord.commands.versions import COMPARED, LEVELS, Levels
+from raftcoord.errors import (
+    CannotApply,
+    DataDamaged,
+    NodeTooOld,
+    RaftcoordError,
+)
+from raftcoord.machine.access.access import Access
+from raftcoord.machine.access.changes import Changes
+from raftcoord.machine.access.revocation import EndedRights
+from raftcoord.machine.events import Event
+from raftcoord.machine.execution import Execution, Handler
+from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.locks.elections import Elections
+from raftcoord.machine.locks.locks import Locks
+from raftcoord.machine.locks.multi_locks import Bundles
+from raftcoord.machine.locks.once import Once
+from raftcoord.machine.replays import Repeats
+from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.requests.idempotency import Keys
+from raftcoord.machine.rings.rings import Rings
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.simple import Simple
+from raftcoord.machine.store import snapshot
+from raftcoord.machine.store.alarms import Alarm, Alarms
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.feed import Feed
+from raftcoord.machine.store.tables import AHEAD, LEVEL, Ledger, Table, emptied
+from raftcoord.machine.transactions.guards import Guards
+from raftcoord.machine.transactions.transactions import Transactions
+
+LATE = 1_000
+"""Milliseconds by which a command with priority passes over what is due."""
+
+
+class Applied(Struct, frozen=True):
+    """What became of an entry.
+
+    Args:
+        reply: what the command is answered; an error is an answer. None for entries without one.
+        events: what happened, in order.
+        envelope: the decoded command; None for entries without one.
+        revision: of the entry, or of the first command of its batch.
+        ends: for each command of a batch that was carried out, how many events there were then.
+    """
+
+    reply: Reply | RaftcoordError | None
+    events: tuple[Event, ...]
+    envelope: Envelope | None
+    revision: int = 0
+    ends: tuple[int, ...] = ()
+
+    def revision_of(self, event: int) -> int:
+        """Return the revision at which the event with this number happened."""
+        return self.revision + min(bisect_right(self.ends, event), max(len(self.ends) - 1, 0))
+
+    def each(self) -> "Iterator[Applied]":
+        """What became of each command, as if it had been an entry of its own."""
+        envelope, reply = self.envelope, self.reply
+        if envelope is None or not isinstance(envelope.command, Batch):
+            yield self
+            return
+        before = 0
+        if not self.ends:  # it was carried out before
+            yield Applied(None, self.events, None, self.revision)
+        for number, part in enumerate(envelope.command.parts):
+            own = reply.replies[number] if isinstance(reply, BatchDone) else reply
+            revision = reply.first + number if isinstance(reply, BatchDone) else self.revision
+            events: tuple[Event, ...] = ()
+            if self.ends:
+                events, before = self.events[before : self.ends[number]], self.ends[number]
+            yield Applied(own, events, envelope.single(part), revision)
+
+
+class Machine:
+    """Sessions, locks, elections, rings and transactions of a cluster.
+
+    Args:
+        levels: the feature levels that this build knows.
+    """
+
+    def __init__(self, levels: Levels = LEVELS) -> None:
+        self.levels = levels
+        self.applied = 0
+        self._ledger = ledger = Ledger()
+        self._deadlines = Deadlines(self._ledger)
+        self._alarms = Alarms(self._ledger)
+        self.feed = Feed()
+        self.answers = Answers(self._ledger, self._deadlines)
+        self.sessions = Sessions(self._ledger, self._deadlines)
+        self.access = Access(self.sessions)
+        self.locks = Locks(self._ledger, self._deadlines, self.sessions, self.answers)
+        ended = EndedRights(ledger, self._deadlines, self.access, self.sessions, self.locks.turns)
+        self.locks.queues.refusal = ended.refusal
+        changes = Changes(ledger, self.access, ended.look)
+        self.elections = Elections(self._ledger, self._deadlines, self.locks)
+        self.once = Once(self._ledger, self._deadlines)
+        self.bundles = Bundles(self._ledger, self.sessions, self.locks)
+        self.rings = Rings(self._ledger, self.sessions)
+        guards = Guards(self.locks, self.rings, self.sessions)
+        self.transactions = Transactions(self._ledger, self._deadlines, self.sessions, guards)
+        self.simple = Simple(self._ledger, self.locks, self.transactions)
+        repeats = Repeats(self.locks, self.sessions)
+        self.keys = Keys(
+            ledger,
+            self._deadlines,
+            {
+                Granted: repeats.granted,
+                AllGranted: repeats.all_granted,
+                Refreshed: repeats.refreshed,
+                KeptAlive: repeats.kept_alive,
+            },
+        )
+        self.answers.on_settle = self.keys.settle
+        due: dict[str, Callable[[Any], None]] = {
+            "session": self.sessions.expire,
+            "grant": self.locks.lease_over,
+            "wait": self.locks.wait_over,
+            "election": self.elections.forget,
+            "slot": self.once.expire,
+            "lock": self.locks.go_on,
+            "rights": ended.go_on,
+            "transaction": self.transactions.expire,
+            "gateway": self.answers.expire,
+            "key": self.keys.expire,
+        }
+        handlers: dict[type, Handler] = {
+            AdvanceClock: lambda command, envelope: ClockAdvanced(ledger.clock),
+            RaiseLevel: self._raise_level,
+            OpenSession: self.sessions.open,
+            KeepAlive: self.sessions.keep_alive,
+            CloseSession: self.sessions.close,
+            AcquireLock: self.locks.acquire,
+            AcquireLocks: self.bundles.acquire,
+            ReleaseLock: self.locks.release,
+            ReleaseLocks: self.bundles.release,
+            RefreshLock: self.locks.refresh,
+            CancelAcquire: self.locks.cancel,
+            CancelWait: self.locks.cancel_wait,
+            ForceRelease: self.locks.force_release,
+            ProclaimValue: self.elections.proclaim,
+            ClaimSlot: self.once.claim,
+            PutRing: self.rings.put,
+            JoinRing: self.rings.join,
+            LeaveRing: self.rings.leave,
+            AcknowledgeRing: self.rings.acknowledge,
+            DeleteRing: self.rings.delete,
+            BeginTransaction: self.transactions.begin,
+            VoteTransaction: self.transactions.vote,
+            CommitTransaction: self.transactions.commit,
+            RollbackTransaction: self.transactions.rollback,
+            AcknowledgeTransaction: self.transactions.acknowledge,
+            ForgetTransaction: self.transactions.forget,
+            RetryCallbacks: self.transactions.retry,
+            NoteCallbacks: self.transactions.callbacks.note,
+            SimpleLock: self.simple.lock,
+            SimpleUnlock: self.simple.unlock,
+            SimplePrepare: self.simple.prepare,
+            SimpleCommit: self.simple.commit,
+            SimpleRollback: self.simple.rollback,
+            **changes.handlers(),
+        }
+        self._handlers = handlers
+        self._execution = Execution(
+            ledger,
+            self._deadlines,
+            self._alarms,
+            self.access,
+            self.answers,
+            self.keys,
+            self.elections,
+            Plain(ledger, self._deadlines, self.access, self.answers, self.sessions, self.locks),
+            handlers,
+            due,
+        )
+
+    @property
+    def revision(self) -> int:
+        """How much was applied: see above."""
+        return self.applied + self._ledger.counters.get(AHEAD, 0)
+
+    @property
+    def clock(self) -> int:
+        """Cluster time in ms."""
+        return self._ledger.clock
+
+    @property
+    def level(self) -> int:
+        """The cluster's feature level: what the log may contain, see `commands.versions`."""
+        return self._ledger.level
+
+    @property
+    def alarms(self) -> list[Alarm]:
+        """The last hundred bugs met, the oldest first."""
+        return self._alarms.all()
+
+    def apply(self, index: int, term: int, time: int, payload: bytes) -> Applied:
+        """Apply the log's next entry.
+
+        Args:
+            index, term: the entry's.
+            time: cluster time in ms that the leader stamped.
+            payload: an encoded `Envelope`; empty for entries that carry no command.
+
+        Raises:
+            CannotApply: this build does not know the command, or had the entry before.
+            MemoryError: there was not enough memory. In both cases nothing changed.
+        """
+        if index <= self.applied:
+            raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
+        envelope = decode(payload, self.levels) if payload else None
+        revision, urgent = self.revision + 1, False
+        if envelope is not None:
+            command = envelope.command
+            if isinstance(command, Batch):
+                urgent = command.parts[0].command.priority
+            elif type(command) not in self._handlers:
+                raise CannotApply("this node does not know the command", index=index)
+            elif type(command) is AdvanceClock and command.term != term:
+                self.applied = index
+                return Applied(ClockAdvanced(self.clock), (), envelope, revision)
+            else:
+                urgent = command.priority
+        ledger, execution = self._ledger, self._execution
+        reply: Reply | RaftcoordError | None = None
+        ends: tuple[int, ...] = ()
+        start = ledger.mark()
+        try:
+            ledger.time = max(ledger.clock, time)
+            ledger.clock = max(ledger.clock, ledger.time - (LATE if urgent else 0))
+            execution.run_due(index)
+            if envelope is None:
+                pass
+            elif isinstance(envelope.command, Batch):
+                reply, ends = execution.answer_batch(index, envelope, revision)
+                if len(ends) > 1:
+                    ahead = ledger.counters.get(AHEAD, 0) + len(ends) - 1
+                    ledger.set(ledger.counters, AHEAD, ahead)
+            else:
+                reply = execution.answer(index, envelope)
+        except BaseException:
+            ledger.undo(start)
+            ledger.time = ledger.clock
+            ledger.seal()
+            self._deadlines.rebuild()
+            raise
+        events = ledger.seal()
+        if events:
+            self.feed.add(revision, events, ends)
+        self._deadlines.tidy()
+        ledger.time = ledger.clock
+        self.applied = index
+        return Applied(reply, events, envelope, revision, ends)
+
+    def next_deadline(self) -> int | None:
+        """Cluster time in ms at which something is due first; not above the clock when late."""
+        first = self._deadlines.first()
+        return None if first is None else first[0]
+
+    def digest(self) -> int:
+        """A CRC-32 over everything that ever changed; the same on every node at one index."""
+        return self._ledger.digest
+
+    def pack(self) -> Iterator[bytes]:
+        """The whole state, in chunks of at most 64 KiB; the same state gives the same bytes."""
+        ledger = self._ledger
+        return snapshot.pack(
+            ledger.clock,
+            self.applied,
+            ledger.digest,
+            ledger.counters,
+            self._tables(),
+            self._deadlines.armed,
+            self.feed,
+        )
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Become what `pack` gave, or stay as it is where that raises.
+
+        Raises:
+            DataDamaged, UnknownFormat: the chunks are not what a `pack` of this format gave.
+            NodeTooOld: the state is of a cluster whose level this build does not know.
+        """
+        *_, prepared = self.prepare(chunks)
+        assert prepared is not None
+        for _ in self.become(prepared):
+            pass
+
+    def prepare(self, chunks: Iterable[bytes]) -> "Iterator[Machine | None]":
+        """Make another machine of what `pack` gave, for `become`; this one stays as it is.
+
+        The last step gives it, those before give None and take a millisecond or two each, so that
+        the loop can go on between them. Raises what `restore` raises.
+        """
+        fresh = Machine(self.levels)
+        contents = snapshot.Contents(fresh._tables(), self._check_head)
+        yield from contents.read(chunks)
+        yield from fresh._load(contents)
+        yield fresh
+
+    def become(self, prepared: "Machine") -> Iterator[None]:
+        """Have the state of that machine from now on. The steps that are returned give back the
+        memory of the former state, which nobody has any more."""
+        former = Machine.__new__(Machine)
+        former.__dict__.update(self.__dict__)
+        self.__dict__.update(prepared.__dict__)
+        return former._empty()
+
+    def _empty(self) -> Iterator[None]:
+        yield from self._deadlines.empty()
+        for table in self._tables():
+            yield from table.empty()
+        for index in (self.sessions.holdings, self.locks.grants.held, self.locks.queues.waits):
+            yield from emptied(index)
+
+    def _check_head(self, head: snapshot.Head) -> None:
+        level = head.counters.get(LEVEL, 1)
+        if level > self.levels.highest:
+            raise NodeTooOld.at("the snapshot", level, self.levels.highest)
+
+    def _load(self, contents: snapshot.Contents) -> Iterator[None]:
+        head, ledger = contents.head, self._ledger
+        ledger.clock = ledger.time = head.clock
+        ledger.digest = head.digest
+        ledger.counters.update(head.counters)
+        self.applied = head.applied
+        for table in self._tables():
+            yield from table.take(contents.rows[table.name])
+        yield from self._deadlines.take(contents.armed)
+        yield from self.feed.take(head.forgotten, contents.events)
+        try:
+            self.answers.rebuild()
+            self.sessions.rebuild()
+            yield from self.locks.rebuild()
+            for room in (self.rings, self.transactions, self.keys):
+                room.rebuild()
+                yield
+        except KeyError as error:
+            raise DataDamaged(f"the snapshot contradicts itself: no {error}", offset=0) from error
+        except DecodeError as error:
+            raise DataDamaged(f"the snapshot is damaged: {error}", offset=0) from error
+
+    def _tables(self) -> tuple[Table[Any, Any], ...]:
+        return (
+            self._alarms.table,
+            self.answers.gateways,
+            self.answers.answers,
+            self.keys.table,
+            self.sessions.table,
+            self.sessions.revoked,
+            self.locks.table,
+            self.locks.grants.table,
+            self.locks.queues.waiters,
+            self.locks.queues.bundles,
+            self.elections.table,
+            self.elections.vacancies,
+            self.once.table,
+            self.rings.table,
+            self.rings.members,
+            self.rings.changes,
+            self.rings.handoff.parts,
+            self.rings.handoff.incarnations,
+            self.transactions.table,
+            self.transactions.lost,
+            self.transactions.callbacks.table,
+            self.simple.latest,
+            self.simple.values,
+            self.access.roles,
+            self.access.identities,
+            self.access.credentials,
+        )
+
+    def _raise_level(self, command: RaiseLevel, envelope: Envelope) -> Reply:
+        if command.level > self.level:
+            if self.level < COMPARED <= command.level:
+                self._ledger.digest = 0  # at level 1 builds may have stored different sentences
+            self._ledger.set(self._ledger.counters, LEVEL, command.level)
+        return LevelRaised(self.level)

@@ -1,0 +1,70 @@
+"""What the first answer under a caller's key says when it is given again: the same, but for time.
+
+Who counted from a repeat with the first answer's duration would believe to hold a lock longer than
+it does. So what is left is said anew, and what is over is refused.
+"""
+
+from msgspec import structs
+
+from raftcoord.commands import AllGranted, Envelope, Granted, KeepAlive, KeptAlive, Refreshed
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import GrantOver
+from raftcoord.machine.events import Request
+from raftcoord.machine.locks.grants import Grant
+from raftcoord.machine.locks.locks import Locks, request_of
+from raftcoord.machine.requests.idempotency import joined
+from raftcoord.machine.sessions import Sessions
+
+Attempts = tuple[Request, ...]
+"""The earlier ones under the key."""
+
+
+class Repeats:
+    """The answers that say how long something lives."""
+
+    def __init__(self, locks: Locks, sessions: Sessions) -> None:
+        self._locks = locks
+        self._sessions = sessions
+
+    def granted(self, reply: Granted, envelope: Envelope, attempts: Attempts) -> Granted:
+        """A grant; who gets it again has it too, and has to go away as well before it is freed."""
+        grant = self._live(reply.name, reply.token)
+        left = self._join(reply.token, grant, envelope, attempts)
+        return structs.replace(reply, expires_in=left)
+
+    def all_granted(self, reply: AllGranted, envelope: Envelope, attempts: Attempts) -> AllGranted:
+        """Several at once: all of them live, or the repeat is refused."""
+        grants = [(token, self._live(name, token)) for name, token in reply.tokens.items()]
+        left = [self._join(token, grant, envelope, attempts) for token, grant in grants]
+        return structs.replace(reply, expires_in=min(left))
+
+    def _join(self, token: int, grant: Grant, envelope: Envelope, attempts: Attempts) -> int:
+        grants, request = self._locks.grants, request_of(envelope)
+        again = [
+            joined(one, request) if any(other in attempts for other in one) else one
+            for one in grant.again
+        ]
+        if again != list(grant.again):  # a reentrant holder took it once more under this key
+            grants.answer_to(token, grant, grant.requests, tuple(again))
+        else:
+            grants.answer_to(token, grant, joined(grant.requests, request), grant.again)
+        return grants.expires_in(grant)
+
+    def refreshed(self, reply: Refreshed, envelope: Envelope, attempts: Attempts) -> Refreshed:
+        """A lease that was let start anew; it is not let start again."""
+        grant = self._live(reply.name, reply.token)
+        return structs.replace(reply, expires_in=self._locks.grants.expires_in(grant))
+
+    def kept_alive(self, reply: KeptAlive, envelope: Envelope, attempts: Attempts) -> KeptAlive:
+        """Sessions that were kept alive; they are not kept alive longer."""
+        assert isinstance(envelope.command, KeepAlive)
+        ids = envelope.command.ids
+        lives = [self._sessions.live(number) if isinstance(number, int) else None for number in ids]
+        left = [None if life is None else self._sessions.expires_in(life) for life in lives]
+        return structs.replace(reply, expires_in=tuple(left))
+
+    def _live(self, name: str, token: int) -> Grant:
+        grant = self._locks.grants.live(token)
+        if grant is None:
+            raise refuse(GrantOver, name=name, token=token)
+        return grant

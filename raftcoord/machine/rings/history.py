@@ -1,0 +1,122 @@
+"""A ring as it was in one of the versions that are kept.
+
+Each change says what stood before it: an older version is the present one with the changes taken
+back, newest first.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import HashChanged, UnknownVersion, VersionForgotten
+from raftcoord.hashring import HashRing
+from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
+
+
+class Past(NamedTuple):
+    """What a version of a ring held."""
+
+    version: int
+    settings: Settings
+    members: dict[str, Member]
+
+
+def past(
+    name: str,
+    ring: Ring,
+    members: dict[str, Member],
+    changes: Mapping[tuple[str, int], Change],
+    version: int | None,
+) -> Past:
+    """The ring in a version; None for the present one.
+
+    Args:
+        members: the present ones; they are changed.
+
+    Raises:
+        UnknownVersion: the ring never had it. VersionForgotten: it is no longer kept.
+    """
+    if version is None:
+        version = ring.version
+    if version < ring.first:
+        raise VersionForgotten(
+            f"version {version} of ring {name} is not kept; the oldest is {ring.first}",
+            ring=name,
+            version=version,
+            oldest=ring.first,
+        )
+    if version > ring.version:
+        raise unknown_version(name, ring, version)
+    settings = ring.settings
+    for number in range(ring.version, version, -1):
+        change = changes[name, number]
+        settings = change.settings
+        if change.id is not None and change.before is not None:
+            members[change.id] = change.before
+        elif change.id is not None:
+            del members[change.id]
+    return Past(version, settings, members)
+
+
+def unknown_version(name: str, ring: Ring, version: int) -> UnknownVersion:
+    """The ring has not had this version yet."""
+    return refuse(UnknownVersion, ring=name, version=version, current=ring.version)
+
+
+def view(name: str, then: Past) -> RingView:
+    """It as callers see it."""
+    settings = then.settings
+    members = [
+        MemberView(
+            member_id,
+            member.weight,
+            member.address,
+            member.meta,
+            member.session,
+            member.zone,
+            member.state,
+        )
+        for member_id, member in sorted(then.members.items())
+    ]
+    return RingView(
+        name,
+        then.version,
+        settings.virtual_nodes,
+        settings.replicas,
+        settings.hash,
+        settings.handoff,
+        tuple(members),
+    )
+
+
+def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
+    """Who can be chosen for a key: the weights of the active members, and their zones."""
+    active = {
+        member_id: member
+        for member_id, member in members.items()
+        if member is not None and member.state == "active"
+    }
+    weights = {member_id: member.weight for member_id, member in active.items()}
+    zones = {name: member.zone for name, member in active.items() if member.zone is not None}
+    return weights, zones
+
+
+def points_then(name: str, then: Past, points: HashRing) -> HashRing:
+    """The points of a version, made from those of another one.
+
+    Raises:
+        HashChanged: they are of another algorithm, and have no common order.
+    """
+    settings = then.settings
+    if settings.hash != points.algorithm.id:
+        raise HashChanged(
+            f"ring {name} had {settings.hash} points in version {then.version}, and has"
+            f" {points.algorithm.id} points in the other; these cannot be compared",
+            ring=name,
+            before=settings.hash,
+            after=points.algorithm.id,
+        )
+    weights, zones = chosen(then.members)
+    if settings.virtual_nodes != points.virtual_nodes:
+        return HashRing(weights, settings.virtual_nodes, settings.hash, zones)
+    return points.changed(weights, zones)

@@ -1,0 +1,219 @@
+"""What rings say: as they are, as they were, who is responsible for a key, and what moves."""
+
+from collections.abc import Callable, Iterator
+
+from raftcoord.commands import bounds
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import (
+    Malformed,
+    UnknownMember,
+    UnknownRing,
+)
+from raftcoord.hashring import (
+    ALGORITHMS,
+    DEFAULT_BALANCE,
+    HashRing,
+    Spread,
+    moved,
+    owned,
+)
+from raftcoord.machine.rings.handoff import Handoff, Incarnation
+from raftcoord.machine.rings.history import Past, past, points_then, view
+from raftcoord.machine.rings.partitions import NOBODY, Part
+from raftcoord.machine.rings.points import RingPoints
+from raftcoord.machine.rings.records import (
+    Change,
+    Found,
+    Member,
+    Owned,
+    Plan,
+    Ring,
+    RingView,
+)
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.tables import Ledger, Table
+
+
+class RingReads:
+    """The tables of rings, members and changes, and what they say. `Rings` changes them."""
+
+    def __init__(self, ledger: Ledger, sessions: Sessions) -> None:
+        self._ledger = ledger
+        self._sessions = sessions
+        self.table: Table[str, Ring] = Table("rings", str, Ring, ordered=True)
+        self.members: Table[tuple[str, str], Member] = Table("members", tuple[str, str], Member)
+        self.changes: Table[tuple[str, int], Change] = Table("changes", tuple[str, int], Change)
+        self._inside: dict[str, dict[str, Member | None]] = {}
+        self._points = RingPoints()
+        self.handoff = Handoff(ledger, sessions)
+
+    # Reads.
+
+    def get(self, name: str, version: int | None = None) -> RingView:
+        """A ring as it is, or as it was in a version.
+
+        Raises:
+            UnknownRing, UnknownVersion: no such ring; it never had this version.
+            VersionForgotten: the version is no longer kept.
+        """
+        return view(name, self._past(name, version))
+
+    def _past(self, name: str, version: int | None) -> Past:
+        ring = self._require(name)
+        return past(name, ring, dict(self._present(name)), self.changes.rows, version)
+
+    def owned(self, name: str, member_id: str) -> Owned:
+        """What belongs to a member.
+
+        Raises:
+            UnknownRing, UnknownMember.
+        """
+        ring = self._require(name)
+        member = self._require_member(name, member_id)
+        digits = 2 * ALGORITHMS[ring.settings.hash].width
+        if member.born is not None:
+            return Owned(ring.version, digits, self.handoff.parts_of(name, member.born))
+        points = self._points.of(name, ring, self._inside[name])
+        return Owned(ring.version, digits, owned(points, member_id))
+
+    def plan(self, name: str, before: int, after: int | None = None) -> Plan:
+        """What moves from a version to another one, by default the present one.
+
+        Raises:
+            UnknownRing, UnknownVersion, VersionForgotten. HashChanged: they cannot be compared.
+        """
+        ring = self._require(name)
+        then, now = self._past(name, before), self._past(name, after)
+        points = self._points.of(name, ring, self._inside[name])
+        if now.settings.hash != points.algorithm.id:
+            points = HashRing((), now.settings.virtual_nodes, now.settings.hash)
+        later = points_then(name, now, points)
+        moves = moved(points_then(name, then, later), later)
+        return Plan(then.version, now.version, 2 * later.algorithm.width, moves)
+
+    def whole(self, name: str, version: int | None = None) -> Plan:
+        """All that belongs to somebody in a version: what moves from nobody to its members.
+
+        Raises:
+            UnknownRing, UnknownVersion, VersionForgotten.
+        """
+        then = self._past(name, version)
+        settings = then.settings
+        nobody = HashRing((), settings.virtual_nodes, settings.hash)
+        points = self._points.of(name, self._require(name), self._inside[name])
+        near = points if settings.hash == points.algorithm.id else nobody
+        moves = moved(nobody, points_then(name, then, near))
+        return Plan(then.version, then.version, 2 * nobody.algorithm.width, moves)
+
+    def lookup(self, name: str, keys: tuple[str, ...], count: int | None = None) -> list[Found]:
+        """The first `count` (default: the ring's replicas) different members for each key.
+
+        Raises:
+            UnknownRing: there is no such ring. Malformed: so many keys times members are not
+                looked up at once.
+        """
+        return list(self._find(name, keys, count, self.handoff.at))
+
+    def find(self, name: str, keys: tuple[str, ...], count: int | None = None) -> Iterator[Found]:
+        """The same one by one, as it is now, also where the ring changes meanwhile."""
+        ring = self._require(name)
+        at = self.handoff.frozen(name) if ring.settings.handoff else self.handoff.at
+        return self._find(name, keys, count, at)
+
+    def _find(
+        self,
+        name: str,
+        keys: tuple[str, ...],
+        count: int | None,
+        at: Callable[[str, bytes], Part],
+    ) -> Iterator[Found]:
+        ring = self._require(name)
+        wanted = ring.settings.replicas if count is None else count
+        if len(keys) * wanted > bounds.LOOKUP_PLACES:
+            most = bounds.LOOKUP_PLACES // wanted
+            raise Malformed(
+                f"{len(keys)} keys with {wanted} members each are too many for one lookup;"
+                f" allowed: {most} keys",
+                field="keys",
+                limit=most,
+                allowed=f"keys times n up to {bounds.LOOKUP_PLACES}",
+            )
+        points = self._points.of(name, ring, self._inside[name])
+        if not ring.settings.handoff:
+            return (Found(tuple(points.lookup(key, wanted)), ring.version) for key in keys)
+        locate = points.algorithm.locate
+
+        def one(key: str) -> Found:
+            part = at(name, locate(key.encode()))
+            server, members = self._server(name, part), tuple(points.lookup(key, wanted))
+            if server is None:
+                return Found(members, ring.version, moving=True)
+            return Found(members, ring.version, token=part.since, session=server.session)
+
+        return map(one, keys)
+
+    def _server(self, name: str, part: Part) -> Incarnation | None:
+        """Who may serve a part now."""
+        owner = self.handoff.incarnations.get((name, part.owner))
+        if owner is None or part.former != NOBODY or self._sessions.live(owner.session) is None:
+            return None
+        return owner
+
+    def spread(
+        self, name: str, loads: dict[str, int], balance: float = DEFAULT_BALANCE
+    ) -> tuple[Spread, int]:
+        """Places keys where there is room, by what the caller says of the loads; and the version.
+
+        Raises:
+            UnknownRing.
+        """
+        ring = self._require(name)
+        if ring.settings.handoff:
+            raise Malformed(
+                f"ring {name} hands over: a key has one owner, however busy it is",
+                field="loads",
+                allowed="a ring without handoff",
+            )
+        points = self._points.of(name, ring, self._inside[name])
+        return Spread(points, loads, balance), ring.version
+
+    def settled(self, name: str, key: str) -> str | None:
+        """The member that owns a key and may serve it now; None while it moves, and where there is
+        none."""
+        ring = self.table.get(name)
+        if ring is None:
+            return None
+        if not ring.settings.handoff:
+            return self._points.of(name, ring, self._inside[name]).owner(key)
+        position = ALGORITHMS[ring.settings.hash].locate(key.encode())
+        server = self._server(name, self.handoff.at(name, position))
+        return None if server is None else server.member
+
+    def page(self, after: str | None = None, limit: int = 100) -> list[tuple[str, int]]:
+        """Names behind `after`, ascending, each with its version."""
+        found: list[tuple[str, int]] = []
+        assert self.table.order is not None
+        for name in self.table.order.after(after):
+            if len(found) >= limit:
+                break
+            found.append((name, self.table.rows[name].version))
+        return found
+
+    def _require(self, name: str) -> Ring:
+        ring = self.table.get(name)
+        if ring is None:
+            raise refuse(UnknownRing, ring=name)
+        return ring
+
+    def _require_member(self, name: str, member_id: str) -> Member:
+        member = self._inside[name].get(member_id)
+        if member is None:
+            raise refuse(UnknownMember, ring=name, member=member_id)
+        return member
+
+    def _present(self, name: str) -> list[tuple[str, Member]]:
+        # Members that left in this entry keep their place in the index until it is sealed.
+        inside = self._inside[name]
+        return sorted(
+            (member_id, member) for member_id, member in inside.items() if member is not None
+        )

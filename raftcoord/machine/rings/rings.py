@@ -1,0 +1,410 @@
+"""Rings: who is responsible for which key, and how that came to be.
+
+The rules:
+
+- Every change is a new version, +1; a command that changes nothing keeps it.
+- 128 versions are kept, as changes: each says what stood before it. An older view is the present
+  one with the changes taken back, newest first.
+- A ring that is deleted and made again goes on above every version a deleted ring ever had, so a
+  version never names two contents.
+- A member with a session leaves when that session is collected. Until then it is in the ring, as
+  the version says: one version has one content.
+"""
+
+from msgspec.msgpack import Encoder
+
+from raftcoord.commands import (
+    AcknowledgeRing,
+    DeleteRing,
+    Envelope,
+    JoinRing,
+    LeaveRing,
+    PutRing,
+    RingChanged,
+    RingDeleted,
+    bounds,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import (
+    LimitReached,
+    Malformed,
+    PreconditionFailed,
+    RingInUse,
+    SessionNeeded,
+    UnknownMember,
+    UnknownRing,
+    VersionConflict,
+)
+from raftcoord.hashring import (
+    ALGORITHMS,
+    DEFAULT_VIRTUAL_NODES,
+    point_count,
+)
+from raftcoord.machine.rings.handoff import Followed
+from raftcoord.machine.rings.history import unknown_version
+from raftcoord.machine.rings.reads import RingReads
+from raftcoord.machine.rings.records import (
+    Change,
+    Member,
+    Ring,
+    Settings,
+)
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.tables import Ledger
+
+_encode = Encoder().encode
+
+
+class Rings(RingReads):
+    """Rings, and their changes."""
+
+    def __init__(self, ledger: Ledger, sessions: Sessions) -> None:
+        super().__init__(ledger, sessions)
+        sessions.on_end("member", self.session_ended)
+        sessions.on_end("former", self.former_ended)
+
+    # Commands.
+
+    def put(self, command: PutRing, envelope: Envelope) -> RingChanged:
+        """Make a ring, or change its settings."""
+        name = command.name
+        self._check_settings(command)
+        virtual_nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
+        settings = Settings(virtual_nodes, command.replicas, command.hash, command.handoff)
+        ring = self.table.get(name)
+        self._guard(name, ring, command.if_version)
+        if command.if_exists is True and ring is None:
+            raise refuse(UnknownRing, ring=name)
+        if command.if_exists is False and ring is not None:
+            raise refuse(PreconditionFailed, name=name, version=ring.version, reason="ring")
+        if ring is None:
+            return RingChanged(name, self._make(name, settings).version, True)
+        if ring.settings == settings:
+            return RingChanged(name, ring.version, False)
+        points = sum(_point_count(settings, member.weight) for _, member in self._present(name))
+        self._check_points(name, points)
+        anew = _placed_anew(ring.settings, settings)
+        if anew:
+            self._check_unused(name, ring)
+        changed = self._next(name, Ring(settings, ring.version, ring.first, points), ring, None)
+        if anew and ring.settings.handoff:
+            self.handoff.end(name)
+        if anew and settings.handoff:
+            self.handoff.begin(name, ALGORITHMS[settings.hash].width, changed.version)
+        return RingChanged(name, changed.version, True)
+
+    def join(self, command: JoinRing, envelope: Envelope) -> RingChanged:
+        """Put a member in, or change it."""
+        name, member_id, session = command.ring, command.member, command.session
+        if not bounds.WEIGHT_MIN <= command.weight <= bounds.WEIGHT:
+            raise refuse(Malformed, field="weight", reason="weight")
+        if session is not None:
+            self._sessions.require(session)
+        ring = self.table.get(name)
+        self._guard(name, ring, command.if_version)
+        before = None if ring is None else self._inside[name].get(member_id)
+        if command.if_exists is True and before is None:
+            raise refuse(UnknownMember, ring=name, member=member_id)
+        if command.if_exists is False and before is not None:
+            raise refuse(PreconditionFailed, name=member_id, reason="member", ring=name)
+        member = Member(
+            float(command.weight),
+            command.address,
+            command.meta,
+            session,
+            command.zone,
+            command.state,
+            self._born(name, ring, member_id, session),
+        )
+        if ring is not None and before is not None and _encode(before) == _encode(member):
+            return RingChanged(name, ring.version, False)
+        settings = (
+            Settings(DEFAULT_VIRTUAL_NODES, 1, "md5", False) if ring is None else ring.settings
+        )
+        points = 0 if ring is None else ring.points
+        points += _point_count(settings, member.weight)
+        if before is not None:
+            points -= _point_count(settings, before.weight)
+        elif ring is not None and self._full(name):
+            raise refuse(
+                LimitReached,
+                field="members",
+                limit=bounds.MEMBERS,
+                reason="ring-members",
+                ring=name,
+            )
+        self._check_points(name, points)
+        if settings.handoff:
+            self._check_handoff(name, settings, member_id, member)
+        if session is not None and (before is None or before.session != session):
+            self._sessions.check_room(session)
+        if ring is None:
+            made = self._make(name, settings, points)
+            self._place(name, member_id, None, member)
+        else:
+            made = self._change(name, ring, points, member_id, before, member)
+        return RingChanged(name, made.version, True)
+
+    def _born(
+        self, name: str, ring: Ring | None, member_id: str, session: int | None
+    ) -> int | None:
+        """Which incarnation joins, where the ring hands over."""
+        if ring is None or session is None or not ring.settings.handoff:
+            return None
+        return self.handoff.known_as(name, member_id, session) or ring.version + 1
+
+    def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
+        """Take a member out."""
+        ring = self._require(command.ring)
+        self._guard(command.ring, ring, command.if_version)
+        if self._inside[command.ring].get(command.member) is None:
+            return RingChanged(command.ring, ring.version, False)
+        return RingChanged(command.ring, self._remove(command.ring, command.member), True)
+
+    def acknowledge(self, command: AcknowledgeRing, envelope: Envelope) -> RingChanged:
+        """Wait no more for a member in what it lost up to a version."""
+        name = command.ring
+        ring = self._require(name)
+        if command.version > ring.version:
+            raise unknown_version(name, ring, command.version)
+        self._sessions.require(command.session)
+        if not ring.settings.handoff:
+            return RingChanged(name, ring.version, False)
+        born = self.handoff.known_as(name, command.member, command.session)
+        if born is None:  # it is not in the ring, and nothing waits for it
+            return RingChanged(name, ring.version, False)
+        member = self._inside[name].get(command.member)
+        present = member is not None and member.born == born
+        released = self.handoff.acknowledge(name, born, command.version, present=present)
+        if released:
+            self._ledger.emit("ring.settled", name, ring.version)
+        return RingChanged(name, ring.version, released)
+
+    def delete(self, command: DeleteRing, envelope: Envelope) -> RingDeleted:
+        """Delete a ring."""
+        name, ledger = command.name, self._ledger
+        ring = self._require(name)
+        self._guard(name, ring, command.if_version)
+        if ring.settings.handoff:
+            self._check_unused(name, ring)
+            self.handoff.end(name)
+        self._points.drop(name)
+        for member_id, member in self._present(name):
+            self._place(name, member_id, member, None)
+        for version in range(ring.first + 1, ring.version + 1):
+            ledger.delete(self.changes, (name, version))
+        ledger.delete(self.table, name)
+        ledger.unset(self._inside, name)
+        floor = max(ledger.counters.get("ring", 0), ring.version)
+        ledger.set(ledger.counters, "ring", floor)
+        ledger.emit("ring.deleted", name, ring.version)
+        return RingDeleted(name, ring.version)
+
+    def session_ended(self, name: str, member_id: str) -> None:
+        """The session of a member has ended."""
+        self._remove(name, member_id, dead=True)
+
+    def former_ended(self, name: str, born: int) -> None:
+        """The session of one who had left, and was still waited for, has ended."""
+        if self.handoff.former_ended(name, born):
+            self._ledger.emit("ring.settled", name, self.table.rows[name].version)
+
+    def begin_anew(self, leap: int) -> None:
+        """All sessions are over, and clients may have seen versions that are not known here: keep
+        the members without a session, under a version that is higher by `leap`."""
+        ledger = self._ledger
+        for name, ring in list(self.table.rows.items()):
+            settings, version, points = ring.settings, ring.version + leap, 0
+            for member_id, member in self._present(name):
+                if member.session is None:
+                    points += _point_count(settings, member.weight)
+                else:
+                    ledger.delete(self.members, (name, member_id))
+            for kept in range(ring.first + 1, ring.version + 1):
+                ledger.delete(self.changes, (name, kept))
+            ledger.put(self.table, name, Ring(settings, version, version, points))
+            if settings.handoff:
+                self.handoff.end(name)
+                self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
+        for incarnation in list(self.handoff.incarnations.rows):
+            ledger.delete(self.handoff.incarnations, incarnation)
+
+    # The parts.
+
+    def _guard(self, name: str, ring: Ring | None, version: int | None) -> None:
+        """Hold a change to the version it was meant for."""
+        if version is None or (ring is not None and ring.version == version):
+            return
+        if ring is None:
+            raise refuse(UnknownRing, ring=name)
+        raise refuse(VersionConflict, ring=name, version=version, current=ring.version)
+
+    def _full(self, name: str) -> bool:
+        inside = self._inside[name]
+        return len(inside) >= bounds.MEMBERS and len(self._present(name)) >= bounds.MEMBERS
+
+    def _make(self, name: str, settings: Settings, points: int = 0) -> Ring:
+        version = self._ledger.counters.get("ring", 0) + 1
+        ring = Ring(settings, version, version, points)
+        self._ledger.put(self.table, name, ring)
+        self._ledger.set(self._inside, name, {})
+        self._ledger.emit("ring.changed", name, version)
+        if settings.handoff:
+            self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
+        return ring
+
+    def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
+        """Put the ring's next version: what `ring` says, where `before` stood."""
+        ledger, version = self._ledger, before.version + 1
+        first = max(before.first, version - bounds.RING_VERSIONS + 1)
+        member = None if member_id is None else self._inside[name].get(member_id)
+        ledger.put(self.changes, (name, version), Change(member_id, member, before.settings))
+        if first > before.first:
+            ledger.delete(self.changes, (name, first))
+        made = Ring(ring.settings, version, first, ring.points)
+        ledger.put(self.table, name, made)
+        ledger.emit("ring.changed", name, version)
+        return made
+
+    def _remove(self, name: str, member_id: str, *, dead: bool = False) -> int:
+        ring, member = self.table.rows[name], self.members.rows[name, member_id]
+        points = ring.points - _point_count(ring.settings, member.weight)
+        return self._change(name, ring, points, member_id, member, None, dead=dead).version
+
+    def _change(
+        self,
+        name: str,
+        ring: Ring,
+        points: int,
+        member_id: str,
+        was: Member | None,
+        member: Member | None,
+        *,
+        dead: bool = False,
+    ) -> Ring:
+        """Change one member, which makes the next version.
+
+        points: of the ring after it. dead: it leaves because its session has ended.
+        """
+        handoff, inside = ring.settings.handoff, self._inside[name]
+        before = self._points.of(name, ring, inside) if handoff else None
+        made = self._next(
+            name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id
+        )
+        self._place(name, member_id, was, member)
+        if before is not None:
+            after = self._points.of(name, made, inside)
+            change = Followed(made.version, member_id, was, inside, before, after, dead)
+            self.handoff.follow(name, change)
+        return made
+
+    def _place(
+        self, name: str, member_id: str, before: Member | None, member: Member | None
+    ) -> None:
+        ledger, inside, holding = self._ledger, self._inside[name], ("member", name, member_id)
+        if before is not None and before.session is not None:
+            self._sessions.let_go(before.session, holding)
+        if member is None:
+            ledger.delete(self.members, (name, member_id))
+            ledger.unset(inside, member_id)
+            return
+        ledger.put(self.members, (name, member_id), member)
+        ledger.set(inside, member_id, member)
+        if member.session is not None:
+            self._sessions.hold(member.session, holding)
+
+    def _check_settings(self, command: PutRing) -> None:
+        nodes = command.virtual_nodes
+        if nodes is not None and not 1 <= nodes <= bounds.VIRTUAL_NODES:
+            raise refuse(Malformed, field="virtual_nodes", reason="virtual-nodes")
+        if not 1 <= command.replicas <= bounds.MEMBERS:
+            raise refuse(Malformed, field="replicas", reason="replicas")
+
+    def _check_points(self, name: str, points: int) -> None:
+        if points > bounds.RING_POINTS:
+            raise refuse(
+                LimitReached,
+                field="points",
+                limit=bounds.RING_POINTS,
+                reason="ring-points",
+                ring=name,
+                points=points,
+            )
+
+    def _check_unused(self, name: str, ring: Ring) -> None:
+        """A ring that hands over, or is to, changes as a whole only while nobody serves by it."""
+        waiting = self.handoff.waited_for(name) if ring.settings.handoff else []
+        members = len(self._present(name))
+        if members or waiting:
+            raise refuse(
+                RingInUse,
+                ring=name,
+                members=members,
+                waiting=[self.handoff.incarnations.rows[name, born].member for born in waiting],
+            )
+
+    def _check_handoff(self, name: str, settings: Settings, member_id: str, member: Member) -> None:
+        if member.session is None:
+            raise refuse(SessionNeeded, ring=name, member=member_id)
+        if ALGORITHMS[settings.hash].relative and member.weight != 1:
+            # A heavy one among light ones would have nearly all points, to be handed over at once.
+            raise refuse(
+                Malformed,
+                field="weight",
+                allowed="1",
+                reason="handoff-weight",
+                ring=name,
+                hash=settings.hash,
+            )
+        if _point_count(settings, member.weight) > bounds.HANDOFF_POINTS:
+            raise refuse(
+                LimitReached,
+                field="points",
+                limit=bounds.HANDOFF_POINTS,
+                reason="handoff-points",
+                ring=name,
+            )
+        if self.handoff.known_as(name, member_id, member.session) is None:
+            self._check_leaving(member.session)
+
+    def _check_leaving(self, session: int) -> None:
+        """What a session has in rings that hand over ends with it in one entry."""
+        held = self._sessions.held_by(session)
+        ending = len(held.get("former", ())) + sum(
+            self.table.rows[name].settings.handoff for name, _ in held.get("member", ())
+        )
+        if ending >= bounds.HANDOFF_MEMBERS:
+            raise refuse(
+                LimitReached,
+                field="session",
+                limit=bounds.HANDOFF_MEMBERS,
+                reason="handoff-members",
+                session=session,
+                members=ending,
+            )
+
+    def rebuild(self) -> None:
+        """Make the indexes from the tables."""
+        self._inside = {name: {} for name in self.table.rows}
+        for (name, member_id), member in self.members.rows.items():
+            self._inside[name][member_id] = member
+            if member.session is not None:
+                self._sessions.holdings[member.session]["member", name, member_id] = True
+
+        names = [name for name, ring in self.table.rows.items() if ring.settings.handoff]
+        self.handoff.rebuild(self._inside, names)
+
+
+def _placed_anew(before: Settings, settings: Settings) -> bool:
+    """Whether a change of settings moves keys of a ring that hands over, or makes it one."""
+    return (before.handoff or settings.handoff) and before != Settings(
+        settings.virtual_nodes, before.replicas, settings.hash, settings.handoff
+    )
+
+
+def _point_count(settings: Settings, weight: float) -> int:
+    """A member's points as they count for the bound: ketama's together are `virtual_nodes` for
+    each member, whatever the weights."""
+    if ALGORITHMS[settings.hash].relative:
+        return settings.virtual_nodes
+    return point_count(settings.virtual_nodes, weight)

@@ -1,0 +1,223 @@
+"""The whole state as bytes, and back.
+
+A stream of frames, cut into chunks without regard to them. A frame is its length and the CRC-32
+of its body (4 bytes each, big-endian) and the body, MessagePack:
+
+    first   ["raftcoord-machine", format, clock, applied index, digest, {counter: value},
+             the feed's `forgotten`]
+    rows    [table, [[key, record], …]]      tables in a fixed order, rows in the table's order
+    armed   ["deadlines", [[kind, id, deadline, sequence], …]]
+    feed    ["feed", [[revision, event], …]]
+    last    ["end", how many rows, deadlines and events there were]
+
+The same state gives the same bytes.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from raftcoord.errors import DataDamaged, UnknownFormat
+from raftcoord.machine.store.deadlines import Entry, Key
+from raftcoord.machine.store.feed import Feed
+from raftcoord.machine.store.tables import AHEAD, Table
+
+MAGIC = "raftcoord-machine"
+FORMAT = 2
+CHUNK = 64 * 1024
+ROWS_PER_FRAME = 64
+FRAME_LIMIT = 64 << 20
+
+_encode = msgspec.msgpack.Encoder().encode
+_named = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
+_armed = msgspec.msgpack.Decoder(list[tuple[str, int | str, int, int]])
+_events = msgspec.msgpack.Decoder(list[tuple[int, bytes]])
+_anything = msgspec.msgpack.Decoder(list[Any])
+
+
+class Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What stands first."""
+
+    magic: str
+    format: int
+    clock: int
+    applied: int
+    digest: int
+    counters: dict[str, int]
+    forgotten: int
+
+    @property
+    def revision(self) -> int:
+        """How many commands had been applied, as `Machine.revision` counts them."""
+        return self.applied + self.counters.get(AHEAD, 0)
+
+
+_head = msgspec.msgpack.Decoder(Head)
+
+
+def pack(
+    clock: int,
+    applied: int,
+    digest: int,
+    counters: dict[str, int],
+    tables: Sequence[Table[Any, Any]],
+    armed: dict[Key, Entry],
+    feed: Feed,
+) -> Iterator[bytes]:
+    """The state in chunks of at most 64 KiB."""
+    buffer = bytearray()
+    for body in _bodies(clock, applied, digest, counters, tables, armed, feed):
+        buffer += len(body).to_bytes(4) + crc32(body).to_bytes(4) + body
+        while len(buffer) >= CHUNK:
+            yield bytes(buffer[:CHUNK])
+            del buffer[:CHUNK]
+    yield bytes(buffer)
+
+
+def _bodies(
+    clock: int,
+    applied: int,
+    digest: int,
+    counters: dict[str, int],
+    tables: Sequence[Table[Any, Any]],
+    armed: dict[Key, Entry],
+    feed: Feed,
+) -> Iterator[bytes]:
+    yield _encode(Head(MAGIC, FORMAT, clock, applied, digest, counters, feed.forgotten))
+    count = 0
+    for table in tables:
+        for batch in table.batches(ROWS_PER_FRAME):
+            count += len(batch)
+            yield _encode((table.name, batch))
+    entries = iter(armed.values())
+    while due := list(islice(entries, ROWS_PER_FRAME)):
+        count += len(due)
+        flat = [(kind, which, deadline, sequence) for deadline, sequence, (kind, which) in due]
+        yield _encode(("deadlines", flat))
+    for events in feed.batches(ROWS_PER_FRAME):
+        count += len(events)
+        yield _encode(("feed", events))
+    yield _encode(("end", count))
+
+
+def revision_of(chunks: Iterable[bytes]) -> int:
+    """Return the revision of a snapshot, whose chunks are read to the end but not looked at.
+
+    Raises DataDamaged, UnknownFormat.
+    """
+    rest = iter(chunks)
+    _, body = next(_frames(rest), (0, b""))
+    deque(rest, maxlen=0)
+    try:
+        return _head.decode(body).revision
+    except msgspec.DecodeError as error:
+        raise _damaged(f"its head cannot be read ({error})", 0) from error
+
+
+class Contents:
+    """What a snapshot holds, read and checked, not yet anybody's state.
+
+    Args:
+        check: is shown the head before anything behind it is read; may refuse it.
+    """
+
+    def __init__(self, tables: Sequence[Table[Any, Any]], check: Callable[[Head], None]) -> None:
+        self.rows: dict[str, dict[Any, Any]] = {table.name: {} for table in tables}
+        self.armed: dict[Key, Entry] = {}
+        self.events: list[tuple[int, bytes]] = []
+        self._readers = {table.name: table.read for table in tables}
+        self.head = Head(MAGIC, FORMAT, 0, 0, 0, {}, 0)
+        self._check = check
+        self._count = 0
+        self._complete = False
+
+    def read(self, chunks: Iterable[bytes]) -> Iterator[None]:
+        """Read a whole snapshot, a frame at each step.
+
+        Raises:
+            DataDamaged: bytes are missing, changed, or too many; names the offset.
+            UnknownFormat: it was written by a newer version, or is no snapshot of a machine.
+        """
+        offset = 0
+        for number, (at, body) in enumerate(_frames(chunks)):
+            offset = at
+            try:
+                self._take(number, body)
+            except (ValueError, TypeError, RecursionError) as error:
+                raise _damaged(f"a frame cannot be read ({error})", at) from error
+            except _Broken as error:
+                raise _damaged(str(error), at) from error
+            yield
+        if not self._complete:
+            raise _damaged("it ends too early", offset)
+
+    def _take(self, number: int, body: bytes) -> None:
+        if number == 0:
+            self._take_head(body)
+            return
+        if self._complete:
+            raise _Broken("something follows its end")
+        name, raw = _named.decode(body)
+        if name == "end":
+            if msgspec.msgpack.decode(raw, type=int) != self._count:
+                raise _Broken("rows are missing")
+            self._complete = True
+        elif name == "deadlines":
+            for kind, which, deadline, sequence in _armed.decode(raw):
+                self.armed[kind, which] = (deadline, sequence, (kind, which))
+                self._count += 1
+        elif name == "feed":
+            events = _events.decode(raw)
+            self.events += events
+            self._count += len(events)
+        elif name in self.rows:
+            batch = self._readers[name](raw)
+            self.rows[name].update(batch)
+            self._count += len(batch)
+        else:
+            raise _Broken(f"the table {name} is unknown")
+
+    def _take_head(self, body: bytes) -> None:
+        start = _anything.decode(body)
+        if start[:1] != [MAGIC] or len(start) < 2:
+            raise UnknownFormat("this is no snapshot of a machine", format=None, known=FORMAT)
+        if start[1] != FORMAT:
+            raise UnknownFormat.of("the snapshot", start[1], FORMAT)
+        self.head = _head.decode(body)
+        self._check(self.head)
+
+
+class _Broken(Exception):
+    """What is wrong with a frame."""
+
+
+def _damaged(what: str, offset: int) -> DataDamaged:
+    return DataDamaged(f"the snapshot is damaged at byte {offset}: {what}", offset=offset)
+
+
+def _frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Every frame's offset and body, checked against its length and CRC."""
+    buffer, offset = bytearray(), 0
+    for chunk in chunks:
+        buffer += chunk
+        start = 0
+        while len(buffer) - start >= 8:
+            length = int.from_bytes(buffer[start : start + 4])
+            if length > FRAME_LIMIT:
+                raise _damaged("a frame is longer than any can be", offset)
+            end = start + 8 + length
+            if len(buffer) < end:
+                break
+            body = bytes(buffer[start + 8 : end])
+            if crc32(body) != int.from_bytes(buffer[start + 4 : start + 8]):
+                raise _damaged("the checksum of a frame is wrong", offset)
+            yield offset, body
+            offset += end - start
+            start = end
+        del buffer[:start]
+    if buffer:
+        raise _damaged("it ends within a frame", offset)

@@ -1,0 +1,428 @@
+"""Transactions: one decision for all, taken in one entry, never changed.
+
+The rules:
+
+- Commit exactly when every participant voted commit while it was open, and every guard holds: by
+  the `commit` command, or with "auto" by the last missing vote. A guard that fails then, a vote to
+  abort, the timeout, a rollback, or the end of its session decides abort while it is open.
+- The decision again is answered again; the contrary is refused with the state.
+- Presumed abort: an aborted one is forgotten a `retention` after its decision, a committed one
+  that long after everybody acknowledged, and never before. An id that was given out and has no
+  record was forgotten; one that was never given out is unknown, which is not abort.
+- An operator may give up waiting for acknowledgements of a commit. What stays is a mark, for ever:
+  who did not acknowledge must not take it for an abort.
+- A branch is closed by its participant's acknowledgement of the abort, whether it had voted or not:
+  no vote of it is taken after that, also not the same again. So a prepare that comes late, behind
+  the rollback, is refused and holds nothing for ever; once the record is gone, the id refuses it.
+
+One that is past its timeout, or whose session is over, counts as aborted, also where that was not
+collected yet: `_now` shows every record as it stands at the clock.
+
+Source: Mohan, Lindsay, Obermarck, Transaction Management in the R* Distributed Database
+Management System (TODS 1986) §3.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from raftcoord.commands import (
+    AcknowledgeTransaction,
+    BeginTransaction,
+    CommitTransaction,
+    Envelope,
+    ForgetTransaction,
+    RetryCallbacks,
+    RollbackTransaction,
+    TransactionAnswer,
+    TransactionState,
+    Vote,
+    VoteTransaction,
+    bounds,
+)
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import Malformed
+from raftcoord.machine.events import TransactionEvent
+from raftcoord.machine.sessions import Sessions
+from raftcoord.machine.store.deadlines import Deadlines
+from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.transactions import errors as refusals
+from raftcoord.machine.transactions.callbacks import Callbacks
+from raftcoord.machine.transactions.guards import Guards
+from raftcoord.machine.transactions.records import (
+    Lost,
+    Named,
+    Participant,
+    Transaction,
+    TransactionView,
+    begun,
+    view_of,
+)
+from raftcoord.machine.transactions.table import TransactionTable
+
+SCANNED = 2_000
+"""Transactions that one page looks at, at most: a few milliseconds."""
+SHOWN = 2_000
+"""Participants and guards after which a page ends: each can have a kilobyte."""
+
+
+class Transactions:
+    """The table of transactions."""
+
+    def __init__(
+        self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions, guards: Guards
+    ) -> None:
+        self._ledger = ledger
+        self._deadlines = deadlines
+        self._sessions = sessions
+        self._guards = guards
+        self.callbacks = Callbacks(ledger)
+        self._all = TransactionTable(ledger)
+        self.table, self.lost = self._all.table, self._all.lost
+        self.count = self._all.count
+        self.listed = self._all.listed
+        self.on_forget: Callable[[int, Named], None] = lambda number, named: None
+        sessions.on_end("transaction", self.session_ended)
+
+    # Reads.
+
+    def get(self, number: int) -> TransactionView:
+        """The transaction as it stands at the clock.
+
+        Raises:
+            UnknownTransaction: the id was never given out.
+            Forgotten: it was, and its record is gone.
+            OutcomeLost: it was, and what became of it is not known here.
+        """
+        record = self.require(number)
+        return view_of(number, record, self._ledger.time, self.callbacks)
+
+    def page(
+        self, state: TransactionState | None = None, after: int | None = None, limit: int = 100
+    ) -> tuple[list[TransactionView], int | None]:
+        """Transactions with ids above `after`, ascending, and where to go on (None: at the end).
+
+        At most 2,000 are looked at, and fewer where they have many participants, so a page can
+        have fewer than there are.
+        """
+        found: list[TransactionView] = []
+        shown = 0
+        for seen, number in enumerate(self._all.after(state, after)):
+            if len(found) >= limit or seen >= SCANNED or shown >= SHOWN:
+                return found, after
+            after = number
+            record = self.find(number)
+            if record is not None and state in (None, record.state):
+                found.append(self.get(number))
+                shown += len(record.participants) + len(record.guards)
+        return found, None
+
+    def named(self, key: str) -> int | None:
+        """The transaction that a caller's key names; None where none is remembered.
+
+        Raises OutcomeLost.
+        """
+        number = self._all.keys.get(key)
+        return None if number is None or self.known(number) is None else number
+
+    def known(self, number: int) -> Transaction | None:
+        """As `find`. Raises OutcomeLost where the cluster's beginning does not say."""
+        record = self.find(number)
+        cluster = self._all.lost_with(number) if record is None else None
+        if cluster is not None:
+            raise refusals.lost(number, cluster)
+        return record
+
+    def find(self, number: int) -> Transaction | None:
+        """The record as it stands at the clock; None where there is none."""
+        record = self.table.get(number)
+        if record is None:
+            return None
+        clock = self._ledger.clock
+        if record.decision is None:
+            reason = self._over(record)
+            return record if reason is None else self._decided(record, "abort", reason)
+        if record.forget_at is not None and record.forget_at <= clock:
+            return None
+        return record
+
+    def require(self, number: int) -> Transaction:
+        """The record as it stands at the clock; raises like `get`."""
+        record = self.known(number)
+        if record is not None:
+            return record
+        if 0 < number <= self._ledger.counters.get("transaction", 0):
+            raise refusals.forgotten(number)
+        raise refusals.unknown(number)
+
+    @property
+    def ancestors(self) -> list[Lost]:
+        """The clusters whose states this one comes from, the oldest first; `last`: up to where
+        transactions were theirs."""
+        return self._all.ancestors
+
+    def begun_in(self, number: int) -> str | None:
+        """The ancestor that gave out this id; None for this cluster."""
+        return next((lost.cluster for lost in self._all.ancestors if number <= lost.last), None)
+
+    # Commands.
+
+    def begin(self, command: BeginTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Open a transaction."""
+        record = begun(command, self._ledger.time)
+        session = command.session
+        if session is not None:
+            self._sessions.require(session)
+            self._sessions.check_room(session)
+        self._guards.require(command.guards)
+        other = None if command.key is None else self.named(command.key)
+        if other is not None:
+            raise refusals.exists(command.key, other, self.require(other))
+        number = self.open(record)
+        self.callbacks.add(number, command.callbacks)
+        if not command.votes:
+            return _answer(number, record)
+        return self._count(number, record, command.votes)
+
+    def open(self, record: Transaction) -> int:
+        """Put a new open transaction; gives its id."""
+        number = self._ledger.next("transaction")
+        self._all.put(number, record)
+        self._deadlines.arm(("transaction", number), record.deadline)
+        if record.session is not None:
+            self._sessions.hold(record.session, ("transaction", number))
+        self._emit("transaction.begun", number, record)
+        return number
+
+    def vote(self, command: VoteTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Take votes, all or none."""
+        number, votes = command.id, command.votes
+        record = self.require(number)
+        if not votes:
+            raise refuse(Malformed, field="votes", reason="no-votes")
+        if record.mark:
+            return self._of_mark(number, record, *votes.values())
+        given = {participant.name: participant.vote for participant in record.participants}
+        for name in votes:
+            if name not in given:
+                raise refusals.unknown_participant(number, name)
+        if record.closed(votes):
+            raise refusals.contrary(number, record)
+        if all(given[name] == vote for name, vote in votes.items()):
+            return _answer(number, record)
+        if record.decision is not None:
+            raise refusals.contrary(number, record)
+        for name, vote in votes.items():
+            if given[name] not in (None, vote):
+                raise refusals.conflict(number, record, name, given[name])
+        return self._count(number, record, votes)
+
+    def commit(self, command: CommitTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Decide commit."""
+        number, record = command.id, self.require(command.id)
+        if record.decision == "commit":
+            return _answer(number, record)
+        if record.decision == "abort":
+            raise refusals.contrary(number, record)
+        missing = record.missing()
+        if missing:
+            raise refusals.votes_missing(number, missing)
+        return self._commit(number, record)
+
+    def rollback(self, command: RollbackTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Decide abort."""
+        number, record = command.id, self.require(command.id)
+        if record.decision == "abort":
+            return _answer(number, record)
+        if record.decision == "commit":
+            raise refusals.contrary(number, record)
+        return self._decide(number, record, "abort", "rollback")
+
+    def acknowledge(self, command: AcknowledgeTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Note that a participant carried the decision out."""
+        number, name = command.id, command.participant
+        record = self.require(number)
+        if record.mark:
+            return self._of_mark(number, record, command.decision or "commit")
+        acked = {participant.name: participant.acked for participant in record.participants}
+        if name not in acked:
+            raise refusals.unknown_participant(number, name)
+        if record.decision is None:
+            raise refusals.undecided(number, "ack")
+        if command.decision not in (None, record.decision):
+            raise refusals.contrary(number, record)
+        if acked[name]:
+            return _answer(number, record)
+        stored = self.table.rows[number]
+        if stored.decision is None:  # over, not collected yet
+            assert record.reason is not None
+            self._decide(number, stored, "abort", record.reason)
+        return self._acked(number, self.table.rows[number], name)
+
+    def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
+        """Tell the decision now to those who were not reached."""
+        number, record = command.id, self.require(command.id)
+        if record.decision is None:
+            raise refusals.undecided(number, "retry")
+        self.callbacks.retry(number, record.names())
+        return _answer(number, record)
+
+    def forget(self, command: ForgetTransaction, envelope: Envelope) -> TransactionAnswer:
+        """Give up waiting for the acknowledgements of a commit, or for news of one that is lost;
+        others go by themselves."""
+        number = command.id
+        lost = self.lost.get(number)
+        if lost is not None and lost.last == number:
+            return self._forget_lost(number, lost)
+        record = self.require(number)
+        if record.decision is None:
+            raise refusals.undecided(number, "forget")
+        if record.state != "committed":
+            return _answer(number, record)
+        if self._ledger.counters.get("mark", 0) >= bounds.FORGOTTEN_COMMITS:
+            raise refusals.too_many_marks()
+        self._ledger.next("mark")
+        self.callbacks.drop(number, record.names())
+        bare = replace(record, participants=(), session=None, meta=None, guards=())
+        mark = replace(bare, reason="forgotten", mark=True)
+        self._all.put(number, mark)
+        self._emit("transaction.forgotten", number, mark)
+        return _answer(number, mark)
+
+    # What becomes due, and what ends with a session.
+
+    def expire(self, number: int) -> None:
+        """The timeout of an open one, or the retention of a decided one, is over."""
+        record = self.table.rows[number]
+        if record.decision is None:
+            self._decide(number, record, "abort", "timeout")
+            return
+        self._all.delete(number, record)
+        self.callbacks.drop(number, record.names())
+        self._deadlines.disarm(("transaction", number))
+        if record.named is not None:
+            self.on_forget(number, record.named)
+        self._emit("transaction.forgotten", number, record)
+
+    def session_ended(self, number: int) -> None:
+        """The session that opened it has ended while it was undecided."""
+        self._decide(number, self.table.rows[number], "abort", "session-gone")
+
+    def _forget_lost(self, number: int, lost: Lost) -> TransactionAnswer:
+        self._ledger.delete(self.lost, number)
+        if lost.key is not None:
+            self._ledger.unset(self._all.keys, lost.key)
+        if lost.named is not None:
+            self.on_forget(number, lost.named)
+        return TransactionAnswer(number, "finished", None, "outcome-lost")
+
+    def lose(self, cluster: str, last: int) -> None:
+        """This state is another cluster's from now on, and `cluster` went on without it: nobody
+        here can say what became of those that are open, nor of those that it began up to `last`."""
+        for number, record in list(self.table.rows.items()):
+            if record.decision is not None:
+                continue
+            reason = self._over(record)
+            if reason is not None:
+                self._decide(number, record, "abort", reason)
+                continue
+            self._all.delete(number, record)
+            self.callbacks.drop(number, record.names())
+            self._deadlines.disarm(("transaction", number))
+            lost = Lost(number, cluster, record.key, record.named)
+            self._ledger.put(self.lost, number, lost)
+        after = self._ledger.counters.get("transaction", 0) + 1
+        self._ledger.put(self.lost, after, Lost(last, cluster))
+
+    # The parts.
+
+    def _over(self, record: Transaction) -> str | None:
+        """Why an open record counts as aborted; None when it is open indeed."""
+        if record.session is not None and self._sessions.live(record.session) is None:
+            return "session-gone"
+        return "timeout" if record.deadline <= self._ledger.clock else None
+
+    def _decided(self, record: Transaction, decision: Vote, reason: str | None) -> Transaction:
+        finished = all(participant.acked for participant in record.participants)
+        forget = decision == "abort" or finished
+        forget_at = self._ledger.time + record.retention if forget else None
+        return replace(record, decision=decision, reason=reason, forget_at=forget_at)
+
+    def _decide(
+        self, number: int, record: Transaction, decision: Vote, reason: str | None
+    ) -> TransactionAnswer:
+        decided = self._decided(record, decision, reason)
+        self._all.put(number, decided)
+        if decided.forget_at is None:
+            self._deadlines.disarm(("transaction", number))
+        else:
+            self._deadlines.arm(("transaction", number), decided.forget_at)
+        if record.session is not None:
+            self._sessions.let_go(record.session, ("transaction", number))
+        self._emit("transaction.decided", number, decided)
+        return _answer(number, decided)
+
+    def _count(self, number: int, record: Transaction, votes: dict[str, Vote]) -> TransactionAnswer:
+        """Take votes that may be given, and decide where nothing else is needed."""
+        record = self._voted(record, votes)
+        if "abort" in votes.values():
+            return self._decide(number, record, "abort", "vote")
+        if record.decide == "auto" and not record.missing():
+            return self._commit(number, record)
+        self._all.put(number, record)
+        return _answer(number, record)
+
+    def _commit(self, number: int, record: Transaction) -> TransactionAnswer:
+        """All voted for it: decide commit, unless a guard fails."""
+        failed = self._guards.failed(record.guards)
+        if failed is None:
+            return self._decide(number, record, "commit", None)
+        return self._decide(number, replace(record, failed=failed), "abort", "guard")
+
+    def _of_mark(self, number: int, record: Transaction, *said: Vote) -> TransactionAnswer:
+        """Who the participants were is forgotten; what they say can still contradict."""
+        if "abort" in said:
+            raise refusals.contrary(number, record)
+        return _answer(number, record)
+
+    def _voted(self, record: Transaction, votes: dict[str, Vote]) -> Transaction:
+        participants = tuple(
+            [
+                Participant(item.name, votes.get(item.name, item.vote), item.acked)
+                for item in record.participants
+            ]
+        )
+        return replace(record, participants=participants)
+
+    def _acked(self, number: int, record: Transaction, name: str) -> TransactionAnswer:
+        participants = tuple(
+            [
+                Participant(item.name, item.vote, item.acked or item.name == name)
+                for item in record.participants
+            ]
+        )
+        record = replace(record, participants=participants)
+        if record.state == "finished" and record.forget_at is None:
+            record = replace(record, forget_at=self._ledger.time + record.retention)
+            assert record.forget_at is not None
+            self._deadlines.arm(("transaction", number), record.forget_at)
+        self._all.put(number, record)
+        self.callbacks.drop(number, [name])
+        if record.state == "finished":
+            self._emit("transaction.finished", number, record)
+        return _answer(number, record)
+
+    def _emit(self, kind: str, number: int, record: Transaction) -> None:
+        event = TransactionEvent(record.state, record.decision, record.reason)
+        self._ledger.emit(kind, str(number), event)
+
+    def rebuild(self) -> None:
+        """Make the lists, and note in the index of sessions what they hold."""
+        self._all.rebuild()
+        for number, record in self.table.rows.items():
+            if record.session is not None and record.decision is None:
+                self._sessions.holdings[record.session]["transaction", number] = True
+
+
+def _answer(number: int, record: Transaction) -> TransactionAnswer:
+    return TransactionAnswer(number, record.state, record.decision, record.reason, record.failed)

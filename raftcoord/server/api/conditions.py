@@ -1,0 +1,134 @@
+"""Entity tags and conditional requests (RFC 9110 §8.8.3 and §13)."""
+
+import re
+from typing import Final, NamedTuple
+
+from aiohttp.web import BaseRequest
+
+from raftcoord.errors import Malformed
+from raftcoord.server.api.media import wants_msgpack
+
+HEADERS: Final = ("If-Match", "If-None-Match")
+ANY: Final = "*"
+MOST: Final = 16
+"""Entity tags in a condition of a change: each may cost an entry of the log."""
+_TAG: Final = re.compile(r'[\s,]*((?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*")[\s,]*')
+_PACKED: Final = "+msgpack"
+
+
+def entity_tag(request: BaseRequest, version: int) -> str:
+    """Return the entity tag of a GET response in the format for this client.
+
+    A strong tag stands for bytes, so JSON and MessagePack have one each: `"7"` and `"7+msgpack"`.
+    """
+    return f'"{version}{_PACKED * wants_msgpack(request)}"'
+
+
+def version_of(tag: str) -> int | None:
+    """Return the version in one of our tags; None for any other tag."""
+    digits = tag.strip('"').removesuffix(_PACKED)
+    return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else None
+
+
+def tags_in(request: BaseRequest, header: str) -> list[str] | None:
+    """Return the entity tags in If-Match or If-None-Match.
+
+    Returns:
+        `["*"]` for any; None if the request has no such header, or one that is not a list of tags.
+    """
+    text = ",".join(request.headers.getall(header, ())).strip()
+    if text == ANY:
+        return [ANY]
+    tags, at = [], 0
+    while at < len(text):
+        found = _TAG.match(text, at)
+        if found is None:
+            return None
+        tags.append(found[1])
+        at = found.end()
+    return tags or None
+
+
+def is_known(request: BaseRequest, tag: str) -> bool:
+    """Whether If-None-Match contains the tag of the GET response.
+
+    The comparison is weak: it ignores `W/`, which proxies add when they compress.
+    """
+    tags = tags_in(request, "If-None-Match") or ()
+    return ANY in tags or tag in (one.removeprefix("W/") for one in tags)
+
+
+def is_excluded(request: BaseRequest, tag: str) -> bool:
+    """Whether If-Match excludes the GET response: it names other tags, or weak ones."""
+    tags = tags_in(request, "If-Match")
+    return "If-Match" in request.headers and not {ANY, tag} & set(tags or ())
+
+
+class Condition(NamedTuple):
+    """Precondition of a change, from If-Match and If-None-Match.
+
+    Args:
+        versions: that If-Match allows, the latest first; (None,) for any, () if a tag in it is
+            weak or of no version, which never matches.
+        exists: True for `If-Match: *`, False for `If-None-Match: *`.
+        excluded: versions in If-None-Match.
+    """
+
+    versions: tuple[int | None, ...] = (None,)
+    exists: bool | None = None
+    excluded: frozenset[int] = frozenset()
+
+    @classmethod
+    def of(cls, request: BaseRequest) -> "Condition":
+        """Return the condition of a request. Raises Malformed if a header has no entity tags."""
+        match, none_match = (_tags(request, header) for header in HEADERS)
+        if match is None and none_match is None:
+            return _ALWAYS
+        if match == none_match == [ANY]:
+            text = "If-Match: * and If-None-Match: * exclude each other"
+            raise Malformed(text, field="If-Match", allowed="one of them")
+        exists = True if match == [ANY] else False if none_match == [ANY] else None
+        versions: tuple[int | None, ...] = (None,)
+        if match is not None and match != [ANY]:
+            versions = tuple(sorted(_versions(match), reverse=True))
+        weakly = [tag.removeprefix("W/") for tag in none_match or ()]
+        return cls(versions, exists, _versions(weakly))
+
+
+_ALWAYS: Final = Condition()
+
+
+def _versions(tags: list[str]) -> frozenset[int]:
+    return frozenset(version for tag in tags if (version := version_of(tag)) is not None)
+
+
+def _tags(request: BaseRequest, header: str) -> list[str] | None:
+    """Return the tags of a header; None if the request does not have it."""
+    text = request.headers.get(header)
+    if text is None:
+        return None
+    if text.isascii() and text.isdigit() and len(text) < 19:  # a version without its quotes
+        return [f'"{text}"']
+    tags = tags_in(request, header)
+    if tags is None or len(tags) > MOST:
+        raise Malformed(
+            f"{header} is {text[:40]!r}; allowed: *, or up to {MOST} entity tags",
+            field=header,
+            allowed='*, or entity tags like "7"',
+        )
+    return tags
+
+
+def refuse(request: BaseRequest) -> None:
+    """Reject a condition that the route does not check.
+
+    Ignoring it would overwrite data that the client protects with it.
+
+    Raises:
+        Malformed: the request has such a header.
+    """
+    for header in HEADERS:
+        if header in request.headers:
+            raise Malformed(
+                f"{header} is not supported by this route", field=header, allowed="no such header"
+            )

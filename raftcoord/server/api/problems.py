@@ -1,0 +1,72 @@
+"""Errors on the wire: problem details as JSON (RFC 9457)."""
+
+from math import ceil
+from typing import Any
+
+from raftcoord.commands.elections import LOCK
+from raftcoord.errors import (
+    LimitReached,
+    MethodNotAllowed,
+    RaftcoordError,
+    RateLimited,
+    Unauthenticated,
+)
+from raftcoord.server.api.response import Answer
+
+_TITLES: dict[str, str] = {}
+
+
+def problem(
+    error: RaftcoordError, revision: int = 0, *, headers: bytes = b"", **fields: Any
+) -> Answer:
+    """The answer for an error.
+
+    Args:
+        revision: as in `Answer`; the error's own where it is 0.
+        **fields: named fields beside the error's own.
+    """
+    if error.blame == "state" and LOCK in f"{error.fields.get('name')} {error.detail}":
+        error = _of_elections(error)
+    value = {
+        "type": error.slug,
+        "title": _title(error.slug),
+        "status": error.status,
+        "detail": error.detail,
+        **error.fields,
+        **fields,
+    }
+    if error.status == 503 or isinstance(error, LimitReached | RateLimited):
+        wait = error.fields.get("retry_after", 1)
+        headers += b"Retry-After: %d\r\n" % max(1, ceil(wait))
+    if isinstance(error, Unauthenticated):
+        headers += b"WWW-Authenticate: Bearer\r\n"
+    if isinstance(error, MethodNotAllowed):
+        headers += f"Allow: {', '.join(error.fields['allowed'])}\r\n".encode()
+    revision = revision or error.revision
+    return Answer(value, revision, status=error.status, headers=headers, problem=True)
+
+
+def _of_elections(error: RaftcoordError) -> RaftcoordError:
+    """What a lock says that is an election's, in words about the election."""
+    detail = error.detail.replace(f"lock {LOCK}", "election ").replace(LOCK, "election ")
+    return type(error)(detail, **_without_lock(error.fields))
+
+
+def _without_lock(fields: dict[str, Any]) -> dict[str, Any]:
+    """The fields without the mark of the election's lock; a holder's meta is the caller's own."""
+    told: dict[str, Any] = {}
+    for field, value in fields.items():
+        if field == "name":
+            told[field] = value.removeprefix(LOCK)
+        elif field == "holders":
+            told[field] = [{**one, "meta": (one["meta"] or {}).get("meta")} for one in value]
+        else:
+            told[field] = value
+    return told
+
+
+def _title(slug: str) -> str:
+    title = _TITLES.get(slug)
+    if title is None:
+        title = _TITLES[slug] = slug.replace("-", " ").capitalize()
+    return title

@@ -1,0 +1,489 @@
+"""What a node is told: a TOML file, the environment, flags; a flag wins over the environment, the
+environment over the file.
+
+Every key but the members' addresses can come from each of the three: `http.port` is
+`RAFTCOORD_HTTP_PORT` and `--http-port`. Whatever is wrong stops the start with one sentence that
+names the key, where it was read, and what is allowed.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields, replace
+from pathlib import Path
+from typing import Any
+
+from raftcoord.errors import ConfigInvalid
+from raftcoord.server.config import file as config_file
+from raftcoord.server.config.keys import (
+    KEYS,
+    LISTS,
+    TEXTS,
+    Key,
+    address_problem,
+    is_loopback,
+    name_problem,
+)
+
+PREFIX = "RAFTCOORD_"
+SPANS = "telemetry.endpoint"
+OTLP = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
+MIN_SECRET = 16
+"""Bytes."""
+
+
+@dataclass(frozen=True)
+class HttpConfig:
+    """Where callers come in. hosts: names they may use for it, besides the addresses.
+    simple_identity: whose the simple protocol's requests are without a credential.
+    """
+
+    host: str = "127.0.0.1"
+    port: int = 8080
+    hosts: tuple[str, ...] = ()
+    simple: bool = True
+    simple_identity: str = "nobody"
+
+
+@dataclass(frozen=True)
+class PeersConfig:
+    """Where the other members come in, and the secret that all of them know."""
+
+    host: str = "127.0.0.1"
+    port: int = 18080
+    secret: bytes = b""
+
+
+@dataclass(frozen=True)
+class TlsConfig:
+    """Paths of PEM files: the node's certificate, its key, and the authorities that members'
+    certificates are signed by. clients: those that callers' are signed by; None: none is asked for.
+    """
+
+    cert: str
+    key: str
+    ca: str
+    clients: str | None = None
+
+
+@dataclass(frozen=True)
+class RaftConfig:
+    """Times in seconds; segment_bytes: the size of a journal file; snapshot_bytes: of the log
+    behind a snapshot when the next is taken; keep_entries: that stay in the log behind it."""
+
+    election_timeout: float = 0.5
+    heartbeat: float = 0.05
+    segment_bytes: int = 16 << 20
+    snapshot_bytes: int = 8 << 20
+    keep_entries: int = 10_000
+
+
+@dataclass(frozen=True)
+class LimitsConfig:
+    """Of one node. requests_per_second, burst, connections_per_address: of one caller, 0 for none.
+    connections: 0 for as many as there are files for. patience: seconds that a request may take at
+    least before others are refused. commands, waiting, watches: at once.
+    """
+
+    requests_per_second: int = 0
+    burst: int = 0
+    connections: int = 0
+    connections_per_address: int = 0
+    patience: float = 0.025
+    commands: int = 4_096
+    waiting: int = 16_384
+    watches: int = 1_024
+
+
+_LIMITS = tuple(one.name for one in fields(LimitsConfig))
+
+
+@dataclass(frozen=True)
+class CallbacksConfig:
+    """Which URLs may be told of decisions, with what they are signed, and which networks that are
+    not public they may be in."""
+
+    allow: tuple[str, ...] = ()
+    secret: bytes = b""
+    private: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class LogConfig:
+    """How the log is written, from which level on, and from how many seconds on a request is slow
+    enough for it; 0: never."""
+
+    format: str = "text"
+    level: str = "info"
+    slow: float = 1.0
+
+
+@dataclass(frozen=True)
+class AuditConfig:
+    """Where it is told who changed what, and whether reads are told too."""
+
+    file: str
+    reads: bool = False
+
+
+@dataclass(frozen=True)
+class Config:
+    """Everything. members: id → (peer address, HTTP address), "host:port" each. tls: None where
+    nothing is encrypted. audit: None where nothing is told. spans: see `traces.open_traces`."""
+
+    id: str
+    data: str
+    cluster: str
+    members: dict[str, tuple[str, str]]
+    http: HttpConfig = field(default_factory=HttpConfig)
+    peers: PeersConfig = field(default_factory=PeersConfig)
+    raft: RaftConfig = field(default_factory=RaftConfig)
+    callbacks: CallbacksConfig = field(default_factory=CallbacksConfig)
+    limits: LimitsConfig = field(default_factory=LimitsConfig)
+    tls: TlsConfig | None = None
+    audit: AuditConfig | None = None
+    log: LogConfig = field(default_factory=LogConfig)
+    spans: str | None = None
+
+
+@dataclass(frozen=True)
+class _Found:
+    """A value and where it was read."""
+
+    value: Any
+    source: str
+
+
+def load(
+    path: str | None, environment: Mapping[str, str], flags: Mapping[str, Any] | None = None
+) -> Config:
+    """The configuration of a member.
+
+    Args:
+        path: the TOML file; without one, everything comes from the other two.
+        flags: key ("http.port") → text or value, for those that were given.
+
+    Raises:
+        ConfigInvalid: one sentence with the key, where it was read, and what is allowed.
+    """
+    document = config_file.read(path)
+    members = _members(document, path)
+    found = _from_file(document, path)
+    found.update(_from_environment(environment))
+    found |= _from_flags(flags or {})
+    config = _build(found, members, path)
+    return replace(config, spans=_spans(config.spans, environment))
+
+
+def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
+    """Return `Config.spans`, given `telemetry.endpoint` and OpenTelemetry's own variables.
+
+    These switch spans off for all programs, also for a node with an endpoint.
+    """
+    said = environment.get("OTEL_TRACES_EXPORTER", "").lower().split(",")
+    exporters = {name.strip() for name in said} - {""}
+    is_disabled = environment.get("OTEL_SDK_DISABLED", "").strip().lower() == "true"
+    if is_disabled or exporters == {"none"}:
+        return None
+    if endpoint is not None:
+        return endpoint
+    wanted = "otlp" in exporters if exporters else any(environment.get(name) for name in OTLP)
+    return "" if wanted else None
+
+
+_OF_CLUSTER = ("node.id", "cluster.name", "peers.host", "peers.port", "peers.secret_file")
+"""Keys without a meaning for a cluster of one."""
+
+
+def development(
+    data: str,
+    port: int,
+    secret: bytes,
+    environment: Mapping[str, str] | None = None,
+    flags: Mapping[str, str] | None = None,
+) -> Config:
+    """Return the configuration of `serve --dev`: a cluster of one, which no other node can join.
+
+    Args:
+        environment, flags: as of `load`; they win over `data` and `port`.
+
+    Raises:
+        ConfigInvalid: as `load`, and for a flag that makes sense in a larger cluster only.
+    """
+    for name in _OF_CLUSTER:
+        if name in (flags or {}):
+            raise ConfigInvalid(f"{name} does not go with --dev", field=name)
+    found = {"node.data": _Found(data, "--dev"), "http.port": _Found(port, "--dev")}
+    found |= {**_from_environment(environment or {}), **_from_flags(flags or {})}
+    own = {"node.id": "dev", "cluster.name": "dev", "peers.host": "127.0.0.1", "peers.port": 0}
+    found |= {name: _Found(value, "--dev") for name, value in own.items()}
+    members = {"dev": ("127.0.0.1:0", f"127.0.0.1:{found['http.port'].value}")}
+    config = _build(found, members, None, secret)
+    return replace(config, spans=_spans(config.spans, environment or {}))
+
+
+def _members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]]:
+    """Take `cluster.members` out of the document."""
+    cluster = document.get("cluster")
+    if not isinstance(cluster, dict) or "members" not in cluster:
+        raise _invalid(
+            "cluster.members",
+            path or "no configuration file",
+            "is missing",
+            'a table for each member with "peer" and "http" as "host:port"'
+            + ("" if path else "; pass --config FILE, or --dev for a cluster of one"),
+        )
+    table = cluster.pop("members")
+    if not isinstance(table, dict):
+        raise _invalid("cluster.members", path, "is not a table", "a table for each member")
+    members = {}
+    for name, entry in table.items():
+        key = f"cluster.members.{name}"
+        if (problem := name_problem(name)) is not None:
+            raise _invalid(key, path, problem, "letters, digits, - and _, at most 64")
+        if not isinstance(entry, dict):
+            raise _invalid(key, path, "is not a table", 'a table with "peer" and "http"')
+        for unknown in entry.keys() - {"peer", "http"}:
+            raise _invalid(f"{key}.{unknown}", path, "is unknown", '"peer" and "http"')
+        members[name] = (
+            _address(entry, f"{key}.peer", "peer", path),
+            _address(entry, f"{key}.http", "http", path),
+        )
+    _refuse_shared_addresses(members, path)
+    return members
+
+
+def _address(entry: dict[str, Any], key: str, word: str, path: str | None) -> str:
+    value = entry.get(word)
+    if value is None:
+        raise _invalid(key, path, "is missing", '"host:port"')
+    if not isinstance(value, str) or (problem := address_problem(value)) is not None:
+        what = problem if isinstance(value, str) else "is not text"
+        raise _invalid(key, path, f"{value!r} {what}", '"host:port" with a port from 1 to 65535')
+    return value
+
+
+def _refuse_shared_addresses(members: dict[str, tuple[str, str]], path: str | None) -> None:
+    owners: dict[str, str] = {}
+    for name, addresses in members.items():
+        for address in addresses:
+            if address in owners:
+                raise _invalid(
+                    f"cluster.members.{name}",
+                    path,
+                    f"has the address {address} of {owners[address]}",
+                    "an address of its own for each member's peer and http",
+                )
+            owners[address] = name
+
+
+def _from_file(document: dict[str, Any], path: str | None) -> dict[str, _Found]:
+    found = {}
+    sections = sorted({key.section for key in KEYS.values()})
+    for section, table in document.items():
+        if section not in sections:
+            raise _invalid(section, path, "is unknown", ", ".join(f"[{name}]" for name in sections))
+        if not isinstance(table, dict):
+            raise _invalid(section, path, "is not a table", f"a table [{section}]")
+        for word, value in table.items():
+            name = f"{section}.{word}"
+            if name not in KEYS:
+                known = sorted(one.name for one in KEYS.values() if one.section == section)
+                raise _invalid(name, path, "is unknown", ", ".join(known))
+            key = KEYS[name]
+            is_text = isinstance(value, str) and key.kind not in TEXTS
+            checked = _check(key, key.parse(value) if is_text else value, str(path))
+            if key.kind == "path":
+                # What a file names lies beside it, wherever the node is started from.
+                checked = str(Path(str(path)).resolve().parent / checked)
+            found[name] = _Found(checked, str(path))
+    return found
+
+
+def _from_environment(environment: Mapping[str, str]) -> dict[str, _Found]:
+    by_variable = {key.variable(PREFIX): key for key in KEYS.values()}
+    ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
+    found = {}
+    # Upper case last: it wins over the same variable in lower case.
+    for variable, text in sorted(environment.items(), reverse=True):
+        key = by_variable.get(variable.upper())
+        if is_of_service(variable, text):
+            continue
+        if key is not None:
+            if not text.strip() and key.kind not in LISTS:
+                continue  # a compose file with `${PORT:-}` sets it to "" if PORT is missing
+            source = f"environment {variable}"
+            found[str(key)] = _Found(_check(key, key.parse(text), source), source)
+        elif variable.startswith(ours):
+            raise _invalid(variable, "environment", "is unknown", ", ".join(sorted(by_variable)))
+    return found
+
+
+def _from_flags(flags: Mapping[str, Any]) -> dict[str, _Found]:
+    found = {}
+    for name, value in flags.items():
+        source = f"flag {KEYS[name].flag}"
+        parsed = KEYS[name].parse(value) if isinstance(value, str) else value
+        found[name] = _Found(_check(KEYS[name], parsed, source), source)
+    return found
+
+
+_OF_SERVICE = re.compile(
+    r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
+)
+_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
+
+
+def is_of_service(variable: str, text: str) -> bool:
+    """Whether Kubernetes set this variable for a Service.
+
+    Every container of a namespace gets those of all its Services: `RAFTCOORD_HTTP_PORT` is
+    `tcp://10.0.0.1:8080` where one is called raftcoord-http.
+    """
+    if variable.endswith("_PORT") and _SERVICE_URL.match(text):
+        return True
+    return _OF_SERVICE.fullmatch(variable) is not None
+
+
+def _check(key: Key, value: Any, source: str) -> Any:
+    value = key.normal(value)
+    if (problem := key.problem(value)) is not None:
+        raise _invalid(str(key), source, problem, key.allowed)
+    return value
+
+
+def _build(
+    found: dict[str, _Found],
+    members: dict[str, tuple[str, str]],
+    path: str | None,
+    secret: bytes | None = None,
+) -> Config:
+    """secret: of the members; None to read it from `peers.secret_file`."""
+
+    def get(name: str) -> Any:
+        key = KEYS[name]
+        if name in found:
+            return found[name].value
+        if key.default is None:
+            where = path or "the configuration"
+            raise _invalid(
+                name, where, "is missing", f"{key.allowed}; also {key.flag}, {key.variable(PREFIX)}"
+            )
+        return key.default
+
+    me = get("node.id")
+    if me not in members:
+        raise _invalid(
+            "node.id",
+            path,
+            f"{me!r} is no member of the cluster",
+            f"one of cluster.members: {', '.join(members) or 'none is there'}",
+        )
+    tls = _tls(found, path)
+    for name in ("http.host", "peers.host"):
+        if tls is None and not is_loopback(get(name)) and not get("node.allow_plaintext"):
+            raise _invalid(
+                name,
+                found[name].source,
+                f"{get(name)} is not a loopback address, and traffic is not encrypted",
+                "127.0.0.1, ::1 or localhost; any other with certificates ([tls]), or with"
+                " node.allow_plaintext = true",
+            )
+    timeout = get("raft.election_timeout")
+    return Config(
+        id=me,
+        data=get("node.data"),
+        cluster=get("cluster.name"),
+        members=members,
+        http=HttpConfig(
+            get("http.host"),
+            get("http.port"),
+            get("http.hosts"),
+            get("http.simple_protocol"),
+            get("http.simple_identity"),
+        ),
+        peers=PeersConfig(
+            get("peers.host"),
+            get("peers.port"),
+            secret or _read_secret("peers.secret_file", get("peers.secret_file")),
+        ),
+        raft=RaftConfig(
+            timeout,
+            _heartbeat(found, timeout),
+            get("raft.segment_bytes"),
+            get("raft.snapshot_bytes"),
+            get("raft.keep_entries"),
+        ),
+        callbacks=_callbacks(get),
+        limits=LimitsConfig(**{name: get(f"limits.{name}") for name in _LIMITS}),
+        tls=tls,
+        audit=_audit(found, get),
+        log=LogConfig(get("log.format"), get("log.level"), get("log.slow")),
+        spans=found[SPANS].value if SPANS in found else None,
+    )
+
+
+def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
+    """Return `raft.heartbeat`. Its default follows an election timeout that is short."""
+    given = found.get("raft.heartbeat")
+    if given is None:
+        return min(RaftConfig.heartbeat, election_timeout / 5)
+    limit = election_timeout / 3
+    # Rounding must not reject the limit itself: 3 * 0.1 > 0.3.
+    if given.value > limit * (1 + 1e-9):
+        raise _invalid(
+            "raft.heartbeat",
+            given.source,
+            f"{given.value:g} s is too long",
+            f"at most {limit:.4g} s, a third of raft.election_timeout ({election_timeout:g} s)",
+        )
+    heartbeat: float = given.value
+    return heartbeat
+
+
+def _tls(found: dict[str, _Found], path: str | None) -> TlsConfig | None:
+    """The node's three files, or none."""
+    names = ("tls.cert_file", "tls.key_file", "tls.ca_file")
+    missing = [name for name in names if name not in found]
+    clients = found.get("tls.clients_ca_file")
+    if len(missing) == len(names) and clients is None:
+        return None
+    if missing:
+        raise _invalid(missing[0], path, "is missing", f"all of {', '.join(names)}, or none")
+    cert, key, ca = [found[name].value for name in names]
+    return TlsConfig(cert, key, ca, None if clients is None else clients.value)
+
+
+def _audit(found: dict[str, _Found], get: Callable[[str], Any]) -> AuditConfig | None:
+    file = found.get("audit.file")
+    return None if file is None else AuditConfig(file.value, get("audit.reads"))
+
+
+def _callbacks(get: Callable[[str], Any]) -> CallbacksConfig:
+    allow = get("callbacks.allow")
+    if not allow:
+        return CallbacksConfig()
+    secret = _read_secret("callbacks.secret_file", get("callbacks.secret_file"))
+    return CallbacksConfig(allow, secret, get("callbacks.private"))
+
+
+def _read_secret(key: str, path: str) -> bytes:
+    try:
+        secret = Path(path).read_bytes().strip()
+    except OSError as error:
+        raise _invalid(key, path, f"cannot be read: {error.strerror}", "a readable file") from error
+    if len(secret) < MIN_SECRET:
+        raise _invalid(
+            key,
+            path,
+            f"holds {len(secret)} bytes",
+            f"at least {MIN_SECRET} bytes, the same for every member",
+        )
+    return secret
+
+
+def _invalid(key: str, source: str | None, problem: str, allowed: str) -> ConfigInvalid:
+    return ConfigInvalid(
+        f"{key} ({source or 'the configuration'}): {problem}; allowed: {allowed}",
+        field=key,
+        allowed=allowed,
+    )

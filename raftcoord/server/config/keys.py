@@ -1,0 +1,431 @@
+"""The keys of the configuration: one table for the file, the environment and the flags."""
+
+import ipaddress
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final, Literal
+
+from raftcoord.server.addresses import normal
+from raftcoord.server.callbacks import urls
+from raftcoord.server.config.logs import FORMATS, LEVELS
+
+Kind = Literal[
+    "name",
+    "path",
+    "host",
+    "port",
+    "names",
+    "urls",
+    "networks",
+    "switch",
+    "seconds",
+    "bytes",
+    "count",
+    "choice",
+    "url",
+]
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
+
+_ALLOWED: dict[Kind, str] = {
+    "name": "letters, digits, - _ and ., at most 64, the first a letter or digit",
+    "path": "a path",
+    "host": "a host name or an IP address",
+    "port": "a whole number from 1 to 65535",
+    "names": "a list of host names",
+    "urls": 'a list of beginnings of http and https URLs, "https://hooks.example/raft/"',
+    "networks": 'a list of networks, "10.1.0.0/16"',
+    "switch": "true or false",
+    "url": "an http or https URL",
+}
+
+
+@dataclass(frozen=True)
+class Key:
+    """One key. low, high: bounds of seconds, bytes and counts. choices: the words of a choice.
+    default: None where it must be given."""
+
+    section: str
+    name: str
+    kind: Kind
+    help: str
+    default: Any = None
+    low: float = 0
+    high: float = 0
+    choices: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return f"{self.section}.{self.name}"
+
+    @property
+    def flag(self) -> str:
+        """How it is called on the command line."""
+        return "--" + f"{self.section}-{self.name}".replace("_", "-")
+
+    def variable(self, prefix: str) -> str:
+        """How it is called in the environment."""
+        return f"{prefix}{self.section}_{self.name}".upper()
+
+    @property
+    def allowed(self) -> str:
+        """What it may be, for people."""
+        if self.kind in ("seconds", "bytes"):
+            return f"a number of {self.kind} from {self.low:g} to {self.high:.0f}"
+        if self.kind == "count":
+            return f"a whole number from {self.low:g} to {self.high:.0f}"
+        if self.kind == "choice":
+            return ", ".join(self.choices)
+        return _ALLOWED[self.kind]
+
+    def parse(self, text: str) -> Any:
+        """Return the value that a string means; the string itself where it means none.
+
+        Numbers may have a unit: 500ms, 16MiB.
+        """
+        text = _unquoted(text.strip())
+        if self.kind in ("port", "count"):
+            return int(text) if re.fullmatch("[0-9]{1,30}", text) else text
+        if self.kind in _UNITS:
+            return _number(text, _UNITS[self.kind], whole=self.kind == "bytes")
+        if self.kind == "switch":
+            return _SWITCHES.get(text.lower(), text)
+        if self.kind in LISTS:
+            return [part for part in re.split(r"[\s,]+", text) if part]
+        return text
+
+    def normal(self, value: Any) -> Any:
+        """Return a value in its usual spelling: `::1` for `[::1]`, `info` for `INFO`."""
+        if isinstance(value, list | tuple):
+            return tuple(map(self.normal, value))
+        if not isinstance(value, str):
+            return value
+        if self.kind in ("host", "names") and value.startswith("[") and value.endswith("]"):
+            return value[1:-1]
+        return value.lower() if self.kind == "choice" else value
+
+    def problem(self, value: Any) -> str | None:
+        """What is wrong with a value; None when it is fine."""
+        if self.kind == "switch":
+            return None if isinstance(value, bool) else f"{value!r} is not a switch"
+        if self.kind in LISTS:
+            problem, what = LISTS[self.kind]
+            texts = isinstance(value, list | tuple) and all(isinstance(one, str) for one in value)
+            wrong = [one for one in value if problem(one)] if texts else [value]
+            return f"{wrong[0]!r} is not {what}" if wrong else None
+        if self.kind in ("seconds", "bytes", "count"):
+            return self._range_problem(value)
+        if self.kind == "port":
+            if not isinstance(value, int) or isinstance(value, bool):
+                return f"{value!r} is not a whole number"
+            return None if 0 < value <= 65535 else f"{value} is no port"
+        if not isinstance(value, str) or not value:
+            return f"{value!r} is not text" if value != "" else "is empty"
+        if self.kind == "choice":
+            return None if value in self.choices else f"{value!r} is none of them"
+        if self.kind == "url":
+            return _url_problem(value)
+        if self.kind == "name":
+            return name_problem(value)
+        if self.kind == "host":
+            return host_problem(value)
+        return "holds a zero character" if "\0" in value else None
+
+    def _range_problem(self, value: Any) -> str | None:
+        numbers = int | float if self.kind == "seconds" else int
+        if not isinstance(value, numbers) or isinstance(value, bool):
+            return f"{value!r} is not a number"
+        # Written so that a NaN, which compares false with everything, is refused.
+        return None if self.low <= value <= self.high else f"{value} is out of range"
+
+
+TEXTS: Final = ("name", "path", "choice", "url")
+"""Kinds whose values are strings, also after parsing."""
+_SWITCHES: Final = {
+    **dict.fromkeys(("true", "1", "yes", "on"), True),
+    **dict.fromkeys(("false", "0", "no", "off"), False),
+}
+_UNITS: Final[dict[Kind, dict[str, float]]] = {
+    "seconds": {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600},
+    "bytes": {
+        **dict.fromkeys(("", "b"), 1),
+        **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
+        **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
+    },
+}
+_NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?) *([a-z]*)", re.IGNORECASE)
+"""Bounded: Python prints no integer of more than 4,300 digits, as an error message would."""
+
+
+def _number(text: str, units: dict[str, float], *, whole: bool) -> Any:
+    found = _NUMBER.fullmatch(text)
+    if found is None or found[2].lower() not in units:
+        return text
+    try:
+        value = Decimal(found[1]) * Decimal(str(units[found[2].lower()]))
+    except InvalidOperation:
+        return text
+    if whole:
+        return int(value) if value == value.to_integral_value() else text
+    return float(value)
+
+
+def _unquoted(text: str) -> str:
+    """Return the text without quotes around it, which `docker run --env-file` leaves there."""
+    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
+        return text[1:-1].strip()
+    return text
+
+
+def name_problem(name: str) -> str | None:
+    """What is wrong with the name of a node or a cluster; None when it is fine."""
+    return None if _NAME.fullmatch(name) else f"{name!r} is no name"
+
+
+def host_problem(host: str) -> str | None:
+    """What is wrong with a host; None when it is fine."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return None if _HOST.fullmatch(host) else f"{host!r} is no host"
+    return None
+
+
+def address_problem(address: str) -> str | None:
+    """What is wrong with a "host:port"; None when it is fine."""
+    host, colon, port = address.rpartition(":")
+    if not colon or host_problem(host.removeprefix("[").removesuffix("]")):
+        return "is no host:port"
+    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) <= 65535):
+        return "has no port from 1 to 65535"
+    return None
+
+
+def _network_problem(network: str) -> str | None:
+    """What is wrong with a network; None when it is fine."""
+    try:
+        ipaddress.ip_network(network)
+    except ValueError as error:
+        return str(error)
+    return None
+
+
+def _url_problem(url: str) -> str | None:
+    try:
+        urls.read(url)
+    except urls.Unfit as error:
+        return str(error)
+    return None
+
+
+LISTS: dict[Kind, tuple[Callable[[str], str | None], str]] = {
+    "names": (host_problem, "a host name"),
+    "urls": (_url_problem, "an http or https URL"),
+    "networks": (_network_problem, "a network"),
+}
+"""Kinds that are lists of texts → what is wrong with one of them, and what each is to be."""
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach it."""
+    try:
+        return ipaddress.ip_address(normal(host)).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _table(*keys: Key) -> dict[str, Key]:
+    return {str(key): key for key in keys}
+
+
+KEYS = _table(
+    Key("node", "id", "name", "this node's name in the cluster"),
+    Key("node", "data", "path", "the folder of this node's data"),
+    Key(
+        "node",
+        "allow_plaintext",
+        "switch",
+        "listen beyond this machine though nothing is encrypted",
+        default=False,
+    ),
+    Key("http", "host", "host", "where callers come in", default="127.0.0.1"),
+    Key("http", "port", "port", "where callers come in", default=8080),
+    Key(
+        "http",
+        "hosts",
+        "names",
+        "host names, besides localhost and those of the members, by which clients reach this node",
+        default=(),
+    ),
+    Key("http", "simple_protocol", "switch", "answer /lock and /transaction", default=True),
+    Key(
+        "http",
+        "simple_identity",
+        "name",
+        "who the simple protocol is for those who show no credential",
+        default="nobody",
+    ),
+    Key("peers", "host", "host", "where the other members come in", default="127.0.0.1"),
+    Key("peers", "port", "port", "where the other members come in", default=18080),
+    Key("peers", "secret_file", "path", "a file with the secret that all members know"),
+    Key("tls", "cert_file", "path", "this node's certificate; with it all is encrypted"),
+    Key("tls", "key_file", "path", "the certificate's key"),
+    Key("tls", "ca_file", "path", "the authorities that sign the members' certificates"),
+    Key("tls", "clients_ca_file", "path", "the authorities that sign callers' certificates"),
+    Key("cluster", "name", "name", "the cluster's name"),
+    Key(
+        "audit",
+        "file",
+        "path",
+        "a file that is told who changed what, and who was refused; /dev/stderr is one too",
+    ),
+    Key("audit", "reads", "switch", "tell it of reads too", default=False),
+    Key("callbacks", "allow", "urls", "URLs that may be told of decisions", default=()),
+    Key("callbacks", "secret_file", "path", "a file with what callbacks are signed with"),
+    Key(
+        "callbacks",
+        "private",
+        "networks",
+        "networks that are not public and may be called all the same",
+        default=(),
+    ),
+    Key(
+        "limits",
+        "requests_per_second",
+        "count",
+        "what one caller may ask; 0: as often as he likes",
+        default=0,
+        high=1_000_000,
+    ),
+    Key(
+        "limits",
+        "burst",
+        "count",
+        "requests that one caller may save up; 0: as many as in a second",
+        default=0,
+        high=1_000_000,
+    ),
+    Key(
+        "limits",
+        "connections",
+        "count",
+        "open at once; 0: as many as there are files for",
+        default=0,
+        high=1_000_000,
+    ),
+    Key(
+        "limits",
+        "connections_per_address",
+        "count",
+        "open at once from one address; 0: as many as there are",
+        default=0,
+        high=1_000_000,
+    ),
+    Key(
+        "limits",
+        "patience",
+        "seconds",
+        "that a request may take at least before others are refused",
+        default=0.025,
+        low=0.001,
+        high=60,
+    ),
+    Key(
+        "limits",
+        "commands",
+        "count",
+        "without an outcome at once",
+        default=4_096,
+        low=64,
+        high=8_192,
+    ),
+    Key(
+        "limits",
+        "waiting",
+        "count",
+        "acquires that wait at once, reads, and waits for decisions; of each",
+        default=16_384,
+        low=64,
+        high=1_000_000,
+    ),
+    Key(
+        "limits",
+        "watches",
+        "count",
+        "open at once",
+        default=1_024,
+        low=1,
+        high=100_000,
+    ),
+    Key(
+        "raft",
+        "election_timeout",
+        "seconds",
+        "silence of the leader after which another is elected",
+        default=0.5,
+        low=0.05,
+        high=60,
+    ),
+    Key(
+        "raft",
+        "heartbeat",
+        "seconds",
+        "time between two heartbeats of the leader, at most a third of election_timeout",
+        default=0.05,
+        low=0.005,
+        high=20,
+    ),
+    Key(
+        "raft",
+        "segment_bytes",
+        "bytes",
+        "size of a journal file",
+        default=16 << 20,
+        low=64 << 10,
+        high=1 << 30,
+    ),
+    Key(
+        "raft",
+        "snapshot_bytes",
+        "bytes",
+        "a snapshot is due when the log behind the last one exceeds this and its size, or earlier",
+        default=8 << 20,
+        low=64 << 10,
+        high=1 << 40,
+    ),
+    Key(
+        "raft",
+        "keep_entries",
+        "count",
+        "log entries kept behind a snapshot, for followers that are not far behind",
+        default=10_000,
+        low=10,
+        high=1_000_000,
+    ),
+    Key(
+        "log",
+        "format",
+        "choice",
+        "a line of text for each event, or a JSON object",
+        "text",
+        choices=FORMATS,
+    ),
+    Key("log", "level", "choice", "what is less than this is not written", "info", choices=LEVELS),
+    Key(
+        "log",
+        "slow",
+        "seconds",
+        "from how long on the log tells of a request, of a sync and the like; 0: never",
+        default=1.0,
+        high=3600,
+    ),
+    Key(
+        "telemetry",
+        "endpoint",
+        "url",
+        "where spans for callers' traces go, by OTLP over HTTP; OTEL_ variables can say it too",
+    ),
+)
+"""Name ("http.port") → key."""

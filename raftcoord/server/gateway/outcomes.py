@@ -1,0 +1,99 @@
+"""Outcomes of commands, as their callers get them."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from raftcoord.commands import Replayed, Reply, decode_reply
+from raftcoord.errors import OutcomeUnknown, Overloaded, RaftcoordError, Stale
+from raftcoord.server.gateway.concurrency_limit import RETRY_AFTER
+
+
+class Settled(NamedTuple):
+    """Reply of the machine, which may be an error.
+
+    Args:
+        revision: of the command.
+        replayed: whether this is the reply to an earlier request with the same idempotency key.
+    """
+
+    reply: Reply | RaftcoordError
+    revision: int
+    replayed: bool = False
+
+
+Ended = Settled | RaftcoordError
+"""How a command ended: with a reply of the machine, or an error on the way to it."""
+
+Told = Callable[[Ended], None]
+
+
+class GroupSettled(NamedTuple):
+    """Replies of the machine to consecutive commands of a batch.
+
+    Args:
+        first: revision of the first command; each of the others has the next one.
+        unsure: whether an earlier attempt may have been executed.
+    """
+
+    replies: Sequence[Reply | RaftcoordError]
+    first: int
+    unsure: bool
+
+    def one(self, number: int) -> Ended:
+        """Return the outcome of a single command."""
+        return outcome(self.replies[number], self.first + number, unsure=self.unsure)
+
+
+def outcome(
+    reply: Reply | RaftcoordError, revision: int, *, unsure: bool, key: str | None = None
+) -> Ended:
+    """Return the outcome that a reply of the machine stands for.
+
+    Args:
+        unsure: whether an earlier attempt may have been executed.
+        key: idempotency key of the request.
+    """
+    if isinstance(reply, Stale) and unsure:
+        # An earlier attempt was executed meanwhile, and its reply is gone.
+        said = "an earlier attempt was settled and its answer is gone"
+        return outcome_unknown(said, "stale", key)
+    if isinstance(reply, Replayed):
+        return Settled(decode_reply(reply.answer), revision, replayed=True)
+    return Settled(reply, revision)
+
+
+def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
+    """Return the error for a command that may have been executed. It says how to find out.
+
+    Args:
+        said: what happened.
+        key: idempotency key under which the request can be repeated safely.
+    """
+    if key is None:
+        then = (
+            "ask for the state before repeating it; under an Idempotency-Key it could be sent again"
+        )
+    else:
+        then = "it is safe to repeat it under the same Idempotency-Key"
+    return OutcomeUnknown(f"{said}; {then}", reason=reason, idempotency_key=key)
+
+
+def too_many() -> Overloaded:
+    """Return the refusal of a command because too many have no outcome yet."""
+    return Overloaded("too many requests wait at this node; try again", retry_after=RETRY_AFTER)
+
+
+def telling(future: asyncio.Future[Settled]) -> Told:
+    """Return a callback that sets a future. An error of the machine is its result, any other error
+    is raised there."""
+
+    def told(ended: Ended) -> None:
+        if future.done():
+            return
+        if isinstance(ended, Settled):
+            future.set_result(ended)
+        else:
+            future.set_exception(ended)
+
+    return told

@@ -1,0 +1,435 @@
+"""Commands on their way through the log, each under a request id, until their outcome is known.
+
+A request id is (gateway, boot, seq). The machine executes an id once and answers its repeats with
+the first answer, so whatever happened to an attempt, the next one under the same id is safe:
+
+- refused for want of a leader: tried again when there is one, or after a pause;
+- unknown outcome: tried again, and from then on only an answer of the machine can end it well;
+- no time left: `OutcomeUnknown` where an attempt may have been executed, else `NoLeader`.
+
+`low`, the lowest number without an answer, goes with every entry, so that the machine forgets the
+answers below it.
+
+From feature level 2 on, the commands of one event-loop turn become one entry: a batch with a number
+of its own, which is retried unchanged. A busy node collects them for longer (`group_commit`).
+
+Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
+"""
+
+import asyncio
+import math
+from collections import OrderedDict, deque
+from collections.abc import Callable
+
+from raftcoord.commands import (
+    AnyCommand,
+    Command,
+    EncodedPart,
+    Envelope,
+    Part,
+    bounds,
+    encode,
+    encode_batch,
+    encode_part,
+    keyed,
+)
+from raftcoord.commands.access import NOBODY, Caller
+from raftcoord.commands.versions import BATCHED
+from raftcoord.errors import RaftcoordError
+from raftcoord.machine.machine import Machine
+from raftcoord.server.gateway.concurrency_limit import PATIENCE, Pace
+from raftcoord.server.gateway.group_commit import GroupCommit
+from raftcoord.server.gateway.in_flight import (
+    AnswerGroup,
+    PlainCommand,
+    PlainGroup,
+    Proposer,
+    SentEntry,
+    Submission,
+    ignore,
+)
+from raftcoord.server.gateway.outcomes import Ended, Told, too_many
+from raftcoord.server.gateway.request_ids import HEADER
+
+FIRST_PAUSE = 0.005
+LONGEST_PAUSE = 0.1
+WINDOW = bounds.STORED_ANSWERS - 64
+"""Numbers above `low` that may be given out; the machine keeps no more answers."""
+BATCH = 256
+BATCH_BYTES = 64 << 10
+"""Commands of one entry, and their bytes: applying it must not hold anybody up for long."""
+RESERVED = 4
+"""A part of these, one in so many, is for commands with priority alone."""
+
+
+class _Deadlines:
+    """Ends submissions whose time is over, with one timer for all: a timer for each would take a
+    fifth of what a submission costs.
+
+    Nearly all have one of a few timeouts, and among those with the same one the first to come is
+    the first whose time is over: a lane for each timeout is in order by itself.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._lanes: dict[float, deque[Submission]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._rings_at = math.inf
+
+    def add(self, submission: Submission, timeout: float) -> None:
+        """It came now, and has so many seconds."""
+        lane = self._lanes.get(timeout)
+        if lane is None:
+            lane = self._lanes[timeout] = deque()
+        lane.append(submission)
+        while lane[0].over:
+            lane.popleft()
+        if submission.until < self._rings_at:
+            self._ring_at(submission.until)
+
+    def _ring_at(self, when: float) -> None:
+        self.close()
+        self._rings_at = when
+        self._timer = self._loop.call_at(when, self._ring)
+
+    def _ring(self) -> None:
+        self._rings_at = math.inf
+        now = self._loop.time()
+        try:
+            for timeout, lane in list(self._lanes.items()):
+                while lane and (lane[0].over or lane[0].until <= now):
+                    submission = lane.popleft()
+                    if not submission.over:
+                        submission.run_out()
+                if not lane:
+                    del self._lanes[timeout]
+        finally:
+            first = min((lane[0].until for lane in self._lanes.values() if lane), default=math.inf)
+            if first < self._rings_at:
+                self._ring_at(first)
+
+    def close(self) -> None:
+        """Ring no more."""
+        self._rings_at = math.inf
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+class Submissions:
+    """All commands of this node's front door that have no answer yet.
+
+    Args:
+        gateway, boot: this door's part of the request ids; boot is higher after every start.
+        limit: commands without an answer at once; those with priority have as much again.
+        machine: knows the cluster's feature level.
+        patience: seconds that one may take at least before others are refused (`pace`).
+
+    Attributes:
+        prefix: of what logs call a command; its number follows. header: the line of an answer that
+            says so, where the number is to be put in.
+    """
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        gateway: str,
+        boot: int,
+        limit: int,
+        machine: Machine,
+        patience: float = PATIENCE,
+    ) -> None:
+        self.proposer = proposer
+        self.gateway = gateway
+        self.boot = boot
+        self._limit = limit
+        self._machine = machine
+        self.pace = Pace(2 * limit, patience)
+        self._loop = asyncio.get_running_loop()
+        self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending number
+        self._begun = self._done = 0
+        self._groups: list[PlainGroup | None] = [None, None]
+        self._joining: set[type] = set()  # in this turn
+        self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
+        self._group_commit = GroupCommit(self._loop, proposer.wake)
+        self._last_batch = 0  # its request number
+        self._load = [0, 0]
+        self._marks: dict[int, str] = {}  # also of those that nobody waits for any more
+        self._next = 1
+        self._low = 1
+        self._parked: list[SentEntry] = []
+        self._retry: asyncio.TimerHandle | None = None
+        self._pause = FIRST_PAUSE
+        self._deadlines = _Deadlines(self._loop)
+        self.now = self._loop.time
+        self.prefix = f"{gateway}-{boot}-"
+        self.header = f"{HEADER}: {self.prefix}%d\r\n".encode()
+        self.before_batch: Callable[[], None] = lambda: None
+
+    def __len__(self) -> int:
+        return self._begun - self._done
+
+    def prepare(
+        self,
+        command: AnyCommand,
+        told: Told,
+        timeout: float,
+        key: str | None = None,
+        caller: Caller = NOBODY,
+        mark: str = "",
+        *,
+        alone: bool = False,
+    ) -> Submission:
+        """Give a command its id; the caller makes the first attempt with `propose`.
+
+        Args:
+            timeout: seconds until it ends, one way or the other.
+            key: the caller's own for it. caller: on whose behalf. mark: see `Submission`.
+            alone: it is to be an entry of its own.
+
+        Raises:
+            Overloaded: too many have no answer yet. Malformed: it cannot be encoded.
+        """
+        low, priority, now = self._lowest(), command.priority, self._loop.time()
+        self._check_room(priority, self._next - low)
+        seq = self._next
+        levels, level = self._machine.levels, self._machine.level
+        version = levels.version(command, level)
+        named = None if key is None else keyed(key, command)
+        encoded: EncodedPart | bytes
+        if level >= BATCHED and not alone:
+            part = Part(seq, command, caller.identity, version, named, caller.credential)
+            encoded = encode_part(part, levels)
+        else:
+            envelope = Envelope(
+                self.gateway,
+                self.boot,
+                seq,
+                low,
+                caller.identity,
+                command,
+                version,
+                named,
+                caller.credential,
+            )
+            encoded = encode(envelope, levels)
+        self._next = seq + 1
+        until = now + timeout
+        gather = command.gather and key is None  # an entry of many is nobody's under a key
+        submission = Submission(self, seq, encoded, told, priority, gather, until, key, mark)
+        self._open[seq] = submission
+        self._begun += 1
+        if mark:
+            self._note_mark(seq, mark)
+        if now >= self.pace.look_at and not priority:
+            self.pace.look(submission, len(self), self._done, now)
+        self._load[priority] += 1
+        self._deadlines.add(submission, timeout)
+        return submission
+
+    def can_join(self, command: Command) -> bool:
+        """Return whether a plain command can be sent in a batch, as its version 1."""
+        if type(command) in self._joining:
+            return True
+        levels, level = self._machine.levels, self._machine.level
+        if level < BATCHED or levels.version(command, level) != 1:
+            return False
+        self._joining.add(type(command))
+        return True
+
+    def join(self, plain: PlainCommand, answer: AnswerGroup, timeout: float) -> PlainGroup:
+        """Send a plain command with the others of this turn, and return the group that it is in.
+
+        Args:
+            answer: called once with the commands of the group and their outcome, soon after the
+                turn that brings it.
+            timeout: seconds until the outcome must be known.
+
+        Raises:
+            Overloaded: too many commands have no outcome yet.
+        """
+        priority = plain.command.priority
+        self._check_room(priority, self._next - self._low)
+        group = self._groups[priority]
+        if group is None or group.answer is not answer or group.size == BATCH or group.over:
+            group = self._begin_group(answer, priority, timeout)
+        plain.seq = self._next
+        self._next += 1
+        self._begun += 1
+        self._load[priority] += 1
+        group.size += 1
+        group.commands.append(plain)
+        if self._begun - self._done == self._group_commit.target:
+            self.proposer.wake()
+        return group
+
+    def _begin_group(self, answer: AnswerGroup, priority: bool, timeout: float) -> PlainGroup:
+        self._lowest()
+        until = self._loop.time() + timeout
+        group = PlainGroup(self, self._next, answer, priority, until)
+        self._open[group.seq] = group
+        self._deadlines.add(group, timeout)
+        self.send(group)
+        self._groups[priority] = group
+        return group
+
+    def send(self, submission: Submission) -> None:
+        """Send a command to the log, now or with others when this turn of the loop ends."""
+        if isinstance(submission.encoded, bytes):
+            SentEntry(self, submission.encoded, [submission]).propose()
+            return
+        if not self._delays():
+            self.proposer.wake()
+        self._gathered[not submission.priority].append(submission)
+        self._groups[submission.priority] = None  # what comes later is behind this one
+
+    def _delays(self) -> bool:
+        """Return whether the collected commands wait for more. A full batch never waits."""
+        return self._next - self._last_batch <= BATCH and self._group_commit.delays(len(self))
+
+    def attempt_ended(self, entry: SentEntry) -> None:
+        """Record that a proposal has its outcome, before its commands get theirs."""
+        self._group_commit.ended(entry, len(self))
+
+    def send_gathered(self) -> None:
+        """Send the collected commands, those with priority first."""
+        if not any(self._gathered) or self._delays():
+            return
+        self.before_batch()
+        urgent, others = self._gathered
+        self._gathered = ([], [])
+        self._groups = [None, None]
+        self._joining.clear()  # the cluster's feature level may rise
+        batch: list[Submission] = []
+        count = size = 0
+        for submission in (*urgent, *others):
+            if submission.over:
+                continue
+            encoded = submission.encoded
+            more = len(encoded.data) if isinstance(encoded, EncodedPart) else 0
+            if batch and (size + more > BATCH_BYTES or count + submission.size > BATCH):
+                self.entry_of(batch).propose()
+                batch, count, size = [], 0, 0
+            batch.append(submission)
+            count += submission.size
+            size += more
+        if batch:
+            self._last_batch, entry = self._next, self.entry_of(batch)
+            self._group_commit.proposed(entry)
+            entry.propose()
+
+    def entry_of(self, batch: list[Submission]) -> SentEntry:
+        """Return a new entry of these commands, ready to be proposed."""
+        low, number = self._lowest(), self._next
+        self._next = number + 1
+        parts: list[EncodedPart | Part] = []
+        for submission in batch:
+            if isinstance(submission, PlainGroup):
+                parts += submission.parts()
+                self._time(submission)
+            else:
+                assert isinstance(submission.encoded, EncodedPart)
+                parts.append(submission.encoded)
+        payload = encode_batch(self.gateway, self.boot, number, low, parts)
+        return SentEntry(self, payload, batch)
+
+    def _time(self, submission: Submission) -> None:
+        now = self._loop.time()
+        if now >= self.pace.look_at and not submission.priority:
+            self.pace.look(submission, len(self), self._done, now)
+
+    def _check_room(self, priority: bool, span: int) -> None:
+        """Raise Overloaded where there is none. span: numbers given out from `low` on."""
+        is_full = self._load[priority] >= self._limit
+        if not priority and not is_full:
+            is_full = self.is_crowded()
+            span += WINDOW // RESERVED
+        if is_full or span >= WINDOW:
+            raise too_many()
+
+    def is_crowded(self) -> bool:
+        """Whether a command without priority would be refused for how many there are."""
+        pending = self._begun - self._done
+        return pending >= self.pace.limit and self.pace.is_full(pending)
+
+    def _note_mark(self, seq: int, mark: str) -> None:
+        if len(self._marks) >= WINDOW:
+            del self._marks[next(iter(self._marks))]
+        self._marks[seq] = mark
+
+    def mark(self, seq: int) -> str:
+        """Return the name that its client gave one of the last requests; empty if it gave none."""
+        return self._marks.get(seq, "").partition(" ")[0]
+
+    def _lowest(self) -> int:
+        if self._low not in self._open:
+            self._low = next(iter(self._open), self._next)
+        return self._low
+
+    def end(self, submission: Submission, ended: Ended) -> None:
+        """It has an answer, or never will."""
+        if not submission.over:
+            told = submission.told
+            self.drop(submission)
+            told(ended)
+
+    def drop(self, submission: Submission) -> None:
+        """Nobody waits for it any more."""
+        if submission.over:
+            return
+        submission.over = True
+        submission.told = ignore  # who was told knows it too: leave the collector nothing
+        del self._open[submission.seq]
+        if submission.seq == self._low:
+            self._lowest()
+        self._load[submission.priority] -= submission.size
+        self._done += submission.size
+        if submission is self.pace.timed:
+            self.pace.end(self._done, self._loop.time())
+
+    def park(self, entry: SentEntry) -> None:
+        """Try it again in a moment, or when there is a leader."""
+        self.pace.forget()
+        entry.park(self.now())
+        self._parked.append(entry)
+        self._arm()
+
+    def _arm(self) -> None:
+        if self._retry is None:
+            self._retry = self._loop.call_later(self._pause, self._try_again)
+            self._pause = min(self._pause * 2, LONGEST_PAUSE)
+
+    def calm(self) -> None:
+        """Something was applied: the next pause is a short one again."""
+        self._pause = FIRST_PAUSE
+
+    def leader_known(self) -> None:
+        """There is a leader: no need to wait for the pause to end."""
+        if self._parked:
+            self._try_again()
+
+    def _try_again(self) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
+        if not self.proposer.has_leader:
+            self._parked = [entry for entry in self._parked if not entry.is_over()]
+            if self._parked:
+                self._arm()
+            return
+        parked, self._parked = self._parked, []
+        for entry in parked:
+            if not entry.is_over():
+                entry.go_on(self.now())
+
+    def close(self, error: RaftcoordError) -> None:
+        """End all of them; those that may have been executed with an unknown outcome."""
+        for submission in list(self._open.values()):
+            if submission.is_doubtful():
+                submission.run_out()
+            else:
+                self.end(submission, error)
+        self._deadlines.close()
+        self._group_commit.reset()
+        if self._retry is not None:
+            self._retry.cancel()

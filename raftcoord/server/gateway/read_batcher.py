@@ -1,0 +1,312 @@
+"""Reads: one barrier for all that come together, and reads of what is here.
+
+A linearizable read is evaluated in the very call that says that the barrier is passed, so that
+nothing can come between. Source: Raft paper §8; `consensus.raft.reads`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
+
+from raftcoord.errors import NoLeader, Overloaded, RaftcoordError, RevisionNotReached
+from raftcoord.server.gateway.concurrency_limit import PATIENCE, RETRY_AFTER, Pace
+
+_log = logging.getLogger("raftcoord.reading")
+
+READ_TIMEOUT = 5.0
+PAUSE = 0.05
+_T = TypeVar("_T")
+
+
+class Reader(Protocol):
+    """What is needed of `consensus.node.Node`."""
+
+    @property
+    def applied(self) -> int:
+        """The revision of the state here."""
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether a barrier can be passed."""
+
+    def wake(self) -> None:
+        """Have a turn before the loop goes back to sleep."""
+
+    def read_barrier(self, done: Callable[[int | None], None]) -> None:
+        """Call `done` when a linearizable read of now may be answered; None: nobody can tell."""
+
+
+class _Read:
+    """A query that waits for the barrier."""
+
+    __slots__ = ("future", "query")
+
+    def __init__(self, query: Callable[[], Any], future: asyncio.Future[Any]) -> None:
+        self.query = query
+        self.future = future
+
+    def evaluate(self, revision: int) -> None:
+        if self.future.done():
+            return
+        try:
+            self.future.set_result((self.query(), revision))
+        except RaftcoordError as error:
+            error.revision = revision
+            self.future.set_exception(error)
+        except Exception as bug:  # noqa: BLE001  # the reader's handler reports it
+            self.future.set_exception(bug)
+
+
+class _Batch:
+    """The reads of one loop turn, and when the first of them came. checks: see `check`."""
+
+    __slots__ = ("began", "checks", "reads")
+
+    def __init__(self, began: float) -> None:
+        self.began = began
+        self.reads: list[_Read] = []
+        self.checks: list[Callable[[int | None], None]] = []
+
+
+AnswerReads = Callable[[list[Any], int | RaftcoordError | None], None]
+
+
+class _Group:
+    """Reads of one turn that get one callback for all. See `Reading.join`."""
+
+    __slots__ = ("answer", "reads", "timer")
+
+    def __init__(self, answer: AnswerReads, timer: asyncio.TimerHandle | None = None) -> None:
+        self.answer = answer
+        self.reads: list[Any] = []
+        self.timer = timer
+
+
+class Reading:
+    """All reads of this door; at most `limit` wait at once.
+
+    patience: seconds that one may take at least before others are refused (`pace`).
+    """
+
+    def __init__(self, reader: Reader, limit: int, patience: float = PATIENCE) -> None:
+        self._reader = reader
+        self._limit = limit
+        self.pace = Pace(limit, patience)
+        self._loop = asyncio.get_running_loop()
+        self._batch: _Batch | None = None
+        self._group: _Group | None = None
+        self._parked: list[_Batch] = []
+        self._retry: asyncio.TimerHandle | None = None
+        self._asking = self._asked = self._waiting = 0
+        self._fresh_at: float | None = None
+        self._reaching: dict[int, dict[asyncio.Future[None], bool]] = {}
+
+    async def linearizable(self, query: Callable[[], _T]) -> tuple[_T, int]:
+        """The query's value, and the revision it was read at.
+
+        Raises:
+            NoLeader: nobody could tell in time. Overloaded. What the query raises.
+        """
+        pace, load, now = self.pace, self._asking, self._loop.time()
+        if pace.is_full(load):
+            raise _too_many()
+        future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
+        if now >= pace.look_at:
+            pace.look(future, load + 1, self._asked - load, now)
+        timer = self._loop.call_later(READ_TIMEOUT, _give_up, future)
+        self._next_batch().reads.append(_Read(query, future))
+        self._asking += 1
+        self._asked += 1
+        try:
+            return await future
+        finally:
+            self._asking -= 1
+            timer.cancel()
+            if future is pace.timed:
+                pace.end(self._asked - self._asking, self._loop.time())
+
+    def join(self, read: Any, answer: AnswerReads) -> None:
+        """Read together with others of this turn.
+
+        Args:
+            read: whatever its sender knows it by.
+            answer: called once with all reads of this turn and the revision at which they may be
+                evaluated in that very call; with an error if nobody could tell in time; with None
+                if that cannot be told at once, and `linearizable` has to ask again.
+
+        Raises:
+            Overloaded: too many reads wait.
+        """
+        if self.pace.is_full(self._asking):
+            raise _too_many()
+        group = self._group
+        if group is None:
+            group = self._group = _Group(answer)
+            group.timer = self._loop.call_later(READ_TIMEOUT, self._end, group, _no_leader())
+            self.check(lambda revision: self._end(group, revision))
+            now = self._loop.time()
+            if now >= self.pace.look_at:
+                self.pace.look(group, self._asking + 1, self._asked - self._asking, now)
+        group.reads.append(read)
+        self._asking += 1
+        self._asked += 1
+
+    def _end(self, group: _Group, outcome: int | RaftcoordError | None) -> None:
+        reads, group.reads = group.reads, []
+        if not reads:
+            return  # its time was over before
+        if group.timer is not None:
+            group.timer.cancel()
+        self._asking -= len(reads)
+        if group is self.pace.timed:
+            self.pace.end(self._asked - self._asking, self._loop.time())
+        group.answer(reads, outcome)
+
+    def _check_room(self) -> None:
+        if self._waiting >= self._limit:
+            raise _too_many()
+
+    def check(self, told: Callable[[int | None], None]) -> None:
+        """Call `told` with the revision when a linearizable read of now may be answered, or with
+        None where that cannot be told at once. Who asks bounds how many wait."""
+        self._next_batch().checks.append(told)
+
+    def stale(self, query: Callable[[], _T]) -> tuple[_T, int]:
+        """The query's value by what is here now. Raises what the query raises."""
+        revision = self._reader.applied
+        try:
+            return query(), revision
+        except RaftcoordError as error:
+            error.revision = revision
+            raise
+
+    def age(self) -> float | None:
+        """Seconds that what is here may be behind at most; None where nothing is known.
+
+        Asking makes the next answer better: a barrier is passed in the background.
+        """
+        now = self._loop.time()
+        if self._fresh_at is None or now - self._fresh_at > 1.0:
+            self._next_batch()
+        return None if self._fresh_at is None else now - self._fresh_at
+
+    async def reach(self, revision: int, seconds: float) -> None:
+        """Return when the state here has this revision.
+
+        Raises:
+            RevisionNotReached: it has not, after so many seconds. Overloaded.
+        """
+        if self._reader.applied >= revision:
+            return
+        self._check_room()
+        future: asyncio.Future[None] = self._loop.create_future()
+        waiting = self._reaching.setdefault(revision, {})
+        waiting[future] = True
+        self._waiting += 1
+        try:
+            async with asyncio.timeout(seconds):
+                await future
+        except TimeoutError:
+            raise RevisionNotReached(
+                f"this node is at revision {self._reader.applied}, not yet at {revision}",
+                revision=self._reader.applied,
+                wanted=revision,
+            ) from None
+        finally:
+            self._waiting -= 1
+            waiting.pop(future, None)
+            if not waiting:
+                self._reaching.pop(revision, None)
+
+    def awaits_revision(self) -> bool:
+        """Return whether a request waits in `reach`."""
+        return bool(self._reaching)
+
+    def reached(self, revision: int) -> None:
+        """Tell those who wait for this revision, or for one before it: the state here has it."""
+        if not self._reaching:
+            return
+        for wanted in [wanted for wanted in self._reaching if wanted <= revision]:
+            for future in self._reaching.pop(wanted):
+                if not future.done():
+                    future.set_result(None)
+
+    def leader_known(self) -> None:
+        """There is a leader: ask again what could not be answered."""
+        if self._parked:
+            self._try_again()
+
+    def _next_batch(self) -> _Batch:
+        if self._batch is None:
+            self._batch = _Batch(self._loop.time())
+            self._reader.wake()
+        return self._batch
+
+    def send(self) -> None:
+        """Ask for the barrier of the reads that came since the last turn."""
+        if self._batch is not None:
+            self._pass()
+
+    def _pass(self) -> None:
+        batch, self._batch = self._batch, None
+        self._group = None
+        if batch is not None:
+            self._ask(batch)
+
+    def _ask(self, batch: _Batch) -> None:
+        def done(index: int | None) -> None:
+            checks, batch.checks = batch.checks, []
+            if index is None:
+                self._tell(checks, None)
+                self._park(batch)
+                return
+            self._fresh_at = batch.began
+            revision = self._reader.applied
+            self._tell(checks, revision)
+            for read in batch.reads:
+                read.evaluate(revision)
+
+        self._reader.read_barrier(done)
+
+    def _tell(self, checks: list[Callable[[int | None], None]], revision: int | None) -> None:
+        for told in checks:
+            try:
+                told(revision)
+            except Exception:  # noqa: BLE001  # the others shall have their answers
+                _log.exception("a check behind a barrier failed")
+
+    def _park(self, batch: _Batch) -> None:
+        self.pace.forget()
+        batch.reads = [read for read in batch.reads if not read.future.done()]
+        if batch.reads:
+            self._parked.append(batch)
+            self._arm()
+
+    def _arm(self) -> None:
+        if self._retry is None:
+            self._retry = self._loop.call_later(PAUSE, self._try_again)
+
+    def _try_again(self) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
+        parked, self._parked = self._parked, []
+        for batch in parked:
+            if self._reader.has_leader:
+                self._ask(batch)
+            else:
+                self._park(batch)
+
+
+def _too_many() -> Overloaded:
+    return Overloaded("too many reads wait at this node; try again", retry_after=RETRY_AFTER)
+
+
+def _give_up(future: asyncio.Future[Any]) -> None:
+    if not future.done():
+        future.set_exception(_no_leader())
+
+
+def _no_leader() -> NoLeader:
+    return NoLeader("no leader could say in time what is current", retry_after=1)

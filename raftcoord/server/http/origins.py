@@ -1,0 +1,81 @@
+"""Who may talk to the door: no page of another site in somebody's browser.
+
+A browser sends a page's requests to 127.0.0.1 as well. Origin and Sec-Fetch-Site give such a
+page away (Fetch Metadata, W3C; RFC 6454), and an unknown Host gives a name away that was bound
+to this address to get around them (DNS rebinding). That takes a name: a Host that is an IP address
+is always accepted, so that probes, published ports and load balancers need no configuration.
+
+Over plain HTTP to another machine browsers send no Sec-Fetch-Site, and with a GET no Origin. What
+is left is Referer, which a page can suppress. It is looked at where a GET changes something.
+"""
+
+from collections.abc import Iterable
+
+from aiohttp.web import BaseRequest
+
+from raftcoord.consensus.transport.peers import is_ip
+from raftcoord.errors import Forbidden
+from raftcoord.server.addresses import host_of
+from raftcoord.server.api.auth import SIMPLE
+
+_CACHED = 1_000
+_FRIENDLY_SITES = ("same-origin", "none")
+_PAGES = ("/", "/docs")
+"""What a link may lead to, wherever it stands: these hold no data, and change nothing."""
+
+
+class Origins:
+    """Checks which site a request comes from.
+
+    hosts: names of this node besides localhost, without ports.
+    """
+
+    def __init__(self, hosts: Iterable[str]) -> None:
+        self._hosts = {host_of(host) for host in hosts} | {"localhost"}
+        self._known: set[str] = set()
+
+    def check(self, request: BaseRequest) -> None:
+        """Raises Forbidden for an unknown Host and for a request that another site's page made."""
+        headers = request.headers
+        host = headers.get("Host")
+        if host is not None and host not in self._known:
+            self._check_host(host)
+        site = headers.get("Sec-Fetch-Site")
+        if site is not None and site not in _FRIENDLY_SITES and not _follows_link(request):
+            raise Forbidden("a page of another site may not ask", reason="cross-site")
+        origin = headers.get("Origin")
+        if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
+            text = f"a page of {origin[:200]} may not send requests to {(host or '')[:200]!r}"
+            text += "; a proxy between them has to forward the Host header"
+            raise Forbidden(text, reason="cross-site")
+        page = headers.get("Referer")
+        ours = (f"http://{host}/", f"https://{host}/")
+        if page is not None and request.path in SIMPLE and not page.startswith(ours):
+            raise Forbidden("a page of another site may not ask", reason="cross-site")
+
+    def knows(self, authority: str) -> bool:
+        """Whether a Host header has an IP address or a name of this node."""
+        if authority in self._known:
+            return True
+        host = host_of(authority)
+        return host in self._hosts or is_ip(host)
+
+    def _check_host(self, authority: str) -> None:
+        if not self.knows(authority):
+            raise Forbidden(
+                f"{authority[:200]!r} is no name of this node; add it to http.hosts",
+                reason="unknown-host",
+            )
+        if len(self._known) < _CACHED:
+            self._known.add(authority)
+
+
+def _follows_link(request: BaseRequest) -> bool:
+    """Whether somebody goes to one of our pages, in a window and not in a frame."""
+    headers = request.headers
+    return (
+        request.method == "GET"
+        and request.raw_path in _PAGES
+        and headers.get("Sec-Fetch-Mode") == "navigate"
+        and headers.get("Sec-Fetch-Dest") == "document"
+    )

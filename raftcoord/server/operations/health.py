@@ -1,0 +1,81 @@
+"""What is wrong in the cluster, as far as this node knows: a sentence for each thing."""
+
+from collections.abc import Iterable, Iterator
+
+from raftcoord.consensus.addresses import differences
+from raftcoord.consensus.settings import MemberAddress, NodeStatus, PeerStatus
+from raftcoord.machine.store.alarms import Alarm
+from raftcoord.server.context import Front
+from raftcoord.server.operations.members import members_of
+
+LAGGING = 1_000
+"""Entries a member is behind where it is worth a word; a learner that is closer gets its vote."""
+
+
+def problems_of(front: Front) -> list[str]:
+    """What this node has to say; nothing where all is well."""
+    return problems(front.status(), front.machine.alarms) + front.worries()
+
+
+def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
+    """What is wrong by these."""
+    found = list(_of_this_node(status))
+    for name, member in members_of(status).items():
+        found += _of_member(status.id, name, member)
+    for name, configured in status.configured.items():
+        member = members_of(status)[name]
+        found += differences(status.id, name, configured, MemberAddress(member.peer, member.http))
+    found += _of_level(status)
+    for alarm in alarms:
+        found.append(f"entry {alarm.index} met a bug and was undone: {alarm.what}, {alarm.error}")
+    return found
+
+
+def _of_this_node(status: NodeStatus) -> Iterator[str]:
+    if status.own is None:
+        yield f"{status.id} is no member of the cluster, as far as it knows"
+    if is_cut_off(status):
+        yield (
+            f"{status.id} hears no majority of the voters: it decides nothing, and cannot tell"
+            " whether the others have a leader"
+        )
+    elif status.leader is None:
+        yield (
+            f"{status.id} knows no leader, and hears a majority: either one is being elected, or"
+            f" {status.id} was taken out of the cluster"
+        )
+    elif not status.ready:
+        yield f"{status.id} has not caught up with {status.leader} yet"
+
+
+def is_cut_off(status: NodeStatus) -> bool:
+    """Return whether the node has no leader and hears no majority of the voters.
+
+    The others may have a leader then, and all that this node shows may be out of date. If it hears
+    a majority, it would hear of a leader too, unless it was removed: no message says that.
+    """
+    voters = [member for member in members_of(status).values() if member.voter]
+    heard = sum(member.connected and member.answers is not False for member in voters)
+    return status.leader is None and 2 * heard <= len(voters)
+
+
+def _of_member(asked: str, name: str, member: PeerStatus) -> Iterator[str]:
+    if not member.connected:
+        yield f"{name} is not connected to {asked}"
+    elif member.answers is False:
+        yield f"{name} is connected to {asked} and does not answer"
+    if member.lag is not None and member.lag > LAGGING:
+        yield f"{name} is {member.lag} entries behind"
+    if member.full:
+        yield f"the disk of {name} is full: it takes no more writes"
+
+
+def _of_level(status: NodeStatus) -> Iterator[str]:
+    known = {name: member.level or 0 for name, member in members_of(status).items()}
+    highest = max(known.values(), default=0)
+    behind = [name for name, level in known.items() if level < highest]
+    if status.level < highest and behind:
+        yield (
+            f"the cluster stays at feature level {status.level} until {', '.join(behind)} can do"
+            f" level {highest} too"
+        )

@@ -1,0 +1,166 @@
+"""What operators change: who belongs to the cluster, and who leads it.
+
+Only the leader can. Any other node refuses, and says who that is.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+from raftcoord.consensus.raft.pending import NO_LEADER_TEXT, Done, Outcome
+from raftcoord.consensus.rules.elections import is_quorum
+from raftcoord.consensus.settings import NodeStatus, PeerStatus
+from raftcoord.errors import (
+    MemberNeeded,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    RaftcoordError,
+    TransferFailed,
+    UnknownMember,
+)
+from raftcoord.server.gateway.gateway import Gateway
+
+PATIENCE = 5.0
+"""Seconds until it must be known whether a member is out."""
+
+
+class Changing(Protocol):
+    """What is needed of `consensus.node.Node`."""
+
+    def status(self) -> NodeStatus:
+        """What this node knows."""
+
+    def remove(self, name: str, done: Done) -> None:
+        """Take a member out."""
+
+    def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
+        """Hand leadership over."""
+
+
+def members_of(status: NodeStatus) -> dict[str, PeerStatus]:
+    """All members by id, this node among them where it is one."""
+    own = {} if status.own is None else {status.id: status.own}
+    return dict(sorted({**status.peers, **own}.items()))
+
+
+class Members:
+    """The members, as far as this node may change them."""
+
+    def __init__(self, node: Changing, gateway: Gateway) -> None:
+        self._node = node
+        self._gateway = gateway
+
+    async def remove(self, name: str) -> int:
+        """Take a member out; the revision from which on it is none. The leader itself hands over
+        first, and the next one can take it out.
+
+        Raises:
+            NotLeader, NoLeader, UnknownMember. MemberNeeded: those who stay could decide nothing.
+            NotReady: another change is under way. OutcomeUnknown.
+        """
+        status = self._leading()
+        _check_known(status, name)
+        _check_rest(status, name)
+        if name == status.id:
+            # A leader that removes itself leaves the others without one for an election timeout.
+            with suppress(OutcomeUnknown):  # of the transfer: nothing was removed
+                await self.transfer(None)
+            self._leading()
+        told: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._node.remove(name, lambda outcome: None if told.done() else told.set_result(outcome))
+        outcome = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE):
+                outcome = await told
+        if outcome is None or outcome.kind == "unknown":
+            detail = f"nobody can tell yet whether {name} is out: look at the members"
+            raise OutcomeUnknown(detail, reason="timeout", idempotency_key=None)
+        if outcome.error is not None:
+            raise outcome.error
+        return outcome.revision
+
+    async def transfer(self, to: str | None) -> NodeStatus:
+        """Let another voter lead, and return this node's status once that one is known.
+
+        Writes wait meanwhile, at most a second.
+
+        Args:
+            to: a voter; None for the one whose log is furthest.
+
+        Raises:
+            NotLeader, NoLeader, UnknownMember.
+            TransferFailed: this node leads on, or another member than `to` leads.
+            OutcomeUnknown: this node stopped leading and knows no new leader.
+        """
+        status = self._leading()
+        if to is not None:
+            _check_known(status, to)
+            if to == status.id:
+                return status
+        told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._node.transfer(to, lambda moved: None if told.done() else told.set_result(moved))
+        if not await told:
+            raise _not_moved(status, to)
+        with suppress(RaftcoordError):  # a read waits until there is a leader again
+            await self._gateway.read(lambda: None)
+        now = self._node.status()
+        if now.leader is None:
+            text = f"{status.id} stopped leading and finds no leader: is it cut off? Ask the others"
+            raise OutcomeUnknown(text, reason="no-leader", idempotency_key=None)
+        if now.leader == status.id or to not in (None, now.leader):
+            text = f"{now.leader} leads, and not {to or 'another member'}"
+            raise TransferFailed(text, leader=now.leader, member=to)
+        return now
+
+    def _leading(self) -> NodeStatus:
+        status = self._node.status()
+        if status.role == "leader":
+            return status
+        if status.leader is None:
+            raise NoLeader(NO_LEADER_TEXT, retry_after=0.1)
+        raise NotLeader(
+            f"only the leader can do this: {status.leader}, at {status.leader_http}",
+            leader=status.leader,
+            leader_http=status.leader_http,
+        )
+
+
+def _check_known(status: NodeStatus, name: str) -> None:
+    known = members_of(status)
+    if name not in known:
+        raise UnknownMember(
+            f"the cluster has no member {name}; there are {', '.join(known)}", member=name
+        )
+
+
+def _check_rest(status: NodeStatus, name: str) -> None:
+    """Raise MemberNeeded where those who stay could not decide anything."""
+    members = members_of(status)
+    voters = [one for one, member in members.items() if member.voter and one != name]
+    there = [one for one in voters if members[one].connected and members[one].answers]
+    if is_quorum(there, frozenset(voters)):
+        return
+    if voters:
+        connected = f"only {', '.join(there)}" if there else "nobody"
+        text = (
+            f"{name} is needed: of {', '.join(voters)}, who would be left, {connected} is"
+            " connected, which is no majority; bring the others back first"
+        )
+    else:
+        text = f"{name} is the last that votes, and a cluster needs one"
+    raise MemberNeeded(text, member=name, voters=voters, connected=there)
+
+
+def _not_moved(status: NodeStatus, to: str | None) -> TransferFailed:
+    peer = None if to is None else status.peers[to]
+    if peer is None:
+        why = "no other voter is connected and took it over within a second"
+    elif not peer.voter:
+        why = f"{to} has no vote"
+    elif not peer.connected:
+        why = f"{to} is not connected"
+    else:
+        why = f"{to} did not take it over within a second, or another transfer is under way"
+    return TransferFailed(f"{why}; {status.id} leads on", leader=status.id, member=to)

@@ -1,0 +1,190 @@
+"""What this node counts, as Prometheus reads it.
+
+Nothing is kept here: each look reads what the parts of the node have anyway, and no table is gone
+through.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.registry import Collector
+
+from raftcoord.consensus.settings import NodeStatus
+from raftcoord.consensus.timing import BOUNDS, Timing
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.context import Front
+from raftcoord.server.operations.health import is_cut_off, problems_of
+from raftcoord.server.operations.members import members_of
+
+Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
+
+_LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
+_PROCESS: Final = ProcessCollector(registry=None)
+
+
+def render(front: Front) -> bytes:
+    """All metrics as text."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(_House(front))
+    registry.register(_PROCESS)
+    return generate_latest(registry)
+
+
+class _House(Collector):
+    """The node's own metrics."""
+
+    def __init__(self, front: Front) -> None:
+        self._front = front
+
+    def collect(self) -> Iterable[Metric]:
+        status = self._front.status()
+        yield _requests(self._front)
+        yield from _consensus(status)
+        yield from _members(status)
+        yield from _waiting(self._front, status)
+        yield from _state(self._front)
+        yield from _audit(self._front)
+        wrong = problems_of(self._front)
+        yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
+
+
+def _requests(front: Front) -> Metric:
+    found = HistogramMetricFamily(
+        "raftcoord_request_seconds",
+        "From a request to its answer, with the time that it was to wait",
+        labels=("method", "route", "status"),
+    )
+    for route, status, timing in front.requests.counted():
+        place = ("", "") if route is None else (route.method, route.path)
+        _add(found, (*place, str(status)), timing)
+    return found
+
+
+def _consensus(status: NodeStatus) -> Iterator[Metric]:
+    yield _gauge("leads", "1 where this node leads", status.role == "leader")
+    yield _gauge("ready", "1 where it knows the leader and has what that had", status.ready)
+    yield _gauge("cut_off", "1 if it hears no majority of the voters", is_cut_off(status))
+    yield _gauge("term", "The term it is in", status.term)
+    yield _gauge("revision", "The revision of its state", status.revision)
+    yield _gauge("disk_full", "1 where its disk takes no more writes", status.full)
+    yield _gauge("level", "The cluster's feature level", status.level)
+    for name, said in _COUNTERS.items():
+        metric = CounterMetricFamily(f"raftcoord_{name}", said)
+        metric.add_metric((), status.counters.get(_NAMES.get(name, name), 0))
+        yield metric
+    for name, said in _TIMINGS.items():
+        found = HistogramMetricFamily(f"raftcoord_{name}_seconds", said)
+        _add(found, (), status.timings.get(name, Timing()))
+        yield found
+
+
+_COUNTERS: Final = {
+    "leader_elections": "Elections of the cluster's leader in which this node stood",
+    "snapshots": "Snapshots it took",
+    "installs": "Snapshots it was sent because it was too far behind",
+    "peer_bytes_in": "Bytes from other members",
+    "peer_bytes_out": "Bytes to other members",
+}
+_NAMES: Final = {
+    "leader_elections": "elections",
+    "peer_bytes_in": "bytes_in",
+    "peer_bytes_out": "bytes_out",
+}
+"""What the node calls them, where that would say too little here."""
+_TIMINGS: Final = {
+    "sync": "Until what was written to the journal is durable",
+    "apply": "Applying entries in one go, in which nothing else is done",
+}
+
+
+def _members(status: NodeStatus) -> Iterator[Metric]:
+    """Of the other members; their lag is known to the leader alone."""
+    connected = _labelled("member_connected", "1 where a member is connected to this one", "member")
+    lag = _labelled("member_lag", "Entries a member is behind, as the leader knows", "member")
+    for name, member in members_of(status).items():
+        if name != status.id:
+            connected.add_metric((name,), member.connected)
+            if member.lag is not None:
+                lag.add_metric((name,), member.lag)
+    yield connected
+    yield lag
+
+
+def _waiting(front: Front, status: NodeStatus) -> Iterator[Metric]:
+    queues = _labelled("waiting", "What waits at this node, by what for", "queue")
+    gateway = front.gateway
+    depths = {
+        "acquires": len(gateway.acquires),
+        "commands": len(gateway.submissions),
+        **{name: status.counters.get(name, 0) for name in _BACKLOG},
+    }
+    for name, depth in depths.items():
+        queues.add_metric((name,), depth)
+    yield queues
+    yield _gauge("watchers", "Who watches at this node", len(gateway.watches))
+    yield from _refusals(front)
+
+
+def _refusals(front: Front) -> Iterator[Metric]:
+    paces = {"commands": front.gateway.submissions.pace, "reads": front.gateway.reading.pace}
+    taken = _labelled("taken_at_once", "Requests that are worked on at once at most", "what")
+    refused = CounterMetricFamily(
+        "raftcoord_refused",
+        "Requests that were refused because there were too many",
+        labels=("why",),
+    )
+    for name, pace in paces.items():
+        taken.add_metric((name,), pace.limit)
+        refused.add_metric((name,), pace.refused)
+    refused.add_metric(("caller",), 0 if front.quotas is None else front.quotas.refused)
+    yield taken
+    yield refused
+
+
+_BACKLOG: Final = ("queued", "appended", "forwarded", "held")
+
+
+def _state(front: Front) -> Iterator[Metric]:
+    """Of the replicated state: the same at all nodes that are up to date."""
+    machine = front.machine
+    yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
+    yield _gauge(
+        "locks", "Locks and elections that are held or waited for", len(machine.locks.table)
+    )
+    yield _gauge("rings", "Rings", len(machine.rings.table))
+    transactions = _labelled("transactions", "Transactions by state", "state")
+    for state, count in machine.transactions.count().items():
+        transactions.add_metric((state,), count)
+    yield transactions
+    ages = _labelled("transaction_age_seconds", "How long one has been in a state", "state")
+    for state in LISTED:
+        ages.add_metric((state,), front.gateway.ages.longest(state))
+    yield ages
+    yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
+
+
+def _audit(front: Front) -> Iterator[Metric]:
+    lines = CounterMetricFamily(
+        "raftcoord_audit_lines",
+        "Lines for the audit log, by what became of them",
+        labels=("state",),
+    )
+    file = None if front.audit is None else front.audit.file
+    lines.add_metric(("written",), 0 if file is None else file.written)
+    lines.add_metric(("dropped",), 0 if file is None else file.dropped)
+    yield lines
+
+
+def _gauge(name: str, said: str, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", said, value=float(value))
+
+
+def _labelled(name: str, said: str, label: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", said, labels=(label,))
+
+
+def _add(metric: HistogramMetricFamily, labels: Iterable[str], timing: Timing) -> None:
+    buckets = list(zip(_LIMITS, timing.up_to(), strict=True))
+    metric.add_metric(tuple(labels), buckets, timing.seconds)
