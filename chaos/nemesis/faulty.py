@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.nemesis.faulty_control import Control, place_of
-from raftcoord.consensus.environment import RealDisk, RealEdges, RealFile
+from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
 LOOK = 0.005
 """Seconds between two looks at the control of a sync that is held up."""
@@ -108,7 +108,7 @@ class FaultyDisk(RealDisk):
         super().sync_dir(path)
 
 
-class FaultyEdges(RealEdges):
+class FaultyEdges(RealEnvironment):
     """The edges of a real process with a disk that can fail and a clock that can be wrong."""
 
     def __init__(self, control: Control) -> None:
@@ -183,7 +183,7 @@ def main(argv: Sequence[str]) -> int:
     from raftcoord.server import process
 
     names = vars(process)
-    assert names["RealEdges"] is RealEdges, "the node takes its edges from somewhere else"
+    assert names["RealEdges"] is RealEnvironment, "the node takes its edges from somewhere else"
     names["RealEdges"] = lambda: FaultyEdges(control)
     cli.main(list(argv[border + 1 :]), prog_name="raftcoord")
     return 0

@@ -16,9 +16,9 @@ from aiohttp.web import BaseRequest
 from multidict import CIMultiDict
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer
-from raftcoord.server.http.server import Door
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
+from raftcoord.server.http.server import HttpApp
 
 LISTEN = 0.5
 OF_MANY = -1
@@ -93,7 +93,7 @@ class _Request:
 class Desk(asyncio.Protocol):
     """A member's end of a connection."""
 
-    def __init__(self, door: Door) -> None:
+    def __init__(self, door: HttpApp) -> None:
         self._door = door
         self._buffer = b""
         self._task: asyncio.Task[None] | None = None
@@ -130,7 +130,7 @@ class Desk(asyncio.Protocol):
             self._transport.write(frame((answer.status, revision, data)))
 
 
-async def _listen(answer: Answer) -> Answer:
+async def _listen(answer: Response) -> Response:
     """What a watch tells within `LISTEN` seconds, as one answer.
 
     since, seen: it is told of all revisions behind the one, up to the other.
@@ -150,15 +150,15 @@ async def _listen(answer: Answer) -> Answer:
         pass  # it is what was told until then
     finally:
         answer.messages.close()
-    return Answer({"since": since, "seen": seen, "told": told}, OF_MANY)
+    return Response({"since": since, "seen": seen, "told": told}, OF_MANY)
 
 
-async def _answer(door: Door, asked: _Asked) -> Answer:
-    """What `Door` makes of a request."""
+async def _answer(door: HttpApp, asked: _Asked) -> Response:
+    """What `HttpApp` makes of a request."""
     try:
         path, _, query = asked.target.partition("?")
         handler, names = door._router.resolve(asked.method, path)
         request = cast(BaseRequest, _Request(asked))
-        return await handler(door.front, Call(request, names, query))
+        return await handler(door.front, Request(request, names, query))
     except Exception as error:  # noqa: BLE001 - a bug is an answer, as in the door
         return door.failed(error, asked.method, asked.target)

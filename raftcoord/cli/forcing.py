@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import click
 
 from raftcoord.cli.common import OFFLINE, PLAINTEXT, SINCE, fail, refuse_as_root, require_new_name
-from raftcoord.consensus.bootstrap.stopped_node import Remains, others
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.machine.fork import Successor
@@ -53,7 +53,7 @@ def recover(
     try:
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
         refuse_as_root(f"{settings.data}/journal")
-        remains = Remains(RealEdges(), node_settings(settings, "normal"))
+        remains = StoppedNodeData(RealEnvironment(), node_settings(settings, "normal"))
         if remains.cluster == settings.cluster and [*remains.members.members] == [settings.id]:
             click.echo(f"{settings.cluster} is a cluster of {settings.id} alone: start it as usual")
             return
@@ -66,7 +66,7 @@ def recover(
         require_new_name(settings.cluster, since)
         _check(remains, settings, anyway=anyway)
         _ask(remains, settings, yes=yes)
-        revision = begin_anew(remains, since)
+        revision = fork_cluster(remains, since)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
@@ -78,7 +78,7 @@ def recover(
     )
 
 
-def _check(remains: Remains, settings: Config, *, anyway: bool) -> None:
+def _check(remains: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
     """Raises ConfigInvalid where this is not to be done."""
     if not remains.members.members:
         raise ConfigInvalid(
@@ -102,7 +102,7 @@ def _check(remains: Remains, settings: Config, *, anyway: bool) -> None:
         click.echo(f"! {doubt}")
 
 
-def _answering(remains: Remains, me: str) -> list[tuple[str, str]]:
+def _answering(remains: StoppedNodeData, me: str) -> list[tuple[str, str]]:
     """The other members where somebody takes a call, and at which address."""
     places = others(remains.members, me).items()
     calls = [(name, address) for name, addresses in places for address in addresses]
@@ -120,7 +120,7 @@ def _answers(address: str) -> bool:
         return False
 
 
-def _ask(remains: Remains, settings: Config, *, yes: bool) -> None:
+def _ask(remains: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     """Say what becomes of what, and go on only where that is wanted."""
     members = ", ".join(remains.members.members)
     click.echo(
@@ -143,7 +143,7 @@ def _ask(remains: Remains, settings: Config, *, yes: bool) -> None:
     click.confirm(f"Let {settings.cluster} begin?", abort=True)
 
 
-def begin_anew(remains: Remains, since: Sequence[str] = ()) -> int:
+def fork_cluster(remains: StoppedNodeData, since: Sequence[str] = ()) -> int:
     """Make the new cluster's first data; the old cluster's revision that it begins with.
 
     Args:
@@ -157,5 +157,5 @@ def begin_anew(remains: Remains, since: Sequence[str] = ()) -> int:
     remains.go_on(whole)
     revision = whole.revision
     first = whole.begin_after((remains.cluster, *since), certain)
-    remains.begin_anew(first.chunks, index=first.applied, clock=first.clock)
+    remains.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
     return revision

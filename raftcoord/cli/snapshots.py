@@ -32,7 +32,7 @@ from raftcoord.client.http_connection import NotFromNode, node_answer, not_from_
 from raftcoord.client.stream import error_of
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.bootstrap.backups import Backup
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.errors import ConfigInvalid, DataMissing, RaftcoordError
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.machine import Machine
@@ -126,7 +126,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         require_new_name(settings.cluster, since)
         first = successor.begin_after((former, *since))
         backups.make_data(
-            RealEdges(),
+            RealEnvironment(),
             node_settings(settings, "normal"),
             first.chunks,
             index=first.applied,
@@ -218,4 +218,4 @@ def _private(file: Path) -> BinaryIO:
 
 
 def _sync_folder(folder: Path) -> None:
-    RealEdges().disk.sync_dir(str(folder))
+    RealEnvironment().disk.sync_dir(str(folder))

@@ -1,6 +1,6 @@
 """The edges of a node: time, disk, randomness, blocking jobs, forks and the end of the process.
 
-Everything a node does to the outside world goes through one `Edges` object or through the
+Everything a node does to the outside world goes through one `Environment` object or through the
 running event loop (sockets, timers). The simulation hands in its own edges and its own loop
 and runs the rest of the code unchanged.
 """
@@ -90,7 +90,7 @@ class Disk(Protocol):
         """Take the file as a lock for this process's life; False when another process has it."""
 
 
-class Edges(Protocol):
+class Environment(Protocol):
     """What a node may touch."""
 
     @property
@@ -320,7 +320,7 @@ def _leave_alone(parent: int, sign: int) -> None:
         os._exit(1)
 
 
-class RealEdges:
+class RealEnvironment:
     """The edges of a real process."""
 
     monotonic = staticmethod(time.monotonic)

@@ -31,7 +31,7 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.addresses import Addresses
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.bootstrap.startup import open_journal, require_data
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.core import CANDIDATE, LEADER, StateMachine
 from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, Done, Outcome, refused
 from raftcoord.consensus.raft.raft import Raft
@@ -39,7 +39,7 @@ from raftcoord.consensus.raft.reads import ReadDone
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings, NodeStatus, PeerStatus, Role
 from raftcoord.consensus.slowness import NOTED
-from raftcoord.consensus.stall_log import Late, Leaderless
+from raftcoord.consensus.stall_log import Leaderless, StalledCommitLog
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
@@ -79,7 +79,7 @@ class Node:
         self,
         settings: NodeSettings,
         machine: StateMachine,
-        edges: Edges,
+        edges: Environment,
         on_applied: Callable[[int, Any], None] | None = None,
         on_installed: Callable[[], None] | None = None,
         on_leader: Callable[[], None] | None = None,
@@ -106,7 +106,7 @@ class Node:
         self._chores: asyncio.TimerHandle | None = None
         self._told: tuple[str, str | None] = ("", None)
         self._raft: Raft | None = None
-        self._late = Late(settings.core.slow)
+        self._late = StalledCommitLog(settings.core.slow)
         self.before_turn: Callable[[], None] = lambda: None
         """Called at the start of each turn: what it proposes goes out in that turn."""
         self._after_turn: list[Callable[[], None]] = []

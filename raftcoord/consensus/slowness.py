@@ -17,7 +17,7 @@ NOTED: Final = 0.02
 _REMEMBERED: Final = 64
 
 
-class Sparing:
+class RateLimitedLogger:
     """Lets a few lines through, and counts the others: an hour in which all is slow fills no disk.
 
     unsaid: lines left out since the last one.
@@ -60,7 +60,7 @@ class Slowness:
     def __init__(self, slow: float) -> None:
         self._slow = slow or float("inf")
         self._noted: deque[_Noted] = deque(maxlen=_REMEMBERED)
-        self._lines = {"sync": Sparing(), "apply": Sparing()}
+        self._lines = {"sync": RateLimitedLogger(), "apply": RateLimitedLogger()}
 
     def took(self, what: str, began: float, ended: float, **about: Any) -> None:
         """Something took longer than `NOTED`."""

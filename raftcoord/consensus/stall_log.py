@@ -1,6 +1,6 @@
 """Log lines about slow commits and missing leaders, checked a few times a second.
 
-`Late` reports entries that wait too long for a majority, with their requests and the members that
+`StalledCommitLog` reports entries that wait too long for a majority, with their requests and the members that
 have not acknowledged them. `Leaderless` reports a node that finds no leader.
 """
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR, time_of
 from raftcoord.consensus.raft.raft import Raft
-from raftcoord.consensus.slowness import Sparing
+from raftcoord.consensus.slowness import RateLimitedLogger
 
 _log = logging.getLogger("raftcoord.node")
 
@@ -39,13 +39,13 @@ class Leaderless:
             _log.warning(text, raft.me, lasted, missing)
 
 
-class Late:
+class StalledCommitLog:
     """Says it once for each entry that holds up the others. slow: seconds; 0: never."""
 
     def __init__(self, slow: float) -> None:
         self._slow = slow or float("inf")
         self._said = 0
-        self._lines = Sparing()
+        self._lines = RateLimitedLogger()
 
     def look(self, raft: Raft) -> None:
         """Look at the first entry that is not committed."""

@@ -38,7 +38,7 @@ class Event(NamedTuple):
     data: Any
 
 
-class Request(Struct, frozen=True, array_like=True, gc=False):
+class RequestId(Struct, frozen=True, array_like=True, gc=False):
     """The request id of a gateway: who waits for an answer. `seq` is 0 where none was given."""
 
     gateway: str
@@ -56,7 +56,7 @@ class LockGranted(Struct, frozen=True, gc=False):
     """A grant, and the requests that it answers. simple: its owner is a value of the simple
     protocol, which frees the lock."""
 
-    requests: tuple[Request, ...]
+    requests: tuple[RequestId, ...]
     reply: Granted
     simple: bool = False
 
@@ -65,14 +65,14 @@ class AllLocksGranted(Struct, frozen=True, gc=False):
     """Several locks were granted at once: the requests that this answers. Each of them has its own
     `lock.granted` before, which answers nobody."""
 
-    requests: tuple[Request, ...]
+    requests: tuple[RequestId, ...]
     reply: AllGranted
 
 
 class WaitEnded(Struct, frozen=True, gc=False):
     """These requests wait no longer; `error` is their answer."""
 
-    requests: tuple[Request, ...]
+    requests: tuple[RequestId, ...]
     error: RaftcoordError
 
 

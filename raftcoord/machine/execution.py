@@ -17,11 +17,11 @@ from raftcoord.machine.access.access import Access
 from raftcoord.machine.events import AlarmRaised
 from raftcoord.machine.fast_path import Plain
 from raftcoord.machine.locks.elections import Elections
-from raftcoord.machine.requests.dedup import CHANGING, Answers
-from raftcoord.machine.requests.idempotency import Keys
+from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
+from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Mark
+from raftcoord.machine.store.tables import Mark, Store
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
@@ -45,12 +45,12 @@ class Execution:
 
     def __init__(
         self,
-        ledger: Ledger,
+        ledger: Store,
         deadlines: Deadlines,
         alarms: Alarms,
         access: Access,
-        answers: Answers,
-        keys: Keys,
+        answers: RequestDedup,
+        keys: IdempotencyKeys,
         elections: Elections,
         plain: Plain,
         handlers: dict[type, Handler],

@@ -29,15 +29,15 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.events import Event, LockGranted, LockReleased, Request
+from raftcoord.machine.events import Event, LockGranted, LockReleased, RequestId
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.options import PLAIN, WHOLE
 from raftcoord.machine.locks.queue import Holder, Lock
-from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import MISSING, Ledger
+from raftcoord.machine.store.tables import MISSING, Store
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Grant).decode
@@ -61,10 +61,10 @@ class Plain:
 
     def __init__(
         self,
-        ledger: Ledger,
+        ledger: Store,
         deadlines: Deadlines,
         access: Access,
-        answers: Answers,
+        answers: RequestDedup,
         sessions: Sessions,
         locks: Locks,
     ) -> None:
@@ -170,7 +170,7 @@ class Plain:
             expires = None if ttl is None else now + ttl
             last_token, others = counters["token"], held.get(holder, MISSING)
             token = last_token + 1
-            requests = (Request(batch.gateway, batch.boot, part.seq),)
+            requests = (RequestId(batch.gateway, batch.boot, part.seq),)
             data = _encode(
                 Grant(name, holder, ttl, expires, command.meta, requests, False, PLAIN, now)
             )

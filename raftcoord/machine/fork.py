@@ -42,16 +42,16 @@ class Successor(Machine):
         Args:
             clusters: that of the state, and those that began with it since and are given up as
                 well: what each of them gave out is below all that the new one will.
-            certain: as for `begin_anew`.
+            certain: as for `fork_cluster`.
         """
-        first = self.begin_anew(clusters[0], certain)
+        first = self.fork_cluster(clusters[0], certain)
         if len(clusters) == 1:
             return Begun(first, self.applied, self.clock)
         heir = Successor()
         heir.restore(first)
         return heir.begin_after(clusters[1:])
 
-    def begin_anew(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
+    def fork_cluster(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
         """The new cluster's first state, as `Machine.restore` takes it. `applied` is then the index
         of that cluster's first entry, and nothing else is to be done with this object.
 
@@ -64,7 +64,7 @@ class Successor(Machine):
         transactions = certain.transactions
         transactions.lose(ancestor, ledger.counters.get("transaction", 0) + LEAP)
         certain._ledger.seal()
-        self.rings.begin_anew(LEAP)
+        self.rings.fork_cluster(LEAP)
         self.elections.end_all("restored")
         for counter in _COUNTERS:
             ledger.counters[counter] = ledger.counters.get(counter, 0) + LEAP

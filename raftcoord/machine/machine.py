@@ -86,11 +86,11 @@ from raftcoord.machine.execution import Execution, Handler
 from raftcoord.machine.fast_path import Plain
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
-from raftcoord.machine.locks.multi_locks import Bundles
+from raftcoord.machine.locks.multi_locks import MultiLocks
 from raftcoord.machine.locks.once import Once
 from raftcoord.machine.replays import Repeats
-from raftcoord.machine.requests.dedup import Answers
-from raftcoord.machine.requests.idempotency import Keys
+from raftcoord.machine.requests.dedup import RequestDedup
+from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.simple import Simple
@@ -98,7 +98,7 @@ from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.feed import Feed
-from raftcoord.machine.store.tables import AHEAD, LEVEL, Ledger, Table, emptied
+from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, emptied
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
 
@@ -155,11 +155,11 @@ class Machine:
     def __init__(self, levels: Levels = LEVELS) -> None:
         self.levels = levels
         self.applied = 0
-        self._ledger = ledger = Ledger()
+        self._ledger = ledger = Store()
         self._deadlines = Deadlines(self._ledger)
         self._alarms = Alarms(self._ledger)
         self.feed = Feed()
-        self.answers = Answers(self._ledger, self._deadlines)
+        self.answers = RequestDedup(self._ledger, self._deadlines)
         self.sessions = Sessions(self._ledger, self._deadlines)
         self.access = Access(self.sessions)
         self.locks = Locks(self._ledger, self._deadlines, self.sessions, self.answers)
@@ -168,13 +168,13 @@ class Machine:
         changes = Changes(ledger, self.access, ended.look)
         self.elections = Elections(self._ledger, self._deadlines, self.locks)
         self.once = Once(self._ledger, self._deadlines)
-        self.bundles = Bundles(self._ledger, self.sessions, self.locks)
+        self.bundles = MultiLocks(self._ledger, self.sessions, self.locks)
         self.rings = Rings(self._ledger, self.sessions)
         guards = Guards(self.locks, self.rings, self.sessions)
         self.transactions = Transactions(self._ledger, self._deadlines, self.sessions, guards)
         self.simple = Simple(self._ledger, self.locks, self.transactions)
         repeats = Repeats(self.locks, self.sessions)
-        self.keys = Keys(
+        self.keys = IdempotencyKeys(
             ledger,
             self._deadlines,
             {

@@ -9,13 +9,13 @@ from msgspec import structs
 from raftcoord.commands import AllGranted, Envelope, Granted, KeepAlive, KeptAlive, Refreshed
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GrantOver
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.locks.locks import Locks, request_of
 from raftcoord.machine.requests.idempotency import joined
 from raftcoord.machine.sessions import Sessions
 
-Attempts = tuple[Request, ...]
+Attempts = tuple[RequestId, ...]
 """The earlier ones under the key."""
 
 

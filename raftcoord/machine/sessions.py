@@ -34,7 +34,7 @@ from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
 from raftcoord.machine.events import SessionEvent
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 Holding = int | tuple[Any, ...]
 ENDING = ("wait", "transaction", "grant", "member", "former")
@@ -67,7 +67,7 @@ class Revoked(Record, frozen=True):
 class Sessions:
     """The table of sessions."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self.table: Table[int, Session] = Table("sessions", int, Session, ordered=True)

@@ -27,9 +27,9 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import Locks
-from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Named, Transaction
 from raftcoord.machine.transactions.transactions import Transactions
 
@@ -39,7 +39,7 @@ ROLLBACK_VALUE = "0"
 class Simple:
     """Names for locks and transactions."""
 
-    def __init__(self, ledger: Ledger, locks: Locks, transactions: Transactions) -> None:
+    def __init__(self, ledger: Store, locks: Locks, transactions: Transactions) -> None:
         self._ledger = ledger
         self._locks = locks
         self._transactions = transactions
@@ -65,7 +65,7 @@ class Simple:
     def lock(self, command: SimpleLock, envelope: Envelope) -> Granted:
         """Take a lock."""
         self._check_expire(command.expire)
-        request = Request(envelope.gateway, envelope.boot, envelope.seq)
+        request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
         return self._locks.take_simple(
             command.key, command.expire, command.value, envelope.identity, request
         )

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 
 from raftcoord.server.api.router import Router
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.http.origins import Origins
-from raftcoord.server.http.server import Door
+from raftcoord.server.http.server import HttpApp
 from raftcoord.server.routes import (
     access,
     cluster,
@@ -48,13 +48,13 @@ ALL = openapi.described(*V1, *_BESIDE, *simple.ROUTES)
 
 
 def build(
-    front: Front,
+    front: AppContext,
     *,
     revision: Callable[[], int],
     incident: Callable[[], str],
     hosts: Iterable[str] = (),
     simple_protocol: bool = True,
-) -> Door:
+) -> HttpApp:
     """The door of a node.
 
     Args:
@@ -65,4 +65,4 @@ def build(
     """
     routes = ALL if simple_protocol else openapi.described(*V1, *_BESIDE)
     front.requests.routes = {route.handler: route for route in routes}
-    return Door(Router(routes), Origins(hosts), front, revision, incident)
+    return HttpApp(Router(routes), Origins(hosts), front, revision, incident)

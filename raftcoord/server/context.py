@@ -13,16 +13,16 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
-from raftcoord.server.operations.request_metrics import Asked, Requests
+from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 from raftcoord.server.operations.traces import Traces
 
 PAGE = 1_000
@@ -41,7 +41,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
-class Front:
+class AppContext:
     """The house behind the door.
 
     callbacks: the URLs that may be told of decisions.
@@ -62,7 +62,7 @@ class Front:
     callbacks: AllowList = NO_URLS
     snapshot: Callable[[int], Awaitable[Download]] | None = None
     members: Members | None = None
-    requests: Requests = field(default_factory=Requests)
+    requests: RequestMetrics = field(default_factory=RequestMetrics)
     auth: Auth = field(default_factory=Auth)
     quotas: Quotas | None = None
     audit: Audit | None = None
@@ -85,7 +85,7 @@ class Found(NamedTuple):
     headers: bytes
 
 
-async def submit(front: Front, call: Call, command: AnyCommand) -> Settled:
+async def submit(front: AppContext, call: Request, command: AnyCommand) -> CommandResult:
     """Put a call's command into the log, under the key that the call has for it. All writes of
     the routes go this way; an acquire is answered after its wait.
 
@@ -105,7 +105,9 @@ async def submit(front: Front, call: Call, command: AnyCommand) -> Settled:
     return ended
 
 
-async def _send(front: Front, call: Call, command: AnyCommand, key: str | None) -> Settled:
+async def _send(
+    front: AppContext, call: Request, command: AnyCommand, key: str | None
+) -> CommandResult:
     gateway, caller = front.gateway, call.caller
     if isinstance(command, Acquire):
         return await gateway.acquire(
@@ -115,7 +117,11 @@ async def _send(front: Front, call: Call, command: AnyCommand, key: str | None) 
 
 
 def check_refusal(
-    front: Front, asked: Asked, command: AnyCommand, caller: Caller, ended: Settled
+    front: AppContext,
+    asked: PendingRequest,
+    command: AnyCommand,
+    caller: Caller,
+    ended: CommandResult,
 ) -> None:
     """An acquire that was refused hears of others, perhaps after a long wait, and without an entry:
     see that its caller still may.
@@ -132,7 +138,7 @@ def check_refusal(
             raise
 
 
-async def authorize(front: Front, call: Call, command: AnyCommand) -> None:
+async def authorize(front: AppContext, call: Request, command: AnyCommand) -> None:
     """Refuse a command that the machine would refuse for want of a right, without an entry.
 
     Raises:
@@ -149,7 +155,7 @@ async def authorize(front: Front, call: Call, command: AnyCommand) -> None:
             await front.gateway.read(check)
 
 
-def still_may(front: Front, call: Call, command: AnyCommand) -> None:
+def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
     """See that the caller may hear what became of a command without an entry of its own, by the
     state here, which may have heard of more since `authorize`.
 
@@ -163,7 +169,7 @@ def still_may(front: Front, call: Call, command: AnyCommand) -> None:
         access.check(command, *call.caller)
 
 
-def idempotency_key(call: Call) -> str | None:
+def idempotency_key(call: Request) -> str | None:
     """The caller's own key for its request. Raises Malformed."""
     keys = call.request.headers.getall(KEY, None)
     if keys is None:
@@ -173,20 +179,20 @@ def idempotency_key(call: Call) -> str | None:
     return fields.name(KEY, keys[0])
 
 
-def settled(ended: Settled, shape: Callable[[Any], Any], headers: bytes = b"") -> Answer:
+def settled(ended: CommandResult, shape: Callable[[Any], Any], headers: bytes = b"") -> Response:
     """The answer for a reply of the machine; an error of it is a problem."""
     headers += replayed(ended)
     if isinstance(ended.reply, RaftcoordError):
         return problem(ended.reply, ended.revision, headers=headers)
-    return Answer(shape(ended.reply), ended.revision, headers=headers)
+    return Response(shape(ended.reply), ended.revision, headers=headers)
 
 
-def replayed(ended: Settled) -> bytes:
+def replayed(ended: CommandResult) -> bytes:
     """The header that marks the answer to an earlier request under the same key."""
     return REPLAYED if ended.replayed else b""
 
 
-async def read(front: Front, asked: dict[str, str], query: Callable[[], Any]) -> Found:
+async def read(front: AppContext, asked: dict[str, str], query: Callable[[], Any]) -> Found:
     """Read the machine as the query's fields say.
 
     Raises:
@@ -205,7 +211,7 @@ async def read(front: Front, asked: dict[str, str], query: Callable[[], Any]) ->
     return Found(value, revision, _age(front) if stale else b"")
 
 
-def _age(front: Front) -> bytes:
+def _age(front: AppContext) -> bytes:
     age = front.gateway.reading.age()
     return b"Raftcoord-Age: unknown\r\n" if age is None else b"Raftcoord-Age: %.3f\r\n" % age
 
@@ -223,12 +229,12 @@ def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T],
 
 
 async def list_by_name(
-    front: Front,
-    call: Call,
+    front: AppContext,
+    call: Request,
     what: str,
     rows: Callable[[str, str | None, int], list[Any]],
-    view: Callable[[Front, Any], Any],
-) -> Answer:
+    view: Callable[[AppContext, Any], Any],
+) -> Response:
     """A list that is read by prefix and page by page, as `?prefix&limit&after` say.
 
     Args:
@@ -245,7 +251,7 @@ async def list_by_name(
         return {what: [view(front, item) for item in some], "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
 def seconds(milliseconds: int) -> float:
@@ -253,11 +259,11 @@ def seconds(milliseconds: int) -> float:
     return milliseconds / 1000
 
 
-def ago(front: Front, milliseconds: int) -> float:
+def ago(front: AppContext, milliseconds: int) -> float:
     """Seconds since what the state shows to be so long ago."""
     return (milliseconds + front.gateway.behind()) / 1000
 
 
-def left(front: Front, milliseconds: int) -> float:
+def left(front: AppContext, milliseconds: int) -> float:
     """Seconds left now of a duration that the state shows; never quite 0, it is not over."""
     return max(milliseconds - front.gateway.behind(), 1) / 1000

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Literal
 
 from raftcoord.commands import LEVELS, Levels
-from raftcoord.consensus.environment import Edges, RealEdges
+from raftcoord.consensus.environment import Environment, RealEnvironment
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.raft.core import CoreSettings
 from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserved, RaftcoordError
@@ -22,14 +22,14 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
 from raftcoord.server.callbacks.addresses import Addresses
-from raftcoord.server.callbacks.notifier import Telling
-from raftcoord.server.callbacks.sender import Outside, RealOutside
+from raftcoord.server.callbacks.notifier import DecisionNotifier
+from raftcoord.server.callbacks.sender import HttpSender, Sender
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.http.server import Door, DoorServer
+from raftcoord.server.http.server import HttpApp, HttpServer
 from raftcoord.server.http.tls_listener import SecureListener
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.audit_file import AuditFile
@@ -42,7 +42,7 @@ from raftcoord.server.operations.leader_duties import (
 )
 from raftcoord.server.operations.members import Members
 from raftcoord.server.operations.quotas import Quotas
-from raftcoord.server.operations.request_metrics import Requests
+from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.operations.traces import Traces, open_traces
 
 _log = logging.getLogger("raftcoord.process")
@@ -188,7 +188,7 @@ async def _make(config: Config, start: Start, stop: asyncio.Event) -> "Process |
     told = -AGAIN
     while not stop.is_set():
         try:
-            return Process(config, start, RealEdges())
+            return Process(config, start, RealEnvironment())
         except NotValidNow as error:
             if not error.early:
                 raise
@@ -212,8 +212,8 @@ class Process:
         self,
         config: Config,
         start: Start,
-        edges: Edges,
-        outside: Outside | None = None,
+        edges: Environment,
+        outside: Sender | None = None,
         levels: Levels = LEVELS,
     ) -> None:
         self.config = config
@@ -240,11 +240,11 @@ class Process:
         )
         told = config.callbacks
         allowed = AllowList(told.allow)
-        self.telling = Telling(
+        self.telling = DecisionNotifier(
             self.machine,
             self.node,
             self.gateway,
-            outside or RealOutside(Addresses(told.private)),
+            outside or HttpSender(Addresses(told.private)),
             allowed,
             edges.random,
             cluster=config.cluster,
@@ -254,14 +254,14 @@ class Process:
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
-        self.door: Door = build(
-            Front(
+        self.door: HttpApp = build(
+            AppContext(
                 self.gateway,
                 self.node.status,
                 allowed,
                 self.node.snapshot,
                 self.members,
-                Requests(edges.monotonic),
+                RequestMetrics(edges.monotonic),
                 Auth(config.peers.secret, config.http.simple_identity),
                 _quotas(limits, edges.monotonic),
                 self.audit,
@@ -309,7 +309,7 @@ class Process:
         self.gateway.open(self.node, name, boot)
         self.telling.open()
         limits, most = self.config.limits, _connection_limit()
-        self.manager = DoorServer(
+        self.manager = HttpServer(
             self.door,
             limit=min(limits.connections or most, most),
             of_one=limits.connections_per_address,

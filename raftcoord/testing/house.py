@@ -4,9 +4,9 @@ import itertools
 
 from raftcoord.machine.machine import Machine
 from raftcoord.server.app import build
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.server import HttpServer
 from raftcoord.testing.node import LocalNode
 
 
@@ -24,13 +24,13 @@ class InMemory:
         self.node = LocalNode(self.machine)
         self.gateway = Gateway(self.machine, **gateway)
         self.node.on_applied = self.gateway.on_applied
-        self.front = Front(self.gateway, self.node.status)
+        self.front = AppContext(self.gateway, self.node.status)
         self.port = 0
-        self.manager: DoorServer
+        self.manager: HttpServer
 
     def open(
         self, *, simple_protocol: bool = True, connections: int = 1_000, hot: bool = True
-    ) -> DoorServer:
+    ) -> HttpServer:
         """Open the door; there is no port yet. In a running event loop."""
         self.gateway.open(self.node, "n1", 1)
         incidents = itertools.count(1)
@@ -41,5 +41,5 @@ class InMemory:
             hosts=["node-1.example"],
             simple_protocol=simple_protocol,
         )
-        self.manager = DoorServer(door, limit=connections, hot=hot)
+        self.manager = HttpServer(door, limit=connections, hot=hot)
         return self.manager

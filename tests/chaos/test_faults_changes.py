@@ -19,7 +19,7 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     change = Raft.change_configuration
 
     def counted(raft: Any, new: Any, done: Any) -> None:
-        began = raft.own_first is not None and raft.commit >= raft.own_first
+        began = raft.noop_index is not None and raft.commit >= raft.noop_index
         free = raft.history.index <= raft.commit
         last = raft.last().index
 

@@ -25,7 +25,7 @@ from raftcoord.commands import (
     SimpleUnlock,
 )
 from raftcoord.errors import LockHeld, NotHolder
-from raftcoord.machine.events import Event, LockGranted, LockReleased, Request
+from raftcoord.machine.events import Event, LockGranted, LockReleased, RequestId
 from raftcoord.machine.machine import Applied
 from tests.chaos.judged import Log, became, broken, with_events, with_reply
 
@@ -153,7 +153,7 @@ def test_the_second_of_a_queue_is_granted(log: Log, held: int) -> None:
 def test_somebody_passes_the_queue(log: Log, held: int) -> None:
     def passed(applied: Applied) -> Applied:
         gone = Event("lock.released", "x", LockReleased(held, None, "a", "expired"))
-        mine = Request("n1", 1, 99)
+        mine = RequestId("n1", 1, 99)
         reply = Granted("x", 50, "z", None, 1_000)
         grant = Event("lock.granted", "x", LockGranted((mine,), reply))
         return became(applied, reply, gone, grant)

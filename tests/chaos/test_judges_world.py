@@ -33,9 +33,9 @@ from raftcoord.consensus.storage import journal
 from raftcoord.machine import sessions
 from raftcoord.machine.locks.grants import Grants
 from raftcoord.machine.requests import dedup as answers
-from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.gateway.waiters import AcquireWaits
+from raftcoord.server.gateway.waiters import LockWaiters
 from tests.chaos.judged import broken
 
 THREE = replace(PROFILES["three"], seconds=8.0, http_every=0)
@@ -151,23 +151,23 @@ def commit_without_a_vote(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_twice(patch: pytest.MonkeyPatch) -> None:
-    begin = Answers.begin
+    begin = RequestDedup.begin
 
     def forgetful(table: Any, envelope: Any) -> Any:
         known = begin(table, envelope)
         return known if isinstance(known, answers.Stale) else None
 
-    patch.setattr(Answers, "begin", forgetful)
+    patch.setattr(RequestDedup, "begin", forgetful)
 
 
 def leak(patch: pytest.MonkeyPatch) -> None:
-    finish = AcquireWaits.finish
+    finish = LockWaiters.finish
 
     def kept(waits: Any, wait: Any, ended: Any) -> None:
         finish(waits, wait, ended)
         waits._waits.setdefault(-wait.seq, wait)
 
-    patch.setattr(AcquireWaits, "finish", kept)
+    patch.setattr(LockWaiters, "finish", kept)
 
 
 FORGETFUL = replace(THREE, load=80.0, pause=0.4, faults={"kill_leader": 3, "isolate_leader": 2})

@@ -10,8 +10,8 @@ from chaos.simulation.judges.logs import Logs
 from chaos.simulation.schedule import Trouble, draw
 from chaos.simulation.stillness import stillness
 from chaos.simulation.world import World
-from raftcoord.cli.forcing import begin_anew
-from raftcoord.consensus.bootstrap.stopped_node import Remains
+from raftcoord.cli.forcing import fork_cluster
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
 from raftcoord.machine.fork import LEAP
 from tests.chaos.test_simulation_restore import ALL, FLEETING, judges, played
 
@@ -46,11 +46,11 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
     with new.loop.host(first.name):
         edges = first.edges_for(new.loop, new.sync, pytest.fail)
         settings = first.make(edges, known, None).node.settings  # type: ignore[arg-type]
-        remains = Remains(edges, settings)
+        remains = StoppedNodeData(edges, settings)
         assert (remains.cluster, remains.votes) == ("former", True)
-        revision = begin_anew(remains)
+        revision = fork_cluster(remains)
         first.disk.crash(first.rng, power=True)
-        begun = Remains(edges, settings)
+        begun = StoppedNodeData(edges, settings)
         first.disk.crash()
     assert (begun.last, [*begun.members.members]) == (remains.last + LEAP, [first.name])
     new._roll._index, new._roll._newest = begun.last, begun.members

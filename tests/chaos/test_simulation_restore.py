@@ -75,7 +75,7 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) 
             backups.make_data(
                 edges,
                 settings,
-                successor.begin_anew("old"),
+                successor.fork_cluster("old"),
                 index=successor.applied,
                 clock=successor.clock,
                 birth=7,

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from cluster.places import free_port
 from raftcoord.cli import main
 from raftcoord.consensus.bootstrap import backups
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.machine import Machine
 from raftcoord.server.config.config import load
 from raftcoord.server.process import node_settings
@@ -42,7 +42,7 @@ def make(config: str) -> None:
     settings = node_settings(load(config, {}, {}), "normal")
     machine = Machine()
     machine.applied = 5
-    backups.make_data(RealEdges(), settings, machine.pack(), index=5, clock=0, birth=7)
+    backups.make_data(RealEnvironment(), settings, machine.pack(), index=5, clock=0, birth=7)
 
 
 def recover(config: Path, *words: str, code: int) -> str:

@@ -12,13 +12,13 @@ from tests.client.site import Face, Site, site
 from tests.client.test_words import following
 
 
-def begin_anew(
+def fork_cluster(
     house: InMemory, name: str, *, ancestor: str | None = None, backup: bytes | None = None
 ) -> None:
     """Put another cluster in the place of this one, as a restore does."""
     made = Successor()
     made.restore([packed(house)] if backup is None else [backup])
-    house.machine.restore(made.begin_anew(ancestor or house.node.cluster))
+    house.machine.restore(made.fork_cluster(ancestor or house.node.cluster))
     house.node.applied, house.node.cluster = house.machine.applied, name
 
 
@@ -31,7 +31,7 @@ def test_it_goes_on_with_the_successor(face: Face) -> None:
     async def story(face: Face) -> None:
         former = await face.do(face.client.lock("a", ttl=2).acquire())
         async with face.inside(face.client.ring("cache").join("cache-1", ttl=2)):
-            face.site.do(lambda house: begin_anew(house, "test-2"))
+            face.site.do(lambda house: fork_cluster(house, "test-2"))
             face.site.hang_up()
             await face.until(former.lost.is_set)
             async with face.inside(face.client.lock("a", ttl=2)) as grant:
@@ -52,7 +52,7 @@ def _members(house: InMemory) -> int:
 def test_it_stays_with_its_own_cluster_while_that_can_do_something(here: Site) -> None:
     """Somebody has tried a backup on a machine that clients know, or was wrong about a majority."""
     with site() as tried:
-        tried.do(lambda house: begin_anew(house, "test-2"))
+        tried.do(lambda house: fork_cluster(house, "test-2"))
         with Client(here.address, patience=10) as client:
             client.once("any", "slot")
             client._core.caller._urls += (f"http://{tried.address}",)
@@ -69,11 +69,11 @@ def test_parts_in_databases_are_named_after_the_cluster_that_decides(here: Site)
     with here.client() as client:
         early = here.do(packed)
         first = prefix_of(client)
-        here.do(lambda house: begin_anew(house, "test-2"))
+        here.do(lambda house: fork_cluster(house, "test-2"))
         here.hang_up()
         client.once("any", "slot")
         assert prefix_of(client) == first, "its word is in the backup"
-        here.do(lambda house: begin_anew(house, "test-3", backup=early))
+        here.do(lambda house: fork_cluster(house, "test-3", backup=early))
         here.hang_up()
         client.once("any", "slot")
         assert prefix_of(client).startswith("raftcoord:test-3-")
@@ -83,7 +83,7 @@ def test_it_does_not_go_over_to_a_stranger(face: Face) -> None:
     async def story(face: Face) -> None:
         async with face.inside(face.client.lock("a")):
             pass
-        face.site.do(lambda house: begin_anew(house, "else", ancestor="another"))
+        face.site.do(lambda house: fork_cluster(house, "else", ancestor="another"))
         face.site.hang_up()
         with pytest.raises(Misused, match="belongs to cluster else, not test: make a new client"):
             await face.do(face.client.lock("a").acquire())
@@ -96,7 +96,7 @@ def test_a_watch_is_told_what_there_is(face: Face) -> None:
         watch = await face.do(face.client.watch("rings/").ready())
         face.put("/v1/rings/kept")
         assert (await following(face, watch)).path == "rings/kept"
-        face.site.do(lambda house: begin_anew(house, "test-2"))
+        face.site.do(lambda house: fork_cluster(house, "test-2"))
         face.site.hang_up()
         change = await following(face, watch)
         assert change.kind == "resync"
@@ -110,7 +110,7 @@ def test_a_watch_is_told_what_there_is(face: Face) -> None:
 
 def test_a_watch_goes_on_in_a_cluster_that_has_its_ancestors_name(here: Site) -> None:
     """One node alone may keep it."""
-    here.do(lambda house: begin_anew(house, "test"))
+    here.do(lambda house: fork_cluster(house, "test"))
     with here.client() as client:
         watch = client.watch("rings/").ready()
         for name in ("a", "b"):

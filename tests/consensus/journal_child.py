@@ -8,13 +8,13 @@ import itertools
 import sys
 from random import Random
 
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
 
 
 async def main(path: str, seed: int) -> None:
-    edges, rng = RealEdges(), Random(seed)
+    edges, rng = RealEnvironment(), Random(seed)
     sizes = {"cluster": "c", "node": "n", "segment_bytes": 64 << 10}
     if Journal.exists(edges, path):
         journal = Journal.open(edges, path, **sizes)

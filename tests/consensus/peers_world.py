@@ -12,7 +12,7 @@ import msgpack
 import pytest
 from pysyncobj.node import Node
 
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.handshake import Dialer, Identity
 from raftcoord.consensus.transport.transport import (
     PeerAddress,
@@ -126,7 +126,7 @@ class Peer:
         self.on_message: Callable[[], None] | None = None
         self._bell = world.bell
         self.net = RingingTransport(
-            RealEdges(),
+            RealEnvironment(),
             cluster=cluster,
             node=name,
             incarnation=incarnation,
@@ -207,7 +207,7 @@ class Caller:
             changes.get("boot", 1),
         )
         dialer = Dialer(
-            identity, changes.get("secret", SECRET), RealEdges().random_bytes, peer.name
+            identity, changes.get("secret", SECRET), RealEnvironment().random_bytes, peer.name
         )
         said = dialer.open()
         while True:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
 
 STOCK = """
@@ -43,7 +43,7 @@ def test_finding_11_a_full_disk_kills_the_stock_process_and_is_met_early_by_ours
 
     folder = str(small_disk / "ours")
     journal = Journal.create(
-        RealEdges(),
+        RealEnvironment(),
         folder,
         cluster="c",
         node="n",

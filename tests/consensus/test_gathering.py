@@ -83,7 +83,7 @@ def test_one_entry_is_not_larger_than_applying_it_may_take(
 ) -> None:
     monkeypatch.setattr(gathering, "BUNDLE", 10)
     monkeypatch.setattr(gathering, "LIMIT", 4)
-    waiting = gathering.Gathering(b"+".join)
+    waiting = gathering.KeepaliveBatcher(b"+".join)
     taken = [
         waiting.put(Proposal(text, True), 1.0) for text in (b"1234567", b"89", b"1", b"23", b"4")
     ]

@@ -163,7 +163,7 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
     world.pump("AF", rounds=5)
     assert world["F"].last() == world["A"].last()
     assert world["A"].match_index[PeerNode("F")] == 0
-    assert world["A"].commit < world["A"].own_first
+    assert world["A"].commit < world["A"].noop_index
     world.connect("A", "C")
     world.pump(rounds=3)
     assert acknowledged(told) == ["new"]

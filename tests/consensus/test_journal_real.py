@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from raftcoord.consensus.environment import FAILED, RealEdges
+from raftcoord.consensus.environment import FAILED, RealEnvironment
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import SnapshotMeta, Snapshots
 from raftcoord.errors import DataDamaged
@@ -22,11 +22,11 @@ OURS = {"cluster": "c", "node": "n", "segment_bytes": 64 << 10}
 
 
 def create(path: Path) -> Journal:
-    return Journal.create(RealEdges(), str(path), incarnation=1, base=BASE, commit=0, **OURS)
+    return Journal.create(RealEnvironment(), str(path), incarnation=1, base=BASE, commit=0, **OURS)
 
 
 def open_(path: Path) -> Journal:
-    return Journal.open(RealEdges(), str(path), **OURS)
+    return Journal.open(RealEnvironment(), str(path), **OURS)
 
 
 def test_written_and_read_again(tmp_path: Path) -> None:
@@ -55,7 +55,7 @@ def test_a_forked_child_says_what_ended_it() -> None:
         raise RuntimeError
 
     async def statuses() -> list[int]:
-        edges, found = RealEdges(), []
+        edges, found = RealEnvironment(), []
         for job in (full, bug, lambda: None):
             ended = asyncio.get_running_loop().create_future()
             edges.fork(job, ended.set_result)
@@ -73,7 +73,7 @@ def test_a_forked_child_holds_nothing_of_its_parents(tmp_path: Path) -> None:
 
     async def life() -> int:
         ended = asyncio.get_running_loop().create_future()
-        RealEdges().fork(listed, ended.set_result)
+        RealEnvironment().fork(listed, ended.set_result)
         return await asyncio.wait_for(ended, 60)
 
     with socket.create_server(("127.0.0.1", 0)), (tmp_path / "open").open("w"):
@@ -91,7 +91,7 @@ def test_room_and_syncs_where_the_system_has_fewer_calls(
     synced: list[int] = []
     if missing:
         monkeypatch.setattr(os, "fsync", synced.append)
-    file = RealEdges().disk.open(str(tmp_path / "file"), create=True)
+    file = RealEnvironment().disk.open(str(tmp_path / "file"), create=True)
     file.write(b"begun")
     file.allocate(3 << 20)
     file.allocate(10)
@@ -109,13 +109,13 @@ def test_macos_is_asked_to_empty_the_caches_of_its_disk(
     asked: list[int] = []
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", lambda descriptor, what: asked.append(what))
-    RealEdges().disk.open(str(tmp_path / "file"), create=True).sync()
+    RealEnvironment().disk.open(str(tmp_path / "file"), create=True).sync()
     assert asked == [51]
 
 
 def test_many_files_by_the_lanes_of_a_loop(tmp_path: Path) -> None:
     async def write() -> list[tuple[bytes, int, int]]:
-        edges = RealEdges()
+        edges = RealEnvironment()
         path = str(tmp_path / "journal")
         journal = Journal.create(edges, path, incarnation=1, base=BASE, commit=0, **OURS)
         ready = asyncio.Event()
@@ -155,7 +155,7 @@ def test_a_flipped_bit_in_a_real_file(tmp_path: Path) -> None:
 
 
 def test_a_snapshot_on_a_real_disk(tmp_path: Path) -> None:
-    snapshots = Snapshots(RealEdges(), str(tmp_path / "a" / "snapshots"), cluster="c")
+    snapshots = Snapshots(RealEnvironment(), str(tmp_path / "a" / "snapshots"), cluster="c")
     meta = SnapshotMeta("c", 5, 2, b"members", 77)
     marker = snapshots.write(meta, iter([b"x" * 65536] * 40))
     assert snapshots.describe(marker.name) == marker

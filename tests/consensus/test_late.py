@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.raft.pending import Outcome, ProposalQueue
-from raftcoord.consensus.stall_log import Late, Leaderless
+from raftcoord.consensus.stall_log import Leaderless, StalledCommitLog
 from tests.consensus.lockstep import World
 
 SLOW = 0.3
@@ -54,7 +54,7 @@ def test_a_node_that_finds_no_leader_says_whom_it_misses(caplog: pytest.LogCaptu
 
 
 def test_entries_that_wait_for_a_majority_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
-    world, late = led_by_a(), Late(SLOW)
+    world, late = led_by_a(), StalledCommitLog(SLOW)
     world.propose("A", "first")
     world.exchange()
     late.look(world["A"])

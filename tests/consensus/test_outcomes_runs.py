@@ -106,7 +106,7 @@ def test_nothing_is_appended_before_a_leaders_first_entry_is_applied() -> None:
     assert world["A"].role == LEADER
     world["A"].propose(b"value", told.append)
     world.tick("A")
-    assert world["A"].last().index == world["A"].own_first
+    assert world["A"].last().index == world["A"].noop_index
     world.pump(rounds=2)
     assert acknowledged(told) == ["value"]
 

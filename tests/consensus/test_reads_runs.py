@@ -109,7 +109,7 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
     )
     assert read == []
     world.pump("BC", rounds=3)
-    assert read[0] >= world["B"].own_first
+    assert read[0] >= world["B"].noop_index
     assert world.seen("B") == ["value"]
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from chaos.simulation.disk import Moment, SimDisk, kill_at
-from raftcoord.consensus.bootstrap.stopped_node import Remains, others
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.storage.journal import Journal
@@ -43,10 +43,10 @@ def _lost(snapshot_bytes: int) -> World:
     return world
 
 
-def remains_of(world: World, name: str = "C", *, cluster: str = "new") -> Remains:
+def remains_of(world: World, name: str = "C", *, cluster: str = "new") -> StoppedNodeData:
     addresses = {name: MemberAddress(f"{name}:1", f"{name}:2") for name in "ABCD"}
     settings = NodeSettings(name, cluster, "data", "", 0, b"", addresses, segment_bytes=1 << 12)
-    return Remains(StepEdges(world, world.disks[name]), settings)
+    return StoppedNodeData(StepEdges(world, world.disks[name]), settings)
 
 
 class Seen(NamedTuple):
@@ -71,7 +71,7 @@ def force(world: World) -> None:
     remains, machine = remains_of(world), Log()
     remains.restore(machine)
     remains.go_on(machine)
-    remains.begin_anew(machine.pack(), index=remains.last + LEAP, clock=machine.clock)
+    remains.fork_cluster(machine.pack(), index=remains.last + LEAP, clock=machine.clock)
 
 
 @pytest.mark.parametrize("snapshot_bytes", [1 << 20, 1_000], ids=["log", "snapshot"])

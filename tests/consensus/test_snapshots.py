@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from chaos.simulation.disk import kill_at
-from raftcoord.consensus.environment import RealEdges, RealFile
+from raftcoord.consensus.environment import RealEnvironment, RealFile
 from raftcoord.consensus.storage import snapshot_file
 from raftcoord.consensus.storage import snapshots as snapshots_module
 from raftcoord.consensus.storage.records import SnapshotMarker
@@ -61,7 +61,7 @@ def test_any_chunks_come_back(chunks: list[bytes]) -> None:
 
 
 def test_a_snapshot_that_nobody_read_is_closed(tmp_path: Path) -> None:
-    snapshots = Snapshots(RealEdges(), str(tmp_path / "snapshots"), cluster="c")
+    snapshots = Snapshots(RealEnvironment(), str(tmp_path / "snapshots"), cluster="c")
     marker = snapshots.write(meta(), CHUNKS)
     _, chunks = snapshots.load(marker)
     path = str(tmp_path / "snapshots" / marker.name)
@@ -100,7 +100,7 @@ def test_a_large_snapshot_is_synced_while_it_is_written(
         files.append(CountingFile(path, create))
         return files[-1]
 
-    edges = RealEdges()
+    edges = RealEnvironment()
     monkeypatch.setattr(edges.disk, "open", opened)
     snapshots = Snapshots(edges, str(tmp_path / "snapshots"), cluster="c")
     marker = snapshots.write(meta(), [bytes(64 << 10)] * 80)

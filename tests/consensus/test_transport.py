@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.messages import AnyMessage, Vote
 from raftcoord.consensus.transport.handshake import Hello
 from raftcoord.consensus.transport.transport import PeerAddress, PeerNode, PeerTransport
@@ -302,7 +302,7 @@ def test_a_peer_node_hashes_the_same_in_every_process():
 def test_settings_that_do_not_fit(cluster: str, node: str, secret: bytes):
     with pytest.raises(ValueError):
         PeerTransport(
-            RealEdges(),
+            RealEnvironment(),
             cluster=cluster,
             node=node,
             incarnation=1,

@@ -234,7 +234,7 @@ def restore(house: InMemory) -> None:
     """Replace the cluster by one that is restored from its backup."""
     successor = Successor()
     successor.restore(house.machine.pack())
-    house.machine.restore(successor.begin_anew("memory"))
+    house.machine.restore(successor.fork_cluster("memory"))
     house.node.applied = house.machine.applied
 
 

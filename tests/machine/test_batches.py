@@ -28,7 +28,7 @@ from raftcoord.commands import (
 from raftcoord.errors import InternalError, LockHeld, Stale, WaitCancelled
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.grants import Grants
-from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.requests.dedup import RequestDedup
 from tests.machine.logs import LogMaker
 from tests.machine.test_properties import check_inside, packed
 
@@ -185,11 +185,11 @@ def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.Mo
     caller.send(AcquireLock("old", "x", ttl=100), seq=1)
     before = rows(caller.machine)
 
-    def faulty(self: Answers, envelope: Envelope, reply: Any) -> None:
+    def faulty(self: RequestDedup, envelope: Envelope, reply: Any) -> None:
         raise RuntimeError("a bug")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Answers, "remember", faulty)
+        patch.setattr(RequestDedup, "remember", faulty)
         applied = caller.send(
             ReleaseLock("none", "x", 7), AcquireLock("a", "x", ttl=5_000), seq=3, after=500
         )

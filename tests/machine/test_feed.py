@@ -9,7 +9,7 @@ import raftcoord.machine
 from raftcoord.commands import bounds
 from raftcoord.errors import WaitCancelled
 from raftcoord.machine import Event, Machine
-from raftcoord.machine.events import SHOWN, LockReleased, Request, WaitEnded
+from raftcoord.machine.events import SHOWN, LockReleased, RequestId, WaitEnded
 from raftcoord.machine.store.feed import DROPPED_AT_ONCE, READ_AT_ONCE, Feed
 from tests.machine.logs import make
 
@@ -21,7 +21,7 @@ def released(token: int, owner: str = "w") -> Event:
 
 
 def hidden() -> Event:
-    return Event("lock.wait-ended", "a", WaitEnded((Request("n", 1, 1),), WaitCancelled("gone")))
+    return Event("lock.wait-ended", "a", WaitEnded((RequestId("n", 1, 1),), WaitCancelled("gone")))
 
 
 def revisions(feed: Feed, since: int) -> list[int]:

@@ -11,7 +11,7 @@ from raftcoord.machine.store import deadlines as deadlines_module
 from raftcoord.machine.store import sorted_keys as order
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.sorted_keys import SortedKeys
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 
 class Item(Record, frozen=True):
@@ -54,7 +54,7 @@ def test_sorted_keys_are_filled_by_steps(count: int, monkeypatch: pytest.MonkeyP
         assert keys._lasts == [chunk[-1] for chunk in keys._chunks]
 
 
-def drained(deadlines: Deadlines, ledger: Ledger) -> list[tuple[int, int]]:
+def drained(deadlines: Deadlines, ledger: Store) -> list[tuple[int, int]]:
     found = []
     while (entry := deadlines.first()) is not None:
         found.append(entry[:2])
@@ -66,7 +66,7 @@ def drained(deadlines: Deadlines, ledger: Ledger) -> list[tuple[int, int]]:
 
 @given(st.integers(0, 2**32))
 def test_deadlines_come_in_order_however_often_they_moved(seed: int) -> None:
-    random, ledger = Random(seed), Ledger()
+    random, ledger = Random(seed), Store()
     deadlines = Deadlines(ledger)
     with pytest.MonkeyPatch.context() as patch:
         # Small, so that entries are on the move from heap to heap most of the time.
@@ -89,7 +89,7 @@ def test_deadlines_come_in_order_however_often_they_moved(seed: int) -> None:
 
 
 def test_deadlines_that_move_for_ever_do_not_pile_up() -> None:
-    ledger = Ledger()
+    ledger = Store()
     deadlines = Deadlines(ledger)
     for number in range(10):
         deadlines.arm(("session", number), 10**9)
@@ -106,7 +106,7 @@ def test_deadlines_that_move_for_ever_do_not_pile_up() -> None:
 
 
 def test_equal_deadlines_come_in_the_order_of_arming() -> None:
-    ledger = Ledger()
+    ledger = Store()
     deadlines = Deadlines(ledger)
     for number in (5, 3, 9, 1):
         deadlines.arm(("x", number), 100)
@@ -120,7 +120,7 @@ def test_equal_deadlines_come_in_the_order_of_arming() -> None:
 
 @given(st.integers(0, 2**32))
 def test_undo_gives_back_rows_order_and_digest(seed: int) -> None:
-    random, ledger = Random(seed), Ledger()
+    random, ledger = Random(seed), Store()
     table: Table[int, Item] = Table("t", int, Item, ordered=True)
     index: dict[int, int] = {}
 
@@ -175,7 +175,7 @@ def test_the_digest_sees_every_change() -> None:
         [(1, 5), (2, 5)],
         [(2, 5), (1, 5)],
     ):
-        ledger = Ledger()
+        ledger = Store()
         table: Table[int, Item] = Table("t", int, Item)
         for key, value in changes:
             if value is None:

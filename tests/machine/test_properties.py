@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.locks.options import WHOLE
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 from tests.machine.judge import Judge
 from tests.machine.logs import Entry, LogMaker, make
 
@@ -236,15 +236,15 @@ def test_out_of_memory_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatc
     """MemoryError anywhere in an entry undoes all of it, the clock and what was due too."""
     log = make(seed, 150)
     machine = Machine()
-    put, room = Ledger.put, [10**9]
+    put, room = Store.put, [10**9]
 
-    def scarce(ledger: Ledger, *arguments: Any) -> None:
+    def scarce(ledger: Store, *arguments: Any) -> None:
         room[0] -= 1
         if room[0] < 0:
             raise MemoryError
         put(ledger, *arguments)
 
-    monkeypatch.setattr(Ledger, "put", scarce)
+    monkeypatch.setattr(Store, "put", scarce)
     failures = 0
     for number, entry in enumerate(log):
         before, events = packed(machine), None

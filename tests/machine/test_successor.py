@@ -19,7 +19,7 @@ def successor_of(
     on_the_way, before, made = Successor(), Successor(), Machine()
     on_the_way.restore(machine.pack())
     before.restore((certain or machine).pack())
-    made.restore(on_the_way.begin_anew(name, None if certain is None else before))
+    made.restore(on_the_way.fork_cluster(name, None if certain is None else before))
     assert made.applied == on_the_way.applied
     return made
 

@@ -3,13 +3,13 @@
 import pytest
 
 from raftcoord.commands import LEVELS
-from raftcoord.machine.store.tables import LEVEL, Ledger
+from raftcoord.machine.store.tables import LEVEL, Store
 
 
 def begin_at(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let new machines have this feature level."""
     at = property(lambda ledger: ledger.counters.get(LEVEL, level))
-    monkeypatch.setattr(Ledger, "level", at)
+    monkeypatch.setattr(Store, "level", at)
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftcoord.errors import ERRORS, RaftcoordError
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import schemas
 from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
 
@@ -28,7 +28,7 @@ def check(method: str, target: str, reply: Reply) -> None:
     if reply.status >= 400:
         assert value["type"] in ERRORS
         assert value["status"] == reply.status
-        _like(shapes.Problem, {key: value.get(key) for key in shapes.Problem.__annotations__})
+        _like(schemas.Problem, {key: value.get(key) for key in schemas.Problem.__annotations__})
         return
     try:
         handler, _ = _ROUTER.resolve(method, target.partition("?")[0])

@@ -11,7 +11,7 @@ import msgspec
 
 from raftcoord.commands import LEVELS, Batch, Envelope, decode
 from raftcoord.server.callbacks.urls import AllowList
-from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.server import HttpServer
 from raftcoord.server.operations.leader_duties import features
 from raftcoord.server.process import _bind
 from raftcoord.testing.house import InMemory
@@ -144,7 +144,7 @@ def opened(
     simple_protocol: bool = True,
     connections: int = 1_000,
     hot: bool | None = None,
-) -> DoorServer:
+) -> HttpServer:
     """Open the house, and its door; there is no port yet. hot: as `HOT`, which holds by default."""
     return house.open(
         simple_protocol=simple_protocol,

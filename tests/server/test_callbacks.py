@@ -21,7 +21,7 @@ from raftcoord.commands.access import BeginAccess
 from raftcoord.machine.fork import Successor
 from raftcoord.server.callbacks import notifier as telling
 from raftcoord.server.callbacks.addresses import Addresses
-from raftcoord.server.callbacks.sender import NotDelivered, RealOutside
+from raftcoord.server.callbacks.sender import HttpSender, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList, Unfit
 from tests.server.house import in_loop, served
 from tests.server.told import NOON, SECRET, Duty, in_skipped_time
@@ -168,7 +168,7 @@ async def test_a_message_is_the_same_from_a_cluster_that_was_made_from_a_backup(
     old.lose()
     made = Successor()
     made.restore(old.machine.pack())
-    old.machine.restore(made.begin_anew("test"))
+    old.machine.restore(made.fork_cluster("test"))
     old.node.applied = old.machine.applied
     new = Duty(old, cluster="test-2")
     later = await new.decided(a="http://r/a")
@@ -317,7 +317,7 @@ async def silent() -> AsyncIterator[int]:
                 writer.close()
 
 
-async def post(outside: RealOutside, url: str) -> int | str:
+async def post(outside: HttpSender, url: str) -> int | str:
     """The status, or why there is none."""
     try:
         return await outside.post(url, {}, b"{}")
@@ -327,7 +327,7 @@ async def post(outside: RealOutside, url: str) -> int | str:
 
 @in_loop
 async def test_a_redirect_is_an_answer_and_not_followed() -> None:
-    outside = RealOutside(Addresses(["127.0.0.0/8"]))
+    outside = HttpSender(Addresses(["127.0.0.0/8"]))
     moved = b"HTTP/1.1 307 Moved\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n"
     async with receiving(moved) as (port, heard):
         assert await post(outside, f"http://127.0.0.1:{port}/here") == 307
@@ -338,7 +338,7 @@ async def test_a_redirect_is_an_answer_and_not_followed() -> None:
 
 @in_loop
 async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made() -> None:
-    outside = RealOutside(Addresses([]))
+    outside = HttpSender(Addresses([]))
     async with receiving(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") as (port, heard):
         for host in ("localhost", "127.0.0.1", "[::ffff:127.0.0.1]"):
             said = await post(outside, f"http://{host}:{port}/")
@@ -350,7 +350,7 @@ async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made
 @in_loop
 async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.callbacks.sender.PATIENCE", 0.05)
-    outside = RealOutside(Addresses(["127.0.0.0/8"]))
+    outside = HttpSender(Addresses(["127.0.0.0/8"]))
     async with receiving(b"") as (port, _):
         assert isinstance(await post(outside, f"http://127.0.0.1:{port}/"), str)
     async with silent() as port:

@@ -18,7 +18,7 @@ import pytest
 from cluster.places import free_port
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import TlsConfig
-from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.server import HttpServer
 from raftcoord.server.http.tls_listener import SecureListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, Office
@@ -169,7 +169,7 @@ def test_strangers_who_say_nothing_take_no_more_files_than_callers_may(office: O
         door = socket.create_server(("127.0.0.1", 0))
         door.setblocking(False)
         address = door.getsockname()
-        listener = SecureListener(door, cast(DoorServer, Greeter()), made.door)
+        listener = SecureListener(door, cast(HttpServer, Greeter()), made.door)
         strangers = [await asyncio.open_connection(*address) for _ in range(3)]
         assert await strangers[2][0].read() == b""
         strangers[0][1].close()

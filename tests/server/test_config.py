@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client.addresses import CA, CERT, CREDENTIAL, KEY, NODES
-from raftcoord.consensus.environment import RealEdges
+from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.config.config import (
     AuditConfig,
@@ -357,7 +357,7 @@ def start(config: Config) -> None:
         alone = {config.id: config.members[config.id]}
         listening = replace(config.http, port=0), replace(config.peers, port=0)
         chosen = replace(config, members=alone, http=listening[0], peers=listening[1])
-        node = Process(chosen, "init", RealEdges())
+        node = Process(chosen, "init", RealEnvironment())
         await node.start(_bind("127.0.0.1", 0))
         try:
             await until(lambda: node.node.status().ready)

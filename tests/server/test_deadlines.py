@@ -8,8 +8,8 @@ import pytest
 from raftcoord.commands import OpenSession
 from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.outcomes import Ended
-from raftcoord.server.gateway.pending_commands import Submissions
+from raftcoord.server.gateway.outcomes import CommandOutcome
+from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.testing.node import LocalNode
 from tests.server.house import in_loop, until
 from tests.server.told import in_skipped_time
@@ -17,11 +17,11 @@ from tests.server.told import in_skipped_time
 COMMAND = OpenSession(2_000)
 
 
-def silent() -> Submissions:
+def silent() -> PendingCommands:
     """Submissions that no outcome comes for."""
     node = LocalNode(Machine())
     node.hold()
-    return Submissions(node, "n1", 1, 10_000, Machine())
+    return PendingCommands(node, "n1", 1, 10_000, Machine())
 
 
 @in_skipped_time
@@ -30,7 +30,7 @@ async def test_each_ends_at_its_time_in_whatever_order_they_came() -> None:
     began, told = loop.time(), []
     for timeout in (0.09, 0.03, 30.0, 0.06, 0.03, 0.001):
 
-        def tell(ended: Ended, timeout: float = timeout) -> None:
+        def tell(ended: CommandOutcome, timeout: float = timeout) -> None:
             told.append((timeout, loop.time() - began >= timeout - 0.002))
 
         open_ones.prepare(COMMAND, tell, timeout).propose()
@@ -44,11 +44,11 @@ async def test_each_ends_at_its_time_in_whatever_order_they_came() -> None:
 @in_skipped_time
 async def test_one_that_fails_on_its_end_does_not_keep_the_others_from_theirs() -> None:
     open_ones, loop = silent(), asyncio.get_running_loop()
-    told: list[Ended] = []
+    told: list[CommandOutcome] = []
     failures: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _, context: failures.append(context))
 
-    def fail(ended: Ended) -> None:
+    def fail(ended: CommandOutcome) -> None:
         raise RuntimeError("a caller's fault")
 
     for tell in (told.append, fail, told.append):
@@ -61,9 +61,9 @@ async def test_one_that_fails_on_its_end_does_not_keep_the_others_from_theirs() 
 @in_skipped_time
 async def test_what_came_of_an_end_has_its_time_too() -> None:
     open_ones = silent()
-    told: list[Ended] = []
+    told: list[CommandOutcome] = []
 
-    def again(ended: Ended) -> None:
+    def again(ended: CommandOutcome) -> None:
         told.append(ended)
         open_ones.prepare(COMMAND, told.append, 0.01).propose()
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from raftcoord.errors import OutcomeUnknown
-from raftcoord.server.api.request import Call
+from raftcoord.server.api.request import Request
 from raftcoord.server.app import build
 from raftcoord.testing.house import InMemory
 
@@ -20,7 +20,7 @@ def test_an_acquire_of_unknown_outcome_can_still_be_given_back(
     """Its caller may be gone when that is to be written, and the lock be granted later."""
     begun = cast("Any", SimpleNamespace(waited=lambda: 0.0, submission=None))
 
-    async def handler(front: Any, call: Call) -> Any:
+    async def handler(front: Any, call: Request) -> Any:
         call.acquires(begun)
         raise OutcomeUnknown("nobody knows", reason="timeout", idempotency_key=None)
 
@@ -30,6 +30,6 @@ def test_an_acquire_of_unknown_outcome_can_still_be_given_back(
     monkeypatch.setattr(door, "_router", SimpleNamespace(resolve=lambda *_: (handler, ())))
     door.front.gateway.submissions = cast("Any", SimpleNamespace(prefix="n1-1-"))
     request = cast("Any", SimpleNamespace(headers={}))
-    answer = asyncio.run(door.handle(Call.of(request, "POST", "/v1/locks/a/acquire")))
+    answer = asyncio.run(door.handle(Request.of(request, "POST", "/v1/locks/a/acquire")))
     assert answer.status == 503
     assert answer.wait is begun

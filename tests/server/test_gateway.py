@@ -8,8 +8,8 @@ from raftcoord.commands import KeepAlive, OpenSession
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.gateway import MAX_IN_FLIGHT, Gateway
-from raftcoord.server.gateway.outcomes import Settled
-from raftcoord.server.gateway.pending_commands import WINDOW, Submissions
+from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.gateway.pending_commands import WINDOW, PendingCommands
 from raftcoord.testing.node import Fault, LocalNode
 from tests.server.house import in_loop, sent, served, until
 
@@ -111,7 +111,7 @@ async def test_a_new_leader_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) ->
     node.has_leader = True
     gateway.leader_changed()
     settled = await waiting
-    assert isinstance(settled, Settled)
+    assert isinstance(settled, CommandResult)
     assert node.proposed == 2
 
 
@@ -122,7 +122,7 @@ async def test_a_pause_ends_without_anybody_saying_so() -> None:
     waiting = asyncio.create_task(gateway.submit(OpenSession(2_000)))
     await until(lambda: bool(gateway.submissions._parked))
     node.has_leader = True
-    assert isinstance(await waiting, Settled)
+    assert isinstance(await waiting, CommandResult)
 
 
 @pytest.mark.parametrize("faults", [["silent"], ["lost"] * 10_000, ["lost", "silent"]])
@@ -199,7 +199,7 @@ async def test_requests_in_flight_are_bounded_and_priority_has_its_own_room() ->
     await until(lambda: len(gateway.submissions) == 4)
     node.let_go()
     await asyncio.gather(urgent, *waiting)
-    assert isinstance(await gateway.submit(OpenSession(2_000)), Settled)
+    assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
 
 
 @in_loop
@@ -220,7 +220,7 @@ async def test_who_waits_in_vain_is_no_crowd() -> None:
 @in_loop
 async def test_numbers_do_not_run_away_from_one_that_has_no_answer() -> None:
     gateway, node = opened()
-    submissions: Submissions = gateway.submissions
+    submissions: PendingCommands = gateway.submissions
     node.faults.extend(["silent"])
     stuck = asyncio.create_task(gateway.submit(OpenSession(2_000)))
     await until(lambda: node.proposed == 1)
@@ -236,7 +236,7 @@ async def test_a_full_disk_is_a_refusal_with_a_reason() -> None:
     node.faults.append("storage-full")
     with pytest.raises(StorageFull):
         await gateway.submit(OpenSession(2_000))
-    assert isinstance(await gateway.submit(OpenSession(2_000)), Settled)
+    assert isinstance(await gateway.submit(OpenSession(2_000)), CommandResult)
 
 
 @in_loop
@@ -274,7 +274,7 @@ async def test_a_callback_that_fails_takes_no_outcome_from_others() -> None:
     gateway.send(OpenSession(2_000), lambda ended: 1 // 0)  # type: ignore[arg-type,return-value]
     gateway.send(OpenSession(2_000), told.append)
     await until(lambda: len(node.entries) > 0 and bool(told))
-    assert isinstance(told[0], Settled)
+    assert isinstance(told[0], CommandResult)
     assert not len(gateway.submissions)
 
 

@@ -14,7 +14,7 @@ from raftcoord.commands import AcquireLock, KeepAlive, OpenSession
 from raftcoord.errors import Overloaded
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.group_commit import BUSY, MAX_WAIT
-from raftcoord.server.gateway.outcomes import Ended, Settled
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.pending_commands import BATCH
 from raftcoord.testing.node import LocalNode
 from tests.server.house import sent, until
@@ -100,16 +100,16 @@ async def test_priority_commands_of_a_rejected_batch_are_retried_alone() -> None
     """With the next ordinary commands they would be rejected again."""
     gateway, node = opened()
     node.faults.append("overloaded")
-    outcomes: list[Ended] = []
+    outcomes: list[CommandOutcome] = []
 
-    def retry(outcome: Ended) -> None:
+    def retry(outcome: CommandOutcome) -> None:
         outcomes.append(outcome)
         gateway.send(OpenSession(2_000), outcomes.append)
 
     gateway.send(OpenSession(2_000), retry)
     gateway.send(KeepAlive(()), outcomes.append)
     await until(lambda: len(outcomes) == 3)
-    assert [type(outcome) for outcome in outcomes] == [Overloaded, Settled, Settled]
+    assert [type(outcome) for outcome in outcomes] == [Overloaded, CommandResult, CommandResult]
     assert [one.command for one in sent(node.entries[:1])] == [KeepAlive(())]
 
 

@@ -15,7 +15,7 @@ from raftcoord.errors import NoLeader, OutcomeUnknown
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.gateway import waiters as waits
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.testing.node import Fault, LocalNode
 from tests.server.house import until
@@ -54,14 +54,14 @@ class Cluster:
                 await asyncio.sleep(0.002 * self.random.random())
                 attempts[0].cancel()
             ended = await asyncio.gather(*attempts, return_exceptions=True)
-            answers = [one for one in ended if isinstance(one, Settled)]
+            answers = [one for one in ended if isinstance(one, CommandResult)]
             if answers:
                 assert len({_told(one.reply) for one in answers}) == 1
                 return answers[0].reply
             for one in ended:
                 assert isinstance(one, NoLeader | OutcomeUnknown | asyncio.CancelledError), one
 
-    async def _attempt(self, command: AnyCommand, key: str) -> Settled:
+    async def _attempt(self, command: AnyCommand, key: str) -> CommandResult:
         gateway = self.random.choice(self.gateways)
         if isinstance(command, Acquire):
             return await gateway.acquire(command, key=key, timeout=0.03)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftcoord.server.gateway.concurrency_limit import LEAST, PATIENCE, Pace
+from raftcoord.server.gateway.concurrency_limit import LEAST, PATIENCE, ConcurrencyLimiter
 
 MOST = 8_192
 
@@ -32,7 +32,7 @@ class Server:
 
     Args:
         cost: seconds that each has the server to itself. way: that it is on its way besides.
-        still: until when the server does nothing, of a moment. patience: see `Pace`.
+        still: until when the server does nothing, of a moment. patience: see `ConcurrencyLimiter`.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Server:
         still: Callable[[float], float] = lambda now: now,
         patience: float = PATIENCE,
     ) -> None:
-        self.pace = Pace(MOST, patience)
+        self.pace = ConcurrencyLimiter(MOST, patience)
         self._cost = cost
         self._way = way
         self._still = still

@@ -7,7 +7,7 @@ import pytest
 
 from raftcoord.errors import RateLimited
 from raftcoord.server.http import fast_path as hot
-from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.server import HttpServer
 from raftcoord.server.operations import quotas
 from raftcoord.server.operations.quotas import Quotas, is_vital, network
 from tests.server.house import Connection, House, Reply, in_loop, served, until
@@ -262,4 +262,4 @@ async def test_a_head_that_does_not_come_ends_the_connection(
         assert (await connection.answer()).status == 408
         assert await asyncio.wait_for(connection.reader.read(), 60) == b""
         connection.close()
-        assert isinstance(house.manager, DoorServer)
+        assert isinstance(house.manager, HttpServer)

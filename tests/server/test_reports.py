@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.slowness import LINES, Slowness, Sparing
+from raftcoord.consensus.slowness import LINES, RateLimitedLogger, Slowness
 from raftcoord.server.config import logs
 from raftcoord.server.gateway.request_ids import given_id
 from tests.server.house import House, in_loop, served, until
@@ -155,7 +155,7 @@ async def test_what_a_caller_asked_to_wait_is_not_slow(caplog: pytest.LogCapture
 
 
 def test_a_bad_hour_does_not_fill_the_disk(caplog: pytest.LogCaptureFixture) -> None:
-    line = Sparing()
+    line = RateLimitedLogger()
     written = [now for now in range(3_600) for _ in range(50) if line.passes(now)]
     assert len(written) == LINES + 59 * LINES + LINES - 1
     assert written[:LINES] == [0] * LINES

@@ -10,7 +10,7 @@ import msgspec
 
 from raftcoord.commands import AnyCommand, BeginTransaction
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.callbacks.notifier import Telling
+from raftcoord.server.callbacks.notifier import DecisionNotifier
 from raftcoord.server.callbacks.sender import NotDelivered
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.gateway.gateway import Gateway
@@ -115,7 +115,7 @@ class Duty:
             self.node.applied = before.node.applied
         self.outside = Receivers() if before is None else before.outside
         self.gateway = Gateway(self.machine)
-        self.telling = Telling(
+        self.telling = DecisionNotifier(
             self.machine,
             self.node,
             self.gateway,

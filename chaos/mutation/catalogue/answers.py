@@ -27,7 +27,7 @@ MUTATIONS = (
         "low-ignored",
         "answers",
         "Answers that no retry will ask for are kept.",
-        (Edit("machine.requests.dedup:Answers._note", "if low > gateway.low:", "if False:"),),
+        (Edit("machine.requests.dedup:RequestDedup._note", "if low > gateway.low:", "if False:"),),
     ),
     Mutation(
         "answer-of-another-request",
@@ -35,7 +35,7 @@ MUTATIONS = (
         "A request gets the answer that was stored for the one before it.",
         (
             Edit(
-                "machine.requests.dedup:Answers.begin",
+                "machine.requests.dedup:RequestDedup.begin",
                 "self.answers.get((envelope.gateway, envelope.seq))",
                 "self.answers.get((envelope.gateway, envelope.seq - 1))",
             ),
@@ -48,7 +48,7 @@ MUTATIONS = (
         " digests.",
         (
             Edit(
-                "machine.store.tables:Ledger.__init__",
+                "machine.store.tables:Store.__init__",
                 "self.clock = 0\n",
                 "self.clock = 0\n"
                 "    Ledger.made = getattr(Ledger, 'made', 0) + 1\n"
@@ -95,7 +95,7 @@ MUTATIONS = (
         "A retry is sent without the id of the request.",
         (
             Edit(
-                "server.gateway.pending_commands:Submissions._try_again",
+                "server.gateway.pending_commands:PendingCommands._try_again",
                 "            entry.go_on(self.now())",
                 "            from msgspec.structs import replace\n"
                 "            from raftcoord.commands import Batch, decode\n"
@@ -151,7 +151,7 @@ MUTATIONS = (
         "Who waited and was granted the lock is told what the next one is told.",
         (
             Edit(
-                "server.gateway.waiters:AcquireWaits.event",
+                "server.gateway.waiters:LockWaiters.event",
                 "wait = self._waits.get(request.seq)",
                 "wait = self._waits.get(request.seq + 1) or self._waits.get(request.seq)",
             ),

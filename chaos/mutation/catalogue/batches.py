@@ -74,7 +74,7 @@ MUTATIONS = (
         "A repeated batch answers that an acquire waits, although it was granted meanwhile.",
         (
             Edit(
-                "machine.requests.dedup:Answers.present",
+                "machine.requests.dedup:RequestDedup.present",
                 "if isinstance(reply, CHANGING):",
                 "if False:",
             ),

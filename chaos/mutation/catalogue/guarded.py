@@ -82,7 +82,7 @@ MUTATIONS = (
         "Whatever a participant answers when it is told a decision counts as its acknowledgement.",
         (
             Edit(
-                "server.callbacks.notifier:Telling._try",
+                "server.callbacks.notifier:DecisionNotifier._try",
                 "if not 200 <= status < 300:",
                 "if False:",
             ),
@@ -95,7 +95,7 @@ MUTATIONS = (
         "A member that does not lead tells decisions, too.",
         (
             Edit(
-                "server.callbacks.notifier:Telling.leader_changed",
+                "server.callbacks.notifier:DecisionNotifier.leader_changed",
                 "leads = self._opened and self._node.leads",
                 "leads = self._opened",
             ),
@@ -108,7 +108,7 @@ MUTATIONS = (
         "A new leader tells what is decided under it, and not what the last one left.",
         (
             Edit(
-                "server.callbacks.notifier:Telling.leader_changed",
+                "server.callbacks.notifier:DecisionNotifier.leader_changed",
                 "self._plan_all(iter(list(self._machine.transactions.callbacks.table.rows)))",
                 "pass",
             ),

@@ -20,7 +20,7 @@ MUTATIONS = (
         "A repeat of an acquire that waits in a queue counts as the first.",
         (
             Edit(
-                "machine.requests.idempotency:Keys.once",
+                "machine.requests.idempotency:IdempotencyKeys.once",
                 "if kept is None:",
                 "if kept is None or not kept.answer:",
             ),
@@ -33,7 +33,7 @@ MUTATIONS = (
         "What was done under a key is known again through the same node only.",
         (
             Edit(
-                "machine.requests.idempotency:Keys.once",
+                "machine.requests.idempotency:IdempotencyKeys.once",
                 "kept = self.find(envelope.identity, key.name)\n",
                 "kept = self.find(envelope.identity, key.name)\n"
                 "    if kept and kept.attempts and kept.attempts[0].gateway != envelope.gateway:\n"
@@ -63,7 +63,7 @@ MUTATIONS = (
         " over.",
         (
             Edit(
-                "machine.requests.idempotency:Keys.settle",
+                "machine.requests.idempotency:IdempotencyKeys.settle",
                 "if isinstance(reply, RaftcoordError):",
                 "if isinstance(reply, RaftcoordError) and kept.answer:\n"
                 "            continue\n"

@@ -20,7 +20,7 @@ MUTATIONS = (
         "Who waits for several locks gets them when the first of them is free.",
         (
             Edit(
-                "machine.locks.scheduler:Turns._may_have_all",
+                "machine.locks.scheduler:LockScheduler._may_have_all",
                 "if lock.taken + waiter.terms.permits > lock.limit:",
                 "if name == waiter.name and lock.taken + waiter.terms.permits > lock.limit:",
             ),
@@ -34,7 +34,7 @@ MUTATIONS = (
         "Who waits for several locks is passed by whoever wants one of them.",
         (
             Edit(
-                "machine.locks.scheduler:Turns.has_one_of",
+                "machine.locks.scheduler:LockScheduler.has_one_of",
                 "if not waiter.bundle or holder is None or not self.grants.held.get(holder):\n"
                 "        return False",
                 "return waiter.bundle > 0",

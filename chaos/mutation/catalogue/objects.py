@@ -74,7 +74,7 @@ MUTATIONS = (
         "A lock goes to the last who waits.",
         (
             Edit(
-                "machine.locks.scheduler:Turns.serve",
+                "machine.locks.scheduler:LockScheduler.serve",
                 "sequence = lock.head\n",
                 "sequence = lock.tail\n",
             ),
@@ -98,12 +98,12 @@ MUTATIONS = (
                 "True",
             ),
             Edit(
-                "machine.locks.scheduler:Turns._heard",
+                "machine.locks.scheduler:LockScheduler._heard",
                 "if asked.ends <= clock",
                 "if False",
             ),
             Edit(
-                "machine.locks.scheduler:Turns._heard",
+                "machine.locks.scheduler:LockScheduler._heard",
                 "for asked in waiter.asked if asked.ends > clock",
                 "for asked in waiter.asked",
             ),
@@ -117,7 +117,7 @@ MUTATIONS = (
         "A lock that is released is free, whoever waits for it.",
         (
             Edit(
-                "machine.locks.scheduler:Turns.free",
+                "machine.locks.scheduler:LockScheduler.free",
                 "Lock(0, lock.head,",
                 'Lock(0, 0 if reason == "released" else lock.head,',
             ),
@@ -324,7 +324,7 @@ MUTATIONS = (
         "Who waited is let in where one permit is missing.",
         (
             Edit(
-                "machine.locks.scheduler:Turns.serve",
+                "machine.locks.scheduler:LockScheduler.serve",
                 "if lock.taken + waiter.terms.permits > lock.limit:",
                 "if lock.taken + waiter.terms.permits > lock.limit + 1:",
             ),

@@ -48,7 +48,7 @@ MUTATIONS = (
         "However many commands have no outcome yet, another one is taken.",
         (
             Edit(
-                "server.gateway.pending_commands:Submissions._check_room",
+                "server.gateway.pending_commands:PendingCommands._check_room",
                 "is_full or span >= WINDOW",
                 "span >= WINDOW",
             ),
@@ -61,7 +61,7 @@ MUTATIONS = (
         "Requests are numbered beyond what the machine keeps answers for.",
         (
             Edit(
-                "server.gateway.pending_commands:Submissions._check_room",
+                "server.gateway.pending_commands:PendingCommands._check_room",
                 "is_full or span >= WINDOW",
                 "is_full",
             ),
@@ -88,7 +88,7 @@ MUTATIONS = (
         "However many acquires wait at a node, another one is taken.",
         (
             Edit(
-                "server.gateway.waiters:AcquireWaits.is_full",
+                "server.gateway.waiters:LockWaiters.is_full",
                 "return len(self._waits) >= self._limit",
                 "return False",
             ),
@@ -101,7 +101,7 @@ MUTATIONS = (
         "However many reads wait at a node, another one is taken.",
         (
             Edit(
-                "server.gateway.read_batcher:Reading.linearizable",
+                "server.gateway.read_batcher:ReadBatcher.linearizable",
                 "if pace.is_full(load):",
                 "if False:",
             ),
@@ -114,7 +114,7 @@ MUTATIONS = (
         "Who hangs up while an acquire waits is granted the lock when the turn comes.",
         (
             Edit(
-                "server.gateway.waiters:AcquireWaits._give_up",
+                "server.gateway.waiters:LockWaiters._give_up",
                 "wait.abandoned = True\n",
                 "wait.abandoned = False\n    return\n",
             ),
@@ -127,7 +127,7 @@ MUTATIONS = (
         "The place in the queue of who hung up is not given back.",
         (
             Edit(
-                "server.gateway.waiters:AcquireWaits.finish",
+                "server.gateway.waiters:LockWaiters.finish",
                 "self.give_back(wait, ended)",
                 "pass",
             ),
@@ -221,7 +221,7 @@ MUTATIONS = (
         "What a node has, however old, is shown under the next revision.",
         (
             Edit(
-                "server.gateway.read_batcher:Reading.stale",
+                "server.gateway.read_batcher:ReadBatcher.stale",
                 "revision = self._reader.applied",
                 "revision = self._reader.applied + 1",
             ),

@@ -26,7 +26,7 @@ MUTATIONS = (
         (
             Edit(
                 "consensus.raft.replication:Replicating.send_appends",
-                "self.reads.fresh and self.own_first is not None and self.commit >= self.own_first",
+                "self.reads.fresh and self.noop_index is not None and self.commit >= self.noop_index",
                 "self.reads.fresh",
             ),
         ),
@@ -79,12 +79,12 @@ MUTATIONS = (
         "A read that comes while a barrier is asked for is answered with it.",
         (
             Edit(
-                "server.gateway.read_batcher:Reading._pass",
+                "server.gateway.read_batcher:ReadBatcher._pass",
                 "batch, self._batch = self._batch, None",
                 "batch = self._batch",
             ),
             Edit(
-                "server.gateway.read_batcher:Reading._ask",
+                "server.gateway.read_batcher:ReadBatcher._ask",
                 "    def done(index: int | None) -> None:\n",
                 "    def done(index: int | None) -> None:\n"
                 "        if self._batch is batch:\n"
@@ -100,7 +100,7 @@ MUTATIONS = (
         "An acquire is refused by what is here, without asking whether it is still so.",
         (
             Edit(
-                "server.gateway.waiters:AcquireWaits.begin",
+                "server.gateway.waiters:LockWaiters.begin",
                 "self._check(lambda revision: self._confirm(wait, revision))",
                 "self._confirm(wait, self._machine.applied)",
             ),

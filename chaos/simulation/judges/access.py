@@ -41,7 +41,7 @@ from raftcoord.commands.access import (
     Rule,
 )
 from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 
 ACCESS = "access"
 _RANK = {"read": 1, "write": 2, "admin": 3}
@@ -100,7 +100,7 @@ class Access(Observer):
 
     def __init__(self) -> None:
         self._books = [_Books(0, {}, {}, {})]
-        self._waiting: dict[Request, str] = {}
+        self._waiting: dict[RequestId, str] = {}
         self._asked: dict[str, Invoke] = {}
 
     def read(self, entry: Entry) -> None:
@@ -114,7 +114,7 @@ class Access(Observer):
         if books.credentials and not isinstance(command, _BY_NODES):
             self._judge(entry, books, envelope.identity, envelope.credential, command)
         if isinstance(entry.reply, Queued):
-            request = Request(envelope.gateway, envelope.boot, envelope.seq)
+            request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
             self._waiting[request] = envelope.identity
         after = books.changed(entry.revision, command)
         if after is not None:

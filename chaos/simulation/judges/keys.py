@@ -24,7 +24,7 @@ from raftcoord.commands import (
     decode_reply,
 )
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.machine import Applied
 
 ONCE = "applied once"
@@ -37,7 +37,7 @@ _SETTLING = ("lock.granted", "lock.all-granted", "lock.wait-ended")
 class _Done:
     command: bytes
     reply: Any
-    attempts: set[Request]
+    attempts: set[RequestId]
 
 
 class Keys:
@@ -46,7 +46,7 @@ class Keys:
     def __init__(self) -> None:
         self.repeats = 0
         self._done: dict[tuple[str, str], _Done] = {}
-        self._asked: dict[Request, tuple[str, str]] = {}
+        self._asked: dict[RequestId, tuple[str, str]] = {}
 
     def execute(
         self, index: int, applied: Applied, *, fresh: bool
@@ -72,7 +72,7 @@ class Keys:
         key = (envelope.identity, envelope.key.name)
         where = f"entry {index} under key {key[1]}"
         done = self._done.get(key)
-        request = Request(envelope.gateway, envelope.boot, envelope.seq)
+        request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
         if isinstance(reply, Replayed):
             if done is None:
                 raise Violation(ONCE, f"{where} is answered as a repeat, and nothing was done")
@@ -106,9 +106,9 @@ class Keys:
                         self._leave(request)
         command = None if applied.envelope is None else applied.envelope.command
         if isinstance(command, CancelAcquire):
-            self._leave(Request(command.gateway, command.boot, command.seq))
+            self._leave(RequestId(command.gateway, command.boot, command.seq))
 
-    def _leave(self, request: Request) -> None:
+    def _leave(self, request: RequestId) -> None:
         key = self._asked.pop(request, None)
         if key is not None:
             done = self._done[key]

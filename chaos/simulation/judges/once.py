@@ -12,7 +12,7 @@ from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcquireCancelled, Batch, CancelAcquire, Reply, decode
 from raftcoord.errors import RaftcoordError, Stale, WaitCancelled
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.machine.requests.dedup import CHANGING
 
@@ -149,7 +149,7 @@ class Once(Observer):
             elif event.kind == "lock.wait-ended":
                 self._settled(event.data.requests, event.data.error)
 
-    def _settled(self, requests: tuple[Request, ...], reply: Any) -> None:
+    def _settled(self, requests: tuple[RequestId, ...], reply: Any) -> None:
         for request in requests:
             key = (request.gateway, request.boot, request.seq)
             if key in self._replies:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from raftcoord.commands import AcquireLock, AcquireLocks, SimpleLock
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 
 ALONE = 10**9
 """Permits of a lock that is no semaphore, as the judges count: one for each who shares it."""
@@ -60,7 +60,7 @@ class Place:
         self.wish = wish
         self.names = names
         self.together = together
-        self.asked: list[Request] = []
+        self.asked: list[RequestId] = []
 
 
 class Queue:
@@ -80,14 +80,14 @@ class Queue:
         """Who waits, in order."""
         return (place.holder for place in self._places)
 
-    def place(self, request: Request) -> Place | None:
+    def place(self, request: RequestId) -> Place | None:
         """Where the request waits."""
         for place in self._places:
             if request in place.asked:
                 return place
         return None
 
-    def own(self, holder: Holder, over: set[Request]) -> Place | None:
+    def own(self, holder: Holder, over: set[RequestId]) -> Place | None:
         """The holder's place, where not all that wait there are over."""
         for place in self._places:
             if place.holder == holder and not over.issuperset(place.asked):

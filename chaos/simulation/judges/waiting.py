@@ -30,7 +30,7 @@ from raftcoord.errors import (
     Unauthenticated,
     WaitCancelled,
 )
-from raftcoord.machine.events import AllLocksGranted, LockGranted, Request, WaitEnded
+from raftcoord.machine.events import AllLocksGranted, LockGranted, RequestId, WaitEnded
 
 ONE_HOLDER = "one holder"
 
@@ -115,7 +115,7 @@ class Waiting:
                 self._remove(place)
             self._touch(place)
 
-    def _may_end(self, entry: Entry, place: Place, request: Request, error: Any) -> bool:
+    def _may_end(self, entry: Entry, place: Place, request: RequestId, error: Any) -> bool:
         session = place.holder[0]
         if isinstance(error, SessionGone) and session is not None:
             return not self._sessions.lives(session, entry.clock)
@@ -125,7 +125,7 @@ class Waiting:
         if isinstance(error, WaitCancelled) and isinstance(command, CancelWait):
             return (command.session, command.owner) == (session, place.holder[2])
         if isinstance(error, WaitCancelled) and isinstance(command, CancelAcquire):
-            return request == Request(command.gateway, command.boot, command.seq)
+            return request == RequestId(command.gateway, command.boot, command.seq)
         return False
 
     def _remove(self, place: Place) -> None:
@@ -202,7 +202,7 @@ class Waiting:
             text = f"entry {entry.number} gives {place.holder[2]} {', '.join(sorted(names))} alone"
             raise Violation(ONE_HOLDER, f"{text}, of {', '.join(place.names)}")
 
-    def _answer(self, entry: Entry, place: Place, requests: tuple[Request, ...]) -> None:
+    def _answer(self, entry: Entry, place: Place, requests: tuple[RequestId, ...]) -> None:
         who, names = place.holder[2], ", ".join(place.names)
         if tuple(place.asked) != requests:
             text = f"entry {entry.number} grants {names} to {requests}, not all that wait there"
@@ -223,10 +223,10 @@ def asks_for_all(entry: Entry, name: str) -> tuple[int | None, str] | None:
     return None
 
 
-def request_of(envelope: Envelope) -> Request:
+def request_of(envelope: Envelope) -> RequestId:
     """The id of the request that brought the command."""
-    return Request(envelope.gateway, envelope.boot, envelope.seq)
+    return RequestId(envelope.gateway, envelope.boot, envelope.seq)
 
 
-def _key(place: Place, request: Request) -> tuple[str, str, Request]:
+def _key(place: Place, request: RequestId) -> tuple[str, str, RequestId]:
     return ("wait", place.names[0], request)

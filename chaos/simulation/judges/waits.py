@@ -15,7 +15,7 @@ from chaos.history import Invoke, Result
 from chaos.simulation.judges.calm import is_reachable
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.machine import Applied, Machine
@@ -108,7 +108,7 @@ class Waits(Observer):
             if not wait.queued or wait.taken_back or wait.ended is not None:
                 continue
             command = wait.command
-            request = Request(gateway.submissions.gateway, gateway.submissions.boot, wait.seq)
+            request = RequestId(gateway.submissions.gateway, gateway.submissions.boot, wait.seq)
             holder = holder_of(command.session, wait.caller.identity, command.owner)
             for lock in getattr(command, "names", None) or (command.name,):
                 place = queues.place(lock, holder)

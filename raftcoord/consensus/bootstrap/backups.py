@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from raftcoord.consensus.environment import Edges, File, RealFile
+from raftcoord.consensus.environment import Environment, File, RealFile
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
 from raftcoord.consensus.storage.contents import PLACEHOLDER
@@ -31,7 +31,12 @@ class Download:
     """
 
     def __init__(
-        self, edges: Edges, snapshots: Snapshots, file: File, marker: SnapshotMarker, revision: int
+        self,
+        edges: Environment,
+        snapshots: Snapshots,
+        file: File,
+        marker: SnapshotMarker,
+        revision: int,
     ) -> None:
         self._edges = edges
         self._snapshots = snapshots
@@ -41,7 +46,12 @@ class Download:
 
     @classmethod
     async def open(
-        cls, edges: Edges, snapshots: Snapshots, path: str, marker: SnapshotMarker, revision: int
+        cls,
+        edges: Environment,
+        snapshots: Snapshots,
+        path: str,
+        marker: SnapshotMarker,
+        revision: int,
     ) -> "Download":
         """Open the file of a snapshot. Raises OSError."""
         snapshots.begin_download(marker.name)
@@ -63,7 +73,7 @@ class Download:
 
 
 async def _job(
-    edges: Edges, job: Callable[[], _T], unwanted: Callable[[_T], object] = lambda _: None
+    edges: Environment, job: Callable[[], _T], unwanted: Callable[[_T], object] = lambda _: None
 ) -> _T:
     """What the job gives. unwanted: is given that where nobody waits for it any more."""
     future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
@@ -117,7 +127,7 @@ def read(path: str, take: Callable[[Iterable[bytes]], object]) -> Backup:
 
 
 def make_data(
-    edges: Edges,
+    edges: Environment,
     settings: NodeSettings,
     chunks: Iterable[bytes],
     *,
@@ -147,7 +157,7 @@ def make_data(
 
 
 def begin(
-    edges: Edges,
+    edges: Environment,
     settings: NodeSettings,
     chunks: Iterable[bytes],
     *,

@@ -3,7 +3,7 @@
 The rule: a member that may have promised something never begins anew by itself.
 """
 
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, stamp
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
@@ -12,7 +12,7 @@ from raftcoord.consensus.storage.records import Entry
 from raftcoord.errors import DataMissing
 
 
-def require_data(settings: NodeSettings, edges: Edges) -> None:
+def require_data(settings: NodeSettings, edges: Environment) -> None:
     """Raise DataMissing where the node is to go on with data that is not there."""
     if settings.start == "normal" and not Journal.exists(edges, _path(settings)):
         raise DataMissing(
@@ -23,7 +23,7 @@ def require_data(settings: NodeSettings, edges: Edges) -> None:
         )
 
 
-def open_journal(settings: NodeSettings, edges: Edges) -> Journal:
+def open_journal(settings: NodeSettings, edges: Environment) -> Journal:
     """The node's journal; its first, where it begins. The folder is this process's.
 
     Raises DataMissing, and what `Journal.open` and `Journal.create` raise.
@@ -49,7 +49,7 @@ def open_journal(settings: NodeSettings, edges: Edges) -> Journal:
     )
 
 
-def _create(settings: NodeSettings, edges: Edges) -> Journal:
+def _create(settings: NodeSettings, edges: Environment) -> Journal:
     base: list[Entry] = [(NO_OP, 0, 0)]
     incarnation = 0
     if settings.start == "init":

@@ -13,7 +13,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from raftcoord.consensus.bootstrap import backups
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.raft.core import (
     CONFIGURATION,
     HEADER,
@@ -31,7 +31,7 @@ from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.errors import CannotApply, ConfigInvalid, DataLocked, DataMissing
 
 
-class Remains:
+class StoppedNodeData:
     """A stopped member's data, read and not changed; its folder stays locked.
 
     cluster: whose it is. members: as this member knows them. votes: whether it is one of the
@@ -40,7 +40,7 @@ class Remains:
     was damaged, and something of it may be missing.
     """
 
-    def __init__(self, edges: Edges, settings: NodeSettings) -> None:
+    def __init__(self, edges: Environment, settings: NodeSettings) -> None:
         """Read it; blocking.
 
         Raises:
@@ -99,7 +99,7 @@ class Remains:
         """Give it what stands behind the commit index. Raises CannotApply."""
         _apply(machine, (entry for entry in self._entries if entry[1] > self.commit))
 
-    def begin_anew(self, chunks: Iterator[bytes], *, index: int, clock: int) -> None:
+    def fork_cluster(self, chunks: Iterator[bytes], *, index: int, clock: int) -> None:
         """Let the new cluster that the settings name begin here, with this member alone; blocking.
 
         Args:

@@ -21,7 +21,7 @@ import pysyncobj
 from pysyncobj import SyncObj, SyncObjConf
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.rules.elections import LogEnd
 from raftcoord.consensus.rules.levels import Features
 from raftcoord.consensus.rules.membership import ConfigurationHistory, decode_configuration
@@ -167,8 +167,8 @@ _LIBRARY_FIELDS: Final = {
     "others": "otherNodes",
     "linked": "connectedNodes",
     "deadline": "raftElectionDeadline",
-    "beat_due": "newAppendEntriesTime",
-    "own_first": "noopIDx",
+    "next_heartbeat_at": "newAppendEntriesTime",
+    "noop_index": "noopIDx",
 }
 """Our name → the library's private name, for every field that both use. The two names refer to one
 slot (see the end of this file): properties would slow down every step of Raft."""
@@ -195,8 +195,8 @@ class Core(SyncObj):
     others: set[PeerNode]
     linked: set[PeerNode]
     deadline: float
-    beat_due: float
-    own_first: int | None
+    next_heartbeat_at: float
+    noop_index: int | None
 
     now: Callable[[], float]
     """Seconds of the monotonic clock: the edges' own function, a turn asks it often."""
@@ -209,7 +209,7 @@ class Core(SyncObj):
         snapshots: Snapshots,
         transport: "PeerTransport",
         machine: StateMachine,
-        edges: Edges,
+        edges: Environment,
         host: Host,
         settings: CoreSettings,
     ) -> None:
@@ -234,7 +234,7 @@ class Core(SyncObj):
         self.deferred = False
         self._peers: list[PeerNode] | None = None
         # The constructor reads every attribute there is before it sets this one.
-        self.beat_due = 0.0
+        self.next_heartbeat_at = 0.0
         conf = SyncObjConf(
             autoTick=False,
             raftMinTimeout=settings.election_min,
@@ -249,7 +249,7 @@ class Core(SyncObj):
         self.log, self._entries = journal, journal.entries
         self.term, self.voted_for = journal.getCurrentTerm(), journal.getVotedForNodeId()
         self.commit = journal.getRaftCommitIndex()
-        self.own_first = None
+        self.noop_index = None
         self._load()
         self.rearm()
         self.needs = journal.position

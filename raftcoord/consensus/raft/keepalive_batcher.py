@@ -20,7 +20,7 @@ Merge = Callable[[list[bytes]], bytes | None]
 """Makes one command of several, whose answer is each one's answer; None where that cannot be."""
 
 
-class Gathering:
+class KeepaliveBatcher:
     """The proposals that wait. merge: None where every one is to be an entry of its own."""
 
     def __init__(self, merge: Merge | None) -> None:

@@ -21,7 +21,7 @@ from raftcoord.consensus.raft.core import (
     stamp,
     time_of,
 )
-from raftcoord.consensus.raft.keepalive_batcher import Gathering
+from raftcoord.consensus.raft.keepalive_batcher import KeepaliveBatcher
 from raftcoord.consensus.raft.pending import (
     NO_LEADER,
     OVERLOADED,
@@ -45,7 +45,7 @@ from raftcoord.consensus.raft.replication import Replicating
 from raftcoord.consensus.rules.clock import ClusterClock
 from raftcoord.consensus.rules.digests import CHECKPOINT
 from raftcoord.consensus.rules.levels import COMPARED
-from raftcoord.consensus.slowness import Sparing
+from raftcoord.consensus.slowness import RateLimitedLogger
 from raftcoord.consensus.transport.peers import PeerNode, peer_node
 from raftcoord.errors import CannotApply
 
@@ -82,7 +82,7 @@ class Serving(Replicating):
         self._inherited = 0
         journal: Any = options["journal"]
         settings: Any = options["settings"]
-        self._gathering = Gathering(settings.merge)
+        self._gathering = KeepaliveBatcher(settings.merge)
         # A wiped folder counts its boots anew: its incarnation tells its requests from the old's.
         run = journal.incarnation << 16 | journal.boot & 0xFFFF
         self._asked = AskedLeader(run, settings.forward_patience)
@@ -90,7 +90,7 @@ class Serving(Replicating):
         self._read_waits: list[tuple[int, ReadDone]] = []
         self.marked: dict[int, tuple[Mark, float]] = {}
         """Entries of this reign whose callers know them by a mark, and when each was appended."""
-        self._refusals = Sparing()
+        self._refusals = RateLimitedLogger()
         super().__init__(*args, **options)
 
     # What callers use.
@@ -464,7 +464,7 @@ class Serving(Replicating):
             if before // CHECKPOINT < revision // CHECKPOINT:
                 comparable = self.machine.level >= COMPARED
                 self.digests.mark(self.me, index, self.machine.digest() if comparable else None)
-            if index == self.own_first:
+            if index == self.noop_index:
                 self._first_applied(term)
             if self.marked:
                 self._carried(index, before + 1)

@@ -72,7 +72,7 @@ class Raft(Packing):
                 self.slowness.took("apply", began, ended, entries=self.applied - before)
         self.take_proposals()
         if self.role == LEADER:
-            self.send_appends(beat=self.now() >= self.beat_due)
+            self.send_appends(beat=self.now() >= self.next_heartbeat_at)
         self.care_for_snapshots()
 
     def is_idle(self) -> bool:
@@ -89,7 +89,7 @@ class Raft(Packing):
         """When `tick` is due though nothing comes in, on the monotonic clock."""
         if self.role != LEADER:
             return self.deadline
-        due, deadline = self.beat_due, self.wake_for_deadline()
+        due, deadline = self.next_heartbeat_at, self.wake_for_deadline()
         if self.deferred_appends.followers:
             due = min(due, self.deferred_appends.until)
         return due if deadline is None else min(due, self.now() + deadline)
@@ -214,7 +214,7 @@ class Raft(Packing):
         if any(member_problem(name, one, before.get(name)) for name, one in new.members.items()):
             self._tell(done, refused(BAD_MEMBER))
             return
-        first_committed = self.own_first is not None and self.commit >= self.own_first
+        first_committed = self.noop_index is not None and self.commit >= self.noop_index
         allowed = (
             first_committed
             and self._writable

@@ -128,7 +128,7 @@ class Replicating(Electing):
         The next is due when all of them have heard nothing for so long: in busy times the entries
         say that there is a leader, and up to where they are committed (Raft paper, §5.2).
         """
-        reads = self.reads.fresh and self.own_first is not None and self.commit >= self.own_first
+        reads = self.reads.fresh and self.noop_index is not None and self.commit >= self.noop_index
         everybody = beat or reads
         if everybody:
             self._round += 1
@@ -146,7 +146,7 @@ class Replicating(Electing):
             if everybody or node not in deferred.followers:
                 told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
         if beat or told == len(self.peers()):
-            self.beat_due = self.now() + self.settings.heartbeat
+            self.next_heartbeat_at = self.now() + self.settings.heartbeat
 
     def has_unsent(self, last: int) -> bool:
         """Return whether a follower that is not deferred was not sent all entries up to `last`."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.errors import UnknownFormat
@@ -37,7 +37,7 @@ class _Shipment:
 class SnapshotSender:
     """The leader's side: at most one shipment per member."""
 
-    def __init__(self, edges: Edges, snapshots: Snapshots, send: Send) -> None:
+    def __init__(self, edges: Environment, snapshots: Snapshots, send: Send) -> None:
         self._edges = edges
         self._snapshots = snapshots
         self._send = send
@@ -111,7 +111,7 @@ class SnapshotSender:
 class SnapshotReceiver:
     """The follower's side: one file at a time."""
 
-    def __init__(self, edges: Edges, snapshots: Snapshots) -> None:
+    def __init__(self, edges: Environment, snapshots: Snapshots) -> None:
         self._edges = edges
         self._snapshots = snapshots
         self._marker: SnapshotMarker | None = None

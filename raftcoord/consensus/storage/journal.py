@@ -17,7 +17,7 @@ from zlib import crc32
 
 import pysyncobj.journal
 
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage import opening, records, segments
 from raftcoord.consensus.storage.preallocation import Space
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
@@ -78,7 +78,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         return self._contents.tail_cut
 
     @staticmethod
-    def exists(edges: Edges, path: str) -> bool:
+    def exists(edges: Environment, path: str) -> bool:
         """Whether there is a journal in the folder, damaged or not."""
         disk = edges.disk
         return disk.exists(path) and any(
@@ -88,7 +88,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
     @classmethod
     def create(
         cls,
-        edges: Edges,
+        edges: Environment,
         path: str,
         *,
         cluster: str,
@@ -122,7 +122,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
     @classmethod
     def open(
         cls,
-        edges: Edges,
+        edges: Environment,
         path: str,
         *,
         cluster: str,

@@ -11,7 +11,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 
-from raftcoord.consensus.environment import Disk, Edges, File
+from raftcoord.consensus.environment import Disk, Environment, File
 from raftcoord.consensus.storage import segments
 
 _log = logging.getLogger("raftcoord.consensus")
@@ -64,7 +64,7 @@ class Space:
         wake: called on the loop when a file became ready.
     """
 
-    def __init__(self, edges: Edges, folder: str, segment_bytes: int, number: int) -> None:
+    def __init__(self, edges: Environment, folder: str, segment_bytes: int, number: int) -> None:
         self._edges = edges
         self._folder = folder
         self.segment_bytes = segment_bytes

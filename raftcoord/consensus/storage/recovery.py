@@ -7,7 +7,7 @@ for somebody may have been told about it. What is left out is never overwritten:
 on in a new file whose header says where the one before it ends.
 
 A file that says that none is before it begins a journal. Below it there may still be files of
-another one, whose place it took (`backups.begin_anew`): they count no more.
+another one, whose place it took (`backups.fork_cluster`): they count no more.
 """
 
 from dataclasses import dataclass

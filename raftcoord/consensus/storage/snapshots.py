@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raftcoord.consensus.environment import Edges, File
+from raftcoord.consensus.environment import Environment, File
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshot_file import (
@@ -41,7 +41,7 @@ class _Incoming:
 class Snapshots:
     """The snapshot files of one node, all in one folder. Every method may block."""
 
-    def __init__(self, edges: Edges, path: str, *, cluster: str) -> None:
+    def __init__(self, edges: Environment, path: str, *, cluster: str) -> None:
         self._disk = edges.disk
         self._folder = path
         self._cluster = cluster

@@ -8,7 +8,7 @@ can never be taken for a write that was not finished.
 
 from collections.abc import Callable, Iterable
 
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.preallocation import Segment, Space
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
@@ -61,7 +61,7 @@ class Stream:
     """
 
     def __init__(
-        self, edges: Edges, folder: str, found: Recovered, segment: Segment, space: Space
+        self, edges: Environment, folder: str, found: Recovered, segment: Segment, space: Space
     ) -> None:
         """Go on behind what was found, in `segment`."""
         self.position = 0

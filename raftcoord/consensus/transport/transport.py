@@ -21,7 +21,7 @@ from typing import Any
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from raftcoord.consensus.environment import Edges
+from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.dialing import PATIENCE, Dialing
 from raftcoord.consensus.transport.handshake import WHY, Acceptor, Dialer, Identity, check_name
@@ -66,7 +66,7 @@ class PeerTransport(Transport):
 
     def __init__(
         self,
-        edges: Edges,
+        edges: Environment,
         *,
         cluster: str,
         node: str,

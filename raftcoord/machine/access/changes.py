@@ -34,7 +34,7 @@ from raftcoord.errors import (
     UnknownRole,
 )
 from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Identity, Role, covers
-from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
 """The role that access begins with."""
@@ -47,7 +47,7 @@ class Changes:
         changed: is called after each that changes what an identity may do.
     """
 
-    def __init__(self, ledger: Ledger, access: Access, changed: Callable[[], None]) -> None:
+    def __init__(self, ledger: Store, access: Access, changed: Callable[[], None]) -> None:
         self._ledger = ledger
         self._access = access
         self._changed = changed

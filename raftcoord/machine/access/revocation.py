@@ -13,10 +13,10 @@ from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.rights import of_lock
 from raftcoord.machine.locks.queue import Waiter
-from raftcoord.machine.locks.scheduler import Turns
+from raftcoord.machine.locks.scheduler import LockScheduler
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 
 _GONE: Final = refuse(Forbidden, reason="no-rule")
 """The answer at one place of a request for several locks when another of them is forbidden."""
@@ -33,11 +33,11 @@ class EndedRights:
 
     def __init__(
         self,
-        ledger: Ledger,
+        ledger: Store,
         deadlines: Deadlines,
         access: Access,
         sessions: Sessions,
-        locks: Turns,
+        locks: LockScheduler,
     ) -> None:
         self._ledger = ledger
         self._deadlines = deadlines

@@ -19,7 +19,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Deadlock, LimitReached
 from raftcoord.machine.locks.options import WHOLE
 from raftcoord.machine.locks.queue import FIRST, Holder, Lock
-from raftcoord.machine.locks.scheduler import Turns
+from raftcoord.machine.locks.scheduler import LockScheduler
 
 EDGES: Final = 10_000
 """Looked at for one wait at most; it takes some ten milliseconds."""
@@ -35,7 +35,7 @@ _Step = tuple[Holder, str]
 class Deadlocks:
     """Looks for circles in who waits for whom."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: LockScheduler) -> None:
         self._turns = turns
 
     def check(self, holder: Holder, names: Iterable[str], permits: int) -> None:
@@ -56,7 +56,7 @@ class _Search:
     who shares has looked.
     """
 
-    def __init__(self, turns: Turns, holder: Holder) -> None:
+    def __init__(self, turns: LockScheduler, holder: Holder) -> None:
         self._turns = turns
         self._queues = turns.queues
         self._grants = turns.grants

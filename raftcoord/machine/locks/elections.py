@@ -23,7 +23,7 @@ from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclai
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 FORGOTTEN = "forgotten"
 """The counter of the last vacancy that had to make room."""
@@ -89,7 +89,7 @@ class ElectionView(Struct, frozen=True, gc=False):
 class Elections:
     """The table of elections that somebody leads or led not long ago."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines, locks: Locks) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines, locks: Locks) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self._locks = locks

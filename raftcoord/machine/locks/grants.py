@@ -19,12 +19,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftcoord.commands import Granted, Meta
-from raftcoord.machine.events import SIMPLE_OWNER, LockGranted, LockReleased, Request
-from raftcoord.machine.locks.options import WHOLE, Terms, mode
+from raftcoord.machine.events import SIMPLE_OWNER, LockGranted, LockReleased, RequestId
+from raftcoord.machine.locks.options import WHOLE, LockOptions, mode
 from raftcoord.machine.locks.queue import Holder, Lock
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, PackedTable, Record
+from raftcoord.machine.store.tables import PackedTable, Record, Store
 
 AT_ONCE = ("cancelled", "forced")
 """Why a grant ends that leaves nothing taken: nobody heard of it, or it was taken away."""
@@ -49,14 +49,14 @@ class Grant(Record, frozen=True):
     ttl: int | None
     expires: int | None
     meta: Meta | None
-    requests: tuple[Request, ...]
+    requests: tuple[RequestId, ...]
     simple: bool
-    terms: Terms
+    terms: LockOptions
     since: int
-    again: tuple[tuple[Request, ...], ...] = ()
+    again: tuple[tuple[RequestId, ...], ...] = ()
     closed: bool = False
 
-    def is_of(self, request: Request) -> bool:
+    def is_of(self, request: RequestId) -> bool:
         """Whether the request was answered with it."""
         return request in self.requests or any(request in one for one in self.again)
 
@@ -77,7 +77,7 @@ class HolderView(Struct, frozen=True, gc=False):
 class Grants:
     """The table of grants."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self._sessions = sessions
@@ -174,8 +174,8 @@ class Grants:
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: Terms,
-        requests: tuple[Request, ...],
+        terms: LockOptions,
+        requests: tuple[RequestId, ...],
         *,
         simple: bool = False,
         together: bool = False,
@@ -264,8 +264,8 @@ class Grants:
         self,
         token: int,
         grant: Grant,
-        requests: tuple[Request, ...],
-        again: tuple[tuple[Request, ...], ...],
+        requests: tuple[RequestId, ...],
+        again: tuple[tuple[RequestId, ...], ...],
     ) -> None:
         """The grant belongs to these requests from now on."""
         self._ledger.put(self.table, token, replace(grant, requests=requests, again=again))
@@ -288,7 +288,7 @@ class Grants:
                 held[holder] = held.get(holder, 0) + len(list(same))
 
 
-def _end(now: int, since: int, ttl: int | None, terms: Terms) -> int | None:
+def _end(now: int, since: int, ttl: int | None, terms: LockOptions) -> int | None:
     """When a lease ends that starts now, of a grant of then."""
     end = None if ttl is None else now + ttl
     if terms.at_most:

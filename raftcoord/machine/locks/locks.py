@@ -29,17 +29,17 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks.deadlocks import Deadlocks
 from raftcoord.machine.locks.grants import Grant, HolderView
-from raftcoord.machine.locks.options import PLAIN, WHOLE, Terms, wanted
+from raftcoord.machine.locks.options import PLAIN, WHOLE, LockOptions, wanted
 from raftcoord.machine.locks.queue import FIRST, Asked, Holder, Waiter
-from raftcoord.machine.locks.scheduler import SHOWN, Turns
-from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.locks.scheduler import SHOWN, LockScheduler
+from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 
 HOLDERS = 1_000
 """Holders that one look at a lock shows at most."""
@@ -70,12 +70,12 @@ class Locks:
     """The locks of a cluster."""
 
     def __init__(
-        self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions, answers: Answers
+        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, answers: RequestDedup
     ) -> None:
         self._ledger = ledger
         self._sessions = sessions
         self._answers = answers
-        self.turns = Turns(ledger, deadlines, sessions, answers)
+        self.turns = LockScheduler(ledger, deadlines, sessions, answers)
         self.deadlocks = Deadlocks(self.turns)
         self.table = self.turns.table
         self.grants = self.turns.grants
@@ -189,7 +189,7 @@ class Locks:
         )
 
     def take_simple(
-        self, name: str, expire: int, value: str, identity: str, request: Request
+        self, name: str, expire: int, value: str, identity: str, request: RequestId
     ) -> Granted:
         """Take the lock for the simple protocol: `value` frees it, and is no identity."""
         self.check_free(name, None, PLAIN, None)
@@ -234,7 +234,7 @@ class Locks:
         """Take one acquire back: its wait, its grant, or its coming."""
         name, identity = command.name, envelope.identity
         holder = holder_of(command.session, identity, command.owner)
-        request = Request(command.gateway, command.boot, command.seq)
+        request = RequestId(command.gateway, command.boot, command.seq)
         error = refuse(WaitCancelled, name=name, reason="acquire")
         place = self.queues.place(name, holder)
         if place is not None and request in place[1].requests():
@@ -250,7 +250,7 @@ class Locks:
             self._give_up(token, grant, request)
         return AcquireCancelled(name, "granted")
 
-    def _give_up(self, token: int, grant: Grant, request: Request) -> None:
+    def _give_up(self, token: int, grant: Grant, request: RequestId) -> None:
         """The grant is not this request's any more, and ends where it is nobody's."""
         times = [
             tuple([other for other in one if other != request])
@@ -336,7 +336,9 @@ class Locks:
         place = self.queues.place(name, holder)
         return place if place is not None and self.queues.lives(place[1]) else None
 
-    def check_free(self, name: str, holder: Holder | None, terms: Terms, limit: int | None) -> None:
+    def check_free(
+        self, name: str, holder: Holder | None, terms: LockOptions, limit: int | None
+    ) -> None:
         """Raise LockHeld where the lock has no room for these terms, and ModeConflict or
         LimitMismatch where it is of another kind now."""
         lock = self.table.get(name)
@@ -349,7 +351,7 @@ class Locks:
             raise self.turns.held_error(name, lock, lock.waiting, queued=queued)
 
     def check_again(
-        self, command: AcquireLock, terms: Terms, limit: int, token: int, grant: Grant
+        self, command: AcquireLock, terms: LockOptions, limit: int, token: int, grant: Grant
     ) -> None:
         """The holder has the lock: may it take it once more?"""
         present = self.table.rows[grant.name].limit
@@ -360,7 +362,7 @@ class Locks:
         if len(grant.again) >= bounds.REENTRIES - 1:
             raise refusals.too_often(grant.name)
 
-    def _once_more(self, name: str, token: int, grant: Grant, request: Request) -> Granted:
+    def _once_more(self, name: str, token: int, grant: Grant, request: RequestId) -> Granted:
         again = (*grant.again, (request,))
         self.grants.answer_to(token, grant, grant.requests, again)
         holder, left = grant.holder, self.grants.expires_in(grant)
@@ -372,13 +374,15 @@ class Locks:
         if lock is not None and lock.waiting >= bounds.QUEUE:
             raise refusals.queue_full(name)
 
-    def _enqueue(self, command: AcquireLock, holder: Holder, terms: Terms, asked: Asked) -> Queued:
+    def _enqueue(
+        self, command: AcquireLock, holder: Holder, terms: LockOptions, asked: Asked
+    ) -> Queued:
         waiter = Waiter(command.name, holder, command.ttl, command.meta, terms, (asked,))
         waiting = self.turns.enqueue(waiter)
         return Queued(command.name, waiting, asked.ends - self._ledger.time)
 
     def _join(
-        self, name: str, sequence: int, waiter: Waiter, terms: Terms, limit: int, asked: Asked
+        self, name: str, sequence: int, waiter: Waiter, terms: LockOptions, limit: int, asked: Asked
     ) -> Queued:
         lock = self.table.rows[name]
         if waiter.bundle or terms.permits != waiter.terms.permits or limit != lock.limit:
@@ -416,6 +420,6 @@ def holder_of(session: int | None, identity: str, owner: str) -> Holder:
     return Holder(session, identity if session is None else "", owner)
 
 
-def request_of(envelope: Envelope) -> Request:
+def request_of(envelope: Envelope) -> RequestId:
     """The id of the request that brought the command."""
-    return Request(envelope.gateway, envelope.boot, envelope.seq)
+    return RequestId(envelope.gateway, envelope.boot, envelope.seq)

@@ -17,16 +17,16 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
 from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
-from raftcoord.machine.locks.options import Terms, wanted
+from raftcoord.machine.locks.options import LockOptions, wanted
 from raftcoord.machine.locks.queue import Asked, Holder, Waiter
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 
 
-class Bundles:
+class MultiLocks:
     """The commands for several locks."""
 
-    def __init__(self, ledger: Ledger, sessions: Sessions, locks: Locks) -> None:
+    def __init__(self, ledger: Store, sessions: Sessions, locks: Locks) -> None:
         self._ledger = ledger
         self._sessions = sessions
         self._locks = locks
@@ -79,7 +79,7 @@ class Bundles:
         return AllReleased(command.tokens)
 
     def _obstacle(
-        self, command: AcquireLocks, holder: Holder, terms: Terms, limit: int
+        self, command: AcquireLocks, holder: Holder, terms: LockOptions, limit: int
     ) -> LockHeld | None:
         """The first lock that has no room now. What can never be is raised."""
         first: LockHeld | None = None
@@ -102,7 +102,7 @@ class Bundles:
     def _join(
         self,
         command: AcquireLocks,
-        terms: Terms,
+        terms: LockOptions,
         places: list[tuple[int, Waiter]],
         asked: Asked,
     ) -> Queued:
@@ -123,7 +123,9 @@ class Bundles:
         if session is not None:
             self._sessions.check_room(session, len(names))
 
-    def _enqueue(self, command: AcquireLocks, holder: Holder, terms: Terms, asked: Asked) -> Queued:
+    def _enqueue(
+        self, command: AcquireLocks, holder: Holder, terms: LockOptions, asked: Asked
+    ) -> Queued:
         names, ttl, meta = command.names, command.ttl, command.meta
         bundle = self._ledger.next("sequence")
         self._ledger.put(self._locks.queues.bundles, bundle, names)
@@ -135,7 +137,7 @@ class Bundles:
         return Queued(names[0], waiting, asked.ends - self._ledger.time)
 
     def _take(
-        self, command: AcquireLocks, holder: Holder, terms: Terms, limit: int, asked: Asked
+        self, command: AcquireLocks, holder: Holder, terms: LockOptions, limit: int, asked: Asked
     ) -> AllGranted:
         ttl, meta = command.ttl, command.meta
         replies = [

@@ -16,7 +16,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed, SlotTaken
 from raftcoord.machine.events import Claimed
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 BETWEEN = "\t"
 """Stands between name and slot in a key; neither has control characters."""
@@ -45,7 +45,7 @@ class SlotView(Struct, frozen=True, gc=False):
 class Once:
     """The table of slots."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self.table: Table[str, Slot] = Table("slots", str, Slot, ordered=True)

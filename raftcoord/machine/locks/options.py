@@ -15,7 +15,7 @@ from raftcoord.machine.store.tables import Record
 WHOLE: Final = 1 << 20
 
 
-class Terms(Record, frozen=True):
+class LockOptions(Record, frozen=True):
     """What a grant takes, and for how long beyond its lease; times in ms.
 
     Args:
@@ -31,7 +31,7 @@ class Terms(Record, frozen=True):
     at_most: int
 
 
-PLAIN: Final = Terms(WHOLE, 0, 0, 0)
+PLAIN: Final = LockOptions(WHOLE, 0, 0, 0)
 
 
 def mode(permits: int, limit: int) -> str:
@@ -41,7 +41,7 @@ def mode(permits: int, limit: int) -> str:
     return "exclusive" if permits == WHOLE else "shared"
 
 
-def wanted(command: AcquireLock) -> tuple[Terms, int]:
+def wanted(command: AcquireLock) -> tuple[LockOptions, int]:
     """The terms of an acquire, and how many permits it says there are.
 
     Raises:
@@ -64,7 +64,7 @@ def wanted(command: AcquireLock) -> tuple[Terms, int]:
     if not (delay or at_least or at_most) and permits == WHOLE:
         return PLAIN, WHOLE
     return (
-        Terms(
+        LockOptions(
             permits,
             min(max(delay, 0), bounds.LOCK_DELAY),
             min(max(at_least, 0), bounds.LOCK_DELAY),

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from raftcoord.commands import Meta
 from raftcoord.errors import RaftcoordError
-from raftcoord.machine.events import Request
-from raftcoord.machine.locks.options import Terms
+from raftcoord.machine.events import RequestId
+from raftcoord.machine.locks.options import LockOptions
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import STEP, Ledger, Record, Table
+from raftcoord.machine.store.tables import STEP, Record, Store, Table
 
 FIRST = "\x1f"
 """Callers' names lie behind it; locks before it belong to other resources and are in no list."""
@@ -54,7 +54,7 @@ class Lock(Record, frozen=True):
 class Asked(Record, frozen=True):
     """A request that waits, until `ends` (cluster time)."""
 
-    request: Request
+    request: RequestId
     ends: int
 
 
@@ -70,14 +70,14 @@ class Waiter(Record, frozen=True):
     holder: Holder
     ttl: int | None
     meta: Meta | None
-    terms: Terms
+    terms: LockOptions
     asked: tuple[Asked, ...]
     previous: int = 0
     next: int = 0
     bundle: int = 0
     silent: bool = False
 
-    def requests(self) -> tuple[Request, ...]:
+    def requests(self) -> tuple[RequestId, ...]:
         """Everybody who waits here."""
         return tuple([asked.request for asked in self.asked])
 
@@ -94,7 +94,7 @@ class Queues:
     """The table of places, and two indexes: (lock, holder) → sequence number, and holder → those
     of all his places. refusal: why a waiter must not have the lock; None where he may."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self._sessions = sessions

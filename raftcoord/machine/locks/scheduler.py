@@ -26,15 +26,15 @@ from msgspec.structs import replace
 
 from raftcoord.commands import AllGranted, Granted, Meta
 from raftcoord.errors import LockHeld, RaftcoordError
-from raftcoord.machine.events import AllLocksGranted, Request, WaitEnded
+from raftcoord.machine.events import AllLocksGranted, RequestId, WaitEnded
 from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks.grants import Grant, Grants, HolderView
-from raftcoord.machine.locks.options import WHOLE, Terms
+from raftcoord.machine.locks.options import WHOLE, LockOptions
 from raftcoord.machine.locks.queue import Holder, Lock, Queues, Waiter
-from raftcoord.machine.requests.dedup import Answers
+from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.store.tables import Store, Table
 
 GRANTS: Final = 256
 CHANGES: Final = 4_096
@@ -63,11 +63,11 @@ class LockTable(Table[str, Lock]):
         ]
 
 
-class Turns:
+class LockScheduler:
     """The table of locks that are held or waited for, with their grants and queues."""
 
     def __init__(
-        self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions, answers: Answers
+        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, answers: RequestDedup
     ) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
@@ -87,9 +87,9 @@ class Turns:
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: Terms,
+        terms: LockOptions,
         limit: int,
-        request: Request,
+        request: RequestId,
         *,
         simple: bool = False,
         together: bool = False,
@@ -201,7 +201,7 @@ class Turns:
                 if self.queues.waiters.rows[lock.head].bundle and lock.taken < lock.limit:
                     self._deadlines.arm(("lock", name), self._ledger.clock)
 
-    def _heard(self, waiter: Waiter, lock: Lock) -> tuple[Request, ...]:
+    def _heard(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
         """The requests at the place that wait still; the others are told that they do not."""
         clock = self._ledger.clock
         late = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
@@ -314,7 +314,7 @@ class Turns:
         if lock is not None and lock.token and self.grants.is_over(lock.token):
             self.free(lock.token, self.grants.why_over(lock.token))
 
-    def has_room(self, name: str, holder: Holder, terms: Terms) -> bool:
+    def has_room(self, name: str, holder: Holder, terms: LockOptions) -> bool:
         """Whether it can be taken on these terms now."""
         lock = self.table.get(name)
         if lock is None:
@@ -322,7 +322,7 @@ class Turns:
         return self.taken(lock) + terms.permits <= lock.limit and not self.barred(lock, holder)
 
     def leave_all(
-        self, waiter: Waiter, requests: tuple[Request, ...], error: RaftcoordError
+        self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
         """These requests wait no more, in no queue."""
         # Of several locks, the place that speaks for all may have been collected before the others.
@@ -332,7 +332,7 @@ class Turns:
                 self.leave(*place, requests, error)
 
     def leave(
-        self, sequence: int, waiter: Waiter, requests: tuple[Request, ...], error: RaftcoordError
+        self, sequence: int, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
         """These requests wait no more at the place; without others the place goes too, and there
         may be room for who stood behind it."""
@@ -347,12 +347,12 @@ class Turns:
         else:
             self.serve(waiter.name, lock)
 
-    def tell(self, waiter: Waiter, requests: tuple[Request, ...], error: RaftcoordError) -> None:
+    def tell(self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
         """The wait of these requests is over, as far as this place is to say so."""
         if not waiter.silent:
             self._end_wait(waiter.name, requests, error)
 
-    def _end_wait(self, name: str, requests: tuple[Request, ...], error: RaftcoordError) -> None:
+    def _end_wait(self, name: str, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
         self._answers.settle(requests, error)
         self._ledger.emit("lock.wait-ended", name, WaitEnded(requests, error))
 
@@ -406,7 +406,7 @@ class Turns:
         yield from self.queues.rebuild()
 
 
-def _with(lock: Lock, token: int, terms: Terms) -> Lock:
+def _with(lock: Lock, token: int, terms: LockOptions) -> Lock:
     """The lock with one more grant."""
     if terms.permits == WHOLE:
         return Lock(token, lock.head, lock.tail, lock.waiting, WHOLE, WHOLE)

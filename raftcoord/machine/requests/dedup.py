@@ -31,9 +31,9 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Overloaded, RaftcoordError, Stale
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 CHANGING = (Queued, Replayed)
 """Answers to commands of a batch that are stored apart, since they change when a wait ends.
@@ -48,16 +48,16 @@ class Gateway(Record, frozen=True):
     seen: int
 
 
-class Answers:
+class RequestDedup:
     """The tables of gateways and of their answers."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self.gateways: Table[str, Gateway] = Table("gateways", str, Gateway)
         self.answers: Table[tuple[str, int], bytes] = Table("answers", tuple[str, int], bytes)
         self._sizes: dict[str, int] = {}
-        self.on_settle: Callable[[tuple[Request, ...], Reply | RaftcoordError], None] = _nobody
+        self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _nobody
 
     def begin(self, envelope: Envelope) -> Reply | RaftcoordError | None:
         """The first answer to this very request, or why it is refused; None when it is to run.
@@ -130,14 +130,14 @@ class Answers:
         """Keep the answer to a request."""
         self._store(envelope.gateway, envelope.seq, reply)
 
-    def settle(self, requests: tuple[Request, ...], reply: Reply | RaftcoordError) -> None:
+    def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
         """Put the answer of a wait that is over where `Queued` was stored."""
         self.on_settle(requests, reply)
         for request in requests:
             if request.seq and self._stored(request):
                 self._store(request.gateway, request.seq, reply)
 
-    def forbid(self, request: Request, error: RaftcoordError) -> None:
+    def forbid(self, request: RequestId, error: RaftcoordError) -> None:
         """Let a request that has not come yet be answered with this when it comes."""
         gateway = self.gateways.get(request.gateway)
         if gateway is None or gateway.boot != request.boot or self._stored(request):
@@ -163,7 +163,7 @@ class Answers:
         for (name, _), answer in self.answers.rows.items():
             self._sizes[name] = self._sizes.get(name, 0) + len(answer)
 
-    def _stored(self, request: Request) -> bool:
+    def _stored(self, request: RequestId) -> bool:
         gateway = self.gateways.get(request.gateway)
         if gateway is None or gateway.boot != request.boot:
             return False
@@ -192,7 +192,7 @@ class Answers:
             self._ledger.set(self._sizes, gateway, stored - freed)
 
 
-def _nobody(requests: tuple[Request, ...], reply: Reply | RaftcoordError) -> None:
+def _nobody(requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
     """Is told where no keys are kept."""
 
 

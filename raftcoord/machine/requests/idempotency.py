@@ -36,11 +36,11 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
-Again = Callable[[Any, Envelope, tuple[Request, ...]], Reply]
+Again = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Makes the present answer of the first one, for another attempt beside these; raises where it is
 over."""
 
@@ -63,23 +63,23 @@ class Kept(Record, frozen=True):
     command: bytes
     answer: bytes
     ends: int
-    attempts: tuple[Request, ...]
+    attempts: tuple[RequestId, ...]
 
     def size(self) -> int:
         """Bytes it takes, about."""
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
-class Keys:
+class IdempotencyKeys:
     """The table of keys, and the indexes (identity, key) → number and attempt → number."""
 
-    def __init__(self, ledger: Ledger, deadlines: Deadlines, again: dict[type, Again]) -> None:
+    def __init__(self, ledger: Store, deadlines: Deadlines, again: dict[type, Again]) -> None:
         self._ledger = ledger
         self._deadlines = deadlines
         self._again = again
         self.table: Table[int, Kept] = Table("keys", int, Kept)
         self._numbers: dict[tuple[str, str], int] = {}
-        self._attempts: dict[Request, int] = {}
+        self._attempts: dict[RequestId, int] = {}
         self._counts: dict[str, int] = {}
         self._bytes: dict[str, int] = {}
 
@@ -164,7 +164,7 @@ class Keys:
         self._put(number, _with(kept, joined(kept.attempts, _request(envelope))), kept)
         return Replayed(encode_reply(reply))
 
-    def settle(self, requests: tuple[Request, ...], reply: Reply | RaftcoordError) -> None:
+    def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
         """These requests are not waiting any more, or were taken back."""
         for request in requests:
             number = self._attempts.get(request)
@@ -235,28 +235,28 @@ class Keys:
         self._deadlines.disarm(("key", number))
 
 
-ANYBODY = Request("", 0, 0)
+ANYBODY = RequestId("", 0, 0)
 """Stands for more attempts than are kept apart: nobody can take their grant back."""
 
 
-def joined(attempts: tuple[Request, ...], request: Request) -> tuple[Request, ...]:
+def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[RequestId, ...]:
     """These and one more."""
     if ANYBODY in attempts:
         return attempts
     return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (ANYBODY,)
 
 
-def _named(attempts: tuple[Request, ...]) -> list[Request]:
+def _named(attempts: tuple[RequestId, ...]) -> list[RequestId]:
     """Those that can be taken back."""
     return [request for request in attempts if request.seq]
 
 
-def _with(kept: Kept, attempts: tuple[Request, ...]) -> Kept:
+def _with(kept: Kept, attempts: tuple[RequestId, ...]) -> Kept:
     return Kept(kept.identity, kept.name, kept.command, kept.answer, kept.ends, attempts)
 
 
-def _request(envelope: Envelope) -> Request:
-    return Request(envelope.gateway, envelope.boot, envelope.seq)
+def _request(envelope: Envelope) -> RequestId:
+    return RequestId(envelope.gateway, envelope.boot, envelope.seq)
 
 
 def _full(reason: str, limit: int) -> LimitReached:

@@ -24,7 +24,7 @@ from raftcoord.hashring import HashRing, moved, owned
 from raftcoord.machine.rings.partitions import BUCKETS, NOBODY, Part, Parts, Sheet
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 
 class Incarnation(Record, frozen=True):
@@ -76,7 +76,7 @@ class Handoff:
             waited for.
     """
 
-    def __init__(self, ledger: Ledger, sessions: Sessions) -> None:
+    def __init__(self, ledger: Store, sessions: Sessions) -> None:
         self._ledger = ledger
         self._sessions = sessions
         self.parts: Table[tuple[str, int], Parts] = Table("parts", tuple[str, int], Parts)

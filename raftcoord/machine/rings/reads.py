@@ -31,13 +31,13 @@ from raftcoord.machine.rings.records import (
     RingView,
 )
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.store.tables import Store, Table
 
 
 class RingReads:
     """The tables of rings, members and changes, and what they say. `Rings` changes them."""
 
-    def __init__(self, ledger: Ledger, sessions: Sessions) -> None:
+    def __init__(self, ledger: Store, sessions: Sessions) -> None:
         self._ledger = ledger
         self._sessions = sessions
         self.table: Table[str, Ring] = Table("rings", str, Ring, ordered=True)

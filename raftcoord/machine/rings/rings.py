@@ -50,7 +50,7 @@ from raftcoord.machine.rings.records import (
     Settings,
 )
 from raftcoord.machine.sessions import Sessions
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 
 _encode = Encoder().encode
 
@@ -58,7 +58,7 @@ _encode = Encoder().encode
 class Rings(RingReads):
     """Rings, and their changes."""
 
-    def __init__(self, ledger: Ledger, sessions: Sessions) -> None:
+    def __init__(self, ledger: Store, sessions: Sessions) -> None:
         super().__init__(ledger, sessions)
         sessions.on_end("member", self.session_ended)
         sessions.on_end("former", self.former_ended)
@@ -209,7 +209,7 @@ class Rings(RingReads):
         if self.handoff.former_ended(name, born):
             self._ledger.emit("ring.settled", name, self.table.rows[name].version)
 
-    def begin_anew(self, leap: int) -> None:
+    def fork_cluster(self, leap: int) -> None:
         """All sessions are over, and clients may have seen versions that are not known here: keep
         the members without a session, under a version that is higher by `leap`."""
         ledger = self._ledger

@@ -1,6 +1,6 @@
 """Bugs that were met in applying, undone, and noted."""
 
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 KEPT = 100
 
@@ -22,7 +22,7 @@ class Alarm(Record, frozen=True):
 class Alarms:
     """The last hundred alarms."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Store) -> None:
         self._ledger = ledger
         self.table: Table[int, Alarm] = Table("alarms", int, Alarm)
 

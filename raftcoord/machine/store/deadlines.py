@@ -10,7 +10,7 @@ flat, where building it anew would stop a machine of a million records for half 
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 
-from raftcoord.machine.store.tables import STEP, Ledger, emptied
+from raftcoord.machine.store.tables import STEP, Store, emptied
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
@@ -22,7 +22,7 @@ MOVED_PER_PUSH = 8
 class Deadlines:
     """The deadlines of all tables."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Store) -> None:
         self._ledger = ledger
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []

@@ -188,7 +188,7 @@ Mark = tuple[int, int, int, int]
 digest, the clock. A plain tuple, for every entry makes three of them."""
 
 
-class Ledger:
+class Store:
     """Clock, counters and the notes of what the present entry changed.
 
     Attributes:

@@ -12,7 +12,7 @@ A note is no promise: an attempt that was made and not noted is made again.
 from msgspec import Struct
 
 from raftcoord.commands import CallbacksNoted, Envelope, NoteCallbacks, bounds
-from raftcoord.machine.store.tables import Ledger, Record, Table
+from raftcoord.machine.store.tables import Record, Store, Table
 
 
 class Callback(Record, frozen=True):
@@ -37,7 +37,7 @@ class CallbackView(Struct, frozen=True, gc=False):
 class Callbacks:
     """The table of callbacks that are not acknowledged."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Store) -> None:
         self._ledger = ledger
         self.table: Table[tuple[int, str], Callback] = Table("callbacks", tuple[int, str], Callback)
 

@@ -7,7 +7,7 @@ operator looks for. The lists follow from the table.
 from collections.abc import Iterator
 
 from raftcoord.commands import TransactionState
-from raftcoord.machine.store.tables import Ledger, Table
+from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Lost, Transaction
 
 LISTED: tuple[TransactionState, ...] = ("open", "committed")
@@ -17,7 +17,7 @@ class TransactionTable:
     """The table. keys: a caller's key → the transaction that it names. lost: the first id of each
     range of which not all is known → the range."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Store) -> None:
         self._ledger = ledger
         self.table: Table[int, Transaction] = Table("transactions", int, Transaction, ordered=True)
         self.lists: dict[TransactionState | None, Table[int, bool]] = {

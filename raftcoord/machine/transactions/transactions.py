@@ -45,7 +45,7 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.events import TransactionEvent
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
-from raftcoord.machine.store.tables import Ledger
+from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors as refusals
 from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.guards import Guards
@@ -70,7 +70,7 @@ class Transactions:
     """The table of transactions."""
 
     def __init__(
-        self, ledger: Ledger, deadlines: Deadlines, sessions: Sessions, guards: Guards
+        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
     ) -> None:
         self._ledger = ledger
         self._deadlines = deadlines

@@ -19,8 +19,8 @@ from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.rights import Need
 from raftcoord.server.api.client_certificates import identity_in, shown_by
 from raftcoord.server.api.event_stream import Message, Messages
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.gateway.gateway import Gateway
 
@@ -76,7 +76,7 @@ class Auth:
         self._simple = simple
 
     async def admit(
-        self, gateway: Gateway, call: Call, route: Route, count: Callable[[], None]
+        self, gateway: Gateway, call: Request, route: Route, count: Callable[[], None]
     ) -> None:
         """Find out who asks, and refuse a read that he may not do.
 
@@ -97,7 +97,7 @@ class Auth:
         else:
             count()
 
-    def check(self, gateway: Gateway, call: Call, route: Route) -> None:
+    def check(self, gateway: Gateway, call: Request, route: Route) -> None:
         """The same by the state here. Raises Unauthenticated, Forbidden."""
         access = gateway.machine.access
         if access.begun and not is_open(route):
@@ -106,7 +106,7 @@ class Auth:
             if need is not None:
                 access.require(call.caller.identity, need)
 
-    def answered(self, gateway: Gateway, call: Call, route: Route, answer: Answer) -> None:
+    def answered(self, gateway: Gateway, call: Request, route: Route, answer: Response) -> None:
         """Look again at a read that has its answer; of one that goes on, at each part of it.
 
         Raises:
@@ -123,7 +123,7 @@ class Auth:
                     answer.file.close()
                 raise
 
-    def identify(self, access: Access, call: Call) -> None:
+    def identify(self, access: Access, call: Request) -> None:
         """Find out who asks. Raises Unauthenticated."""
         headers = call.request.headers
         if HEADER not in headers:
@@ -182,7 +182,7 @@ class Auth:
             raise Unauthenticated(text, reason="unknown")
         return Caller(name)
 
-    def _without_credential(self, access: Access, call: Call) -> Caller:
+    def _without_credential(self, access: Access, call: Request) -> Caller:
         certificate = shown_by(call.request.transport)
         caller = self._certified(access, certificate)
         if caller is not None:
@@ -196,7 +196,7 @@ class Auth:
         raise Unauthenticated(text, reason="missing")
 
 
-def _needed(route: Route, call: Call) -> Need | None:
+def _needed(route: Route, call: Request) -> Need | None:
     """What a request needs that is no command of the log; None where there is a command, which
     says it, or where any identity will do."""
     kind = route.path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
@@ -215,7 +215,7 @@ def _needed(route: Route, call: Call) -> Need | None:
     return Need("read", kind, call.names[0] if call.names else _prefix(route, call))
 
 
-def _prefix(route: Route, call: Call) -> str:
+def _prefix(route: Route, call: Request) -> str:
     """What all names begin with that a list can answer; empty where that is not clear."""
     if "prefix" not in route.query:
         return ""
@@ -225,7 +225,7 @@ def _prefix(route: Route, call: Call) -> str:
         return ""  # nothing is answered
 
 
-def _watched(call: Call) -> Need:
+def _watched(call: Request) -> Need:
     try:
         kind, slash, name = call.query("prefix", "since").get("prefix", "").partition("/")
     except Malformed:

@@ -13,7 +13,7 @@ from aiohttp.web import BaseRequest
 
 from raftcoord.errors import RaftcoordError, SlowReader
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.response import Answer, WrittenResponse, opening
+from raftcoord.server.api.response import Response, WrittenResponse, opening
 
 SLOW = 15.0
 LINGER = 2.0
@@ -53,7 +53,7 @@ class Messages(Protocol):
 class EventStream(WrittenResponse):
     """The response to who reads messages. It ends with its connection."""
 
-    def __init__(self, answer: Answer, messages: Messages, revision: int) -> None:
+    def __init__(self, answer: Response, messages: Messages, revision: int) -> None:
         answer.headers += UNBUFFERED
         super().__init__(opening(answer, b"text/event-stream", revision), keep_alive=False)
         self._messages = messages

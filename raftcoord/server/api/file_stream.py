@@ -7,7 +7,7 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest
 
 from raftcoord.server.api.event_stream import SLOW
-from raftcoord.server.api.response import Answer, WrittenResponse, opening
+from raftcoord.server.api.response import Response, WrittenResponse, opening
 
 CHUNK: Final = 256 << 10
 
@@ -25,7 +25,7 @@ class Download(Protocol):
 class FileStream(WrittenResponse):
     """The response. It ends with its connection; one that ends before its length is no file."""
 
-    def __init__(self, answer: Answer, file: Download, revision: int) -> None:
+    def __init__(self, answer: Response, file: Download, revision: int) -> None:
         super().__init__(opening(answer, b"application/octet-stream", revision), keep_alive=False)
         self._file = file
 

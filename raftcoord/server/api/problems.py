@@ -11,18 +11,18 @@ from raftcoord.errors import (
     RateLimited,
     Unauthenticated,
 )
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.response import Response
 
 _TITLES: dict[str, str] = {}
 
 
 def problem(
     error: RaftcoordError, revision: int = 0, *, headers: bytes = b"", **fields: Any
-) -> Answer:
+) -> Response:
     """The answer for an error.
 
     Args:
-        revision: as in `Answer`; the error's own where it is 0.
+        revision: as in `Response`; the error's own where it is 0.
         **fields: named fields beside the error's own.
     """
     if error.blame == "state" and LOCK in f"{error.fields.get('name')} {error.detail}":
@@ -43,7 +43,7 @@ def problem(
     if isinstance(error, MethodNotAllowed):
         headers += f"Allow: {', '.join(error.fields['allowed'])}\r\n".encode()
     revision = revision or error.revision
-    return Answer(value, revision, status=error.status, headers=headers, problem=True)
+    return Response(value, revision, status=error.status, headers=headers, problem=True)
 
 
 def _of_elections(error: RaftcoordError) -> RaftcoordError:

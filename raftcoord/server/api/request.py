@@ -98,7 +98,7 @@ def _in_words(quoted: re.Match[str]) -> str:
     return " or ".join(_WORDS.get(one, one) for one in types)
 
 
-class Call:
+class Request:
     """A request and the names in its path, which stands in `path` as it was sent.
 
     wait: where its handler acquired something. caller: who asks, where he has to say it.
@@ -140,7 +140,7 @@ class Call:
         self.submission: Submission | None = None
 
     @classmethod
-    def of(cls, request: BaseRequest, method: str, target: str) -> "Call":
+    def of(cls, request: BaseRequest, method: str, target: str) -> "Request":
         """A request that nobody has looked at yet. target: path and query, as they were sent."""
         call = cls(request, [], "")
         call.method, call.target = method, target

@@ -36,7 +36,7 @@ _STATUS_LINES = {
 _NO_BODY = frozenset((204, 304))
 
 
-class Answer:
+class Response:
     """What a handler gives back.
 
     value: plain values or structs, durations in seconds.
@@ -143,7 +143,7 @@ def date() -> str:
     return _date.line()[len(b"Date: ") : -2].decode()
 
 
-def write(answer: Answer, request: BaseRequest, revision: int) -> WrittenResponse:
+def write(answer: Response, request: BaseRequest, revision: int) -> WrittenResponse:
     """The response for an answer, in the format that the request wants.
 
     Args:
@@ -159,7 +159,7 @@ def write(answer: Answer, request: BaseRequest, revision: int) -> WrittenRespons
     return WrittenResponse(head + body, keep_alive)
 
 
-def plain(answer: Answer, revision: int) -> bytes:
+def plain(answer: Response, revision: int) -> bytes:
     """The bytes of an answer to who reads JSON and keeps an HTTP/1.1 connection open."""
     kind, body = _body(answer, msgpack=False)
     return _head(answer, kind, len(body), revision, b"") + body
@@ -194,7 +194,7 @@ class Success:
         return self._template
 
 
-def opening(answer: Answer, kind: bytes, revision: int) -> bytes:
+def opening(answer: Response, kind: bytes, revision: int) -> bytes:
     """The head of an answer that ends with its connection."""
     return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%bConnection: close\r\n\r\n" % (
         _STATUS_LINES[answer.status],
@@ -205,7 +205,7 @@ def opening(answer: Answer, kind: bytes, revision: int) -> bytes:
     )
 
 
-def _head(answer: Answer, kind: bytes, size: int, revision: int, connection: bytes) -> bytes:
+def _head(answer: Response, kind: bytes, size: int, revision: int, connection: bytes) -> bytes:
     if answer.status in _NO_BODY:  # nor a length or type of one (RFC 9110 §8.6, §15.4.5)
         return b"%bRaftcoord-Revision: %d\r\n%b%b%b\r\n" % (
             _STATUS_LINES[answer.status],
@@ -225,7 +225,7 @@ def _head(answer: Answer, kind: bytes, size: int, revision: int, connection: byt
     )
 
 
-def _body(answer: Answer, *, msgpack: bool) -> tuple[bytes, bytes]:
+def _body(answer: Response, *, msgpack: bool) -> tuple[bytes, bytes]:
     if answer.status in _NO_BODY:
         return JSON, b""
     if answer.problem:

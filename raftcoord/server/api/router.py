@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from raftcoord.errors import Malformed, MethodNotAllowed, NotFound
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import Response
 
-Handler = Callable[[Any, Call], Awaitable[Answer]]
+Handler = Callable[[Any, Request], Awaitable[Response]]
 
 _CACHED_LENGTH = 256
 """Characters of a segment whose decoding is remembered: it takes a tenth of a short request."""

@@ -34,10 +34,10 @@ from raftcoord.commands.access import OPERATOR, Caller
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
-from raftcoord.server.callbacks.sender import NotDelivered, Outside
+from raftcoord.server.callbacks.sender import NotDelivered, Sender
 from raftcoord.server.callbacks.signing import sign
 from raftcoord.server.callbacks.urls import AllowList, Unfit, receiver
-from raftcoord.server.gateway.outcomes import Ended, Settled, Told
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 
 _log = logging.getLogger("raftcoord.callbacks")
 
@@ -86,10 +86,10 @@ class Leader(Protocol):
 class Log(Protocol):
     """What is needed of the gateway."""
 
-    async def submit(self, command: AnyCommand, *, caller: Caller) -> Settled:
+    async def submit(self, command: AnyCommand, *, caller: Caller) -> CommandResult:
         """What the machine answers."""
 
-    def send(self, command: AnyCommand, told: Told) -> object:
+    def send(self, command: AnyCommand, told: OnDone) -> object:
         """The same, for who wants a call instead."""
 
 
@@ -108,7 +108,7 @@ class _Plan:
         self.number = 0
 
 
-class Telling:
+class DecisionNotifier:
     """The duty of one node.
 
     Args:
@@ -122,7 +122,7 @@ class Telling:
         machine: Machine,
         node: Leader,
         log: Log,
-        outside: Outside,
+        outside: Sender,
         allowed: AllowList,
         random: Callable[[], float],
         *,
@@ -342,8 +342,8 @@ class Telling:
         if self._problems:
             self._timers["notes"] = self._loop.call_later(GATHER, self._note)
 
-        def told(ended: Ended) -> None:
-            if not isinstance(ended, Settled) and self._on:
+        def told(ended: CommandOutcome) -> None:
+            if not isinstance(ended, CommandResult) and self._on:
                 for note in notes:
                     key = (note.id, note.participant)
                     self._problem(key, self._problems.get(key, note.error))

@@ -21,7 +21,7 @@ class NotDelivered(Exception):
     """Nobody answered; the message says why."""
 
 
-class Outside(Protocol):
+class Sender(Protocol):
     """The world."""
 
     def time(self) -> float:
@@ -34,7 +34,7 @@ class Outside(Protocol):
         """Let go of connections."""
 
 
-class RealOutside:
+class HttpSender:
     """The real one: no redirects, no proxies, no cookies, and only addresses that are allowed."""
 
     def __init__(self, addresses: Addresses) -> None:

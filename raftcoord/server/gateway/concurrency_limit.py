@@ -30,7 +30,7 @@ FORGOTTEN: Final = 1.0
 """Seconds after which an earlier measurement says nothing any more."""
 
 
-class Pace:
+class ConcurrencyLimiter:
     """The pace of one kind of requests.
 
     Args:

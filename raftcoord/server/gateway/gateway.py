@@ -22,11 +22,11 @@ from raftcoord.server.gateway.in_flight import (
     Proposer,
     Submission,
 )
-from raftcoord.server.gateway.outcomes import Ended, Settled, Told, telling
-from raftcoord.server.gateway.pending_commands import Submissions
-from raftcoord.server.gateway.read_batcher import Reader, Reading
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, telling
+from raftcoord.server.gateway.pending_commands import PendingCommands
+from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
 from raftcoord.server.gateway.transaction_ages import Ages
-from raftcoord.server.gateway.waiters import Acquire, AcquireWait, AcquireWaits, DecisionWaits
+from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
 from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 
 _log = logging.getLogger("raftcoord.gateway")
@@ -74,7 +74,7 @@ class Gateway:
         patience: float = PATIENCE,
     ) -> None:
         self.machine = machine
-        self.decisions = DecisionWaits(max_waiting)
+        self.decisions = DecisionWaiters(max_waiting)
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
         self._max_watches = max_watches
@@ -93,9 +93,9 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._node = node
         most, patience = self._max_in_flight, self._patience
-        self.submissions = Submissions(node, name, boot, most, self.machine, patience)
-        self.reading = Reading(node, self._max_waiting, patience)
-        self.acquires = AcquireWaits(
+        self.submissions = PendingCommands(node, name, boot, most, self.machine, patience)
+        self.reading = ReadBatcher(node, self._max_waiting, patience)
+        self.acquires = LockWaiters(
             self.machine, self.submissions, self._max_waiting, self.reading.check, self.behind
         )
         self.watches = Watches(self.machine, self._max_watches)
@@ -132,7 +132,7 @@ class Gateway:
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
         begun: Callable[[Submission], None] | None = None,
-    ) -> Settled:
+    ) -> CommandResult:
         """What the machine answers to the command, refusals included.
 
         Args:
@@ -145,7 +145,7 @@ class Gateway:
         Raises:
             NoLeader, Overloaded, StorageFull: not executed. OutcomeUnknown: perhaps executed.
         """
-        future: asyncio.Future[Settled] = self._loop.create_future()
+        future: asyncio.Future[CommandResult] = self._loop.create_future()
         told = telling(future)
         submission = self.send(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
         if begun is not None:
@@ -155,7 +155,7 @@ class Gateway:
     def send(
         self,
         command: AnyCommand,
-        told: Told,
+        told: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -179,7 +179,7 @@ class Gateway:
         """Send a plain acquire or release with the others of this turn.
 
         Args:
-            answer: as in `Submissions.join`. It hands an acquire whose client has disconnected to
+            answer: as in `PendingCommands.join`. It hands an acquire whose client has disconnected to
                 `acquires.give_back`.
 
         Returns:
@@ -206,14 +206,14 @@ class Gateway:
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
         begun: Callable[[AcquireWait], None] | None = None,
-    ) -> Settled:
+    ) -> CommandResult:
         """What becomes of an acquire, after its wait; given back where the caller goes away.
 
         Args, Raises:
             As `submit`. begun: is given what to hand to `acquires.abandon` where the caller goes
             away after this returned.
         """
-        future: asyncio.Future[Settled] = self._loop.create_future()
+        future: asyncio.Future[CommandResult] = self._loop.create_future()
         told = telling(future)
         wait = self.send_acquire(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
         if begun is not None:
@@ -227,7 +227,7 @@ class Gateway:
     def send_acquire(
         self,
         command: Acquire,
-        told: Told,
+        told: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -288,13 +288,13 @@ class Gateway:
         if not gathered:
             return
 
-        def told(ended: Ended) -> None:
-            if isinstance(ended, Settled) and isinstance(ended.reply, KeptAlive):
+        def told(ended: CommandOutcome) -> None:
+            if isinstance(ended, CommandResult) and isinstance(ended.reply, KeptAlive):
                 left = dict(zip(ended.reply.ids, ended.reply.expires_in, strict=True))
                 for session, kept in gathered:
                     kept(left[session], ended.revision, None)
                 return
-            error = ended.reply if isinstance(ended, Settled) else ended
+            error = ended.reply if isinstance(ended, CommandResult) else ended
             assert isinstance(error, RaftcoordError)
             for _, kept in gathered:
                 kept(None, 0, error)

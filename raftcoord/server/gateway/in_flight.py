@@ -7,8 +7,14 @@ from raftcoord.commands import AnyCommand, BatchDone, EncodedPart, Part, Reply
 from raftcoord.commands.access import Caller
 from raftcoord.consensus.raft.pending import Done, Outcome
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError
-from raftcoord.server.gateway.concurrency_limit import Pace
-from raftcoord.server.gateway.outcomes import Ended, GroupSettled, Told, outcome, outcome_unknown
+from raftcoord.server.gateway.concurrency_limit import ConcurrencyLimiter
+from raftcoord.server.gateway.outcomes import (
+    CommandOutcome,
+    GroupResult,
+    OnDone,
+    outcome,
+    outcome_unknown,
+)
 from raftcoord.server.gateway.request_ids import joined_marks
 
 
@@ -44,12 +50,12 @@ class Owner(Protocol):
     """What is needed of `submissions.Submissions`, which says what these are."""
 
     proposer: Proposer
-    pace: Pace
+    pace: ConcurrencyLimiter
     prefix: str
     now: Callable[[], float]
 
     def send(self, submission: "Submission") -> None: ...
-    def end(self, submission: "Submission", ended: Ended) -> None: ...
+    def end(self, submission: "Submission", ended: CommandOutcome) -> None: ...
     def drop(self, submission: "Submission") -> None: ...
     def park(self, entry: "SentEntry") -> None: ...
     def calm(self) -> None: ...
@@ -57,7 +63,7 @@ class Owner(Protocol):
     def attempt_ended(self, entry: "SentEntry") -> None: ...
 
 
-def ignore(ended: Ended) -> None:
+def ignore(ended: CommandOutcome) -> None:
     """Ignore the outcome of a command that nobody waits for."""
 
 
@@ -95,7 +101,7 @@ class Submission:
         owner: Owner,
         seq: int,
         encoded: EncodedPart | bytes | None,
-        told: Told,
+        told: OnDone,
         priority: bool,
         gather: bool,
         until: float,
@@ -210,14 +216,14 @@ class PlainGroup(Submission):
             if place or len(own) != self.size:
                 own = own[place : place + self.size]
             self._owner.drop(self)
-            self._answer_all(GroupSettled(own, replies.first + place, unsure))
+            self._answer_all(GroupResult(own, replies.first + place, unsure))
 
-    def _answer_all(self, ended: Ended | GroupSettled) -> None:
+    def _answer_all(self, ended: CommandOutcome | GroupResult) -> None:
         commands, self.commands = self.commands, []  # which refer to this as well
         self.answer(commands, ended)
 
 
-AnswerGroup = Callable[[list[PlainCommand], Ended | GroupSettled], None]
+AnswerGroup = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
 
 
 class Member(NamedTuple):

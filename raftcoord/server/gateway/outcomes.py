@@ -9,7 +9,7 @@ from raftcoord.errors import OutcomeUnknown, Overloaded, RaftcoordError, Stale
 from raftcoord.server.gateway.concurrency_limit import RETRY_AFTER
 
 
-class Settled(NamedTuple):
+class CommandResult(NamedTuple):
     """Reply of the machine, which may be an error.
 
     Args:
@@ -22,13 +22,13 @@ class Settled(NamedTuple):
     replayed: bool = False
 
 
-Ended = Settled | RaftcoordError
+CommandOutcome = CommandResult | RaftcoordError
 """How a command ended: with a reply of the machine, or an error on the way to it."""
 
-Told = Callable[[Ended], None]
+OnDone = Callable[[CommandOutcome], None]
 
 
-class GroupSettled(NamedTuple):
+class GroupResult(NamedTuple):
     """Replies of the machine to consecutive commands of a batch.
 
     Args:
@@ -40,14 +40,14 @@ class GroupSettled(NamedTuple):
     first: int
     unsure: bool
 
-    def one(self, number: int) -> Ended:
+    def one(self, number: int) -> CommandOutcome:
         """Return the outcome of a single command."""
         return outcome(self.replies[number], self.first + number, unsure=self.unsure)
 
 
 def outcome(
     reply: Reply | RaftcoordError, revision: int, *, unsure: bool, key: str | None = None
-) -> Ended:
+) -> CommandOutcome:
     """Return the outcome that a reply of the machine stands for.
 
     Args:
@@ -59,8 +59,8 @@ def outcome(
         said = "an earlier attempt was settled and its answer is gone"
         return outcome_unknown(said, "stale", key)
     if isinstance(reply, Replayed):
-        return Settled(decode_reply(reply.answer), revision, replayed=True)
-    return Settled(reply, revision)
+        return CommandResult(decode_reply(reply.answer), revision, replayed=True)
+    return CommandResult(reply, revision)
 
 
 def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
@@ -84,14 +84,14 @@ def too_many() -> Overloaded:
     return Overloaded("too many requests wait at this node; try again", retry_after=RETRY_AFTER)
 
 
-def telling(future: asyncio.Future[Settled]) -> Told:
+def telling(future: asyncio.Future[CommandResult]) -> OnDone:
     """Return a callback that sets a future. An error of the machine is its result, any other error
     is raised there."""
 
-    def told(ended: Ended) -> None:
+    def told(ended: CommandOutcome) -> None:
         if future.done():
             return
-        if isinstance(ended, Settled):
+        if isinstance(ended, CommandResult):
             future.set_result(ended)
         else:
             future.set_exception(ended)

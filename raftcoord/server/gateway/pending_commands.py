@@ -37,7 +37,7 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.concurrency_limit import PATIENCE, Pace
+from raftcoord.server.gateway.concurrency_limit import PATIENCE, ConcurrencyLimiter
 from raftcoord.server.gateway.group_commit import GroupCommit
 from raftcoord.server.gateway.in_flight import (
     AnswerGroup,
@@ -48,7 +48,7 @@ from raftcoord.server.gateway.in_flight import (
     Submission,
     ignore,
 )
-from raftcoord.server.gateway.outcomes import Ended, Told, too_many
+from raftcoord.server.gateway.outcomes import CommandOutcome, OnDone, too_many
 from raftcoord.server.gateway.request_ids import HEADER
 
 FIRST_PAUSE = 0.005
@@ -116,7 +116,7 @@ class _Deadlines:
             self._timer = None
 
 
-class Submissions:
+class PendingCommands:
     """All commands of this node's front door that have no answer yet.
 
     Args:
@@ -144,7 +144,7 @@ class Submissions:
         self.boot = boot
         self._limit = limit
         self._machine = machine
-        self.pace = Pace(2 * limit, patience)
+        self.pace = ConcurrencyLimiter(2 * limit, patience)
         self._loop = asyncio.get_running_loop()
         self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending number
         self._begun = self._done = 0
@@ -172,7 +172,7 @@ class Submissions:
     def prepare(
         self,
         command: AnyCommand,
-        told: Told,
+        told: OnDone,
         timeout: float,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -366,7 +366,7 @@ class Submissions:
             self._low = next(iter(self._open), self._next)
         return self._low
 
-    def end(self, submission: Submission, ended: Ended) -> None:
+    def end(self, submission: Submission, ended: CommandOutcome) -> None:
         """It has an answer, or never will."""
         if not submission.over:
             told = submission.told

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError, RevisionNotReached
-from raftcoord.server.gateway.concurrency_limit import PATIENCE, RETRY_AFTER, Pace
+from raftcoord.server.gateway.concurrency_limit import PATIENCE, RETRY_AFTER, ConcurrencyLimiter
 
 _log = logging.getLogger("raftcoord.reading")
 
@@ -73,7 +73,7 @@ AnswerReads = Callable[[list[Any], int | RaftcoordError | None], None]
 
 
 class _Group:
-    """Reads of one turn that get one callback for all. See `Reading.join`."""
+    """Reads of one turn that get one callback for all. See `ReadBatcher.join`."""
 
     __slots__ = ("answer", "reads", "timer")
 
@@ -83,7 +83,7 @@ class _Group:
         self.timer = timer
 
 
-class Reading:
+class ReadBatcher:
     """All reads of this door; at most `limit` wait at once.
 
     patience: seconds that one may take at least before others are refused (`pace`).
@@ -92,7 +92,7 @@ class Reading:
     def __init__(self, reader: Reader, limit: int, patience: float = PATIENCE) -> None:
         self._reader = reader
         self._limit = limit
-        self.pace = Pace(limit, patience)
+        self.pace = ConcurrencyLimiter(limit, patience)
         self._loop = asyncio.get_running_loop()
         self._batch: _Batch | None = None
         self._group: _Group | None = None

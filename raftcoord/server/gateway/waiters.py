@@ -35,13 +35,13 @@ from raftcoord.errors import (
     StorageFull,
     Unauthenticated,
 )
-from raftcoord.machine.events import Request
+from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.gateway.early_rejection import contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
-from raftcoord.server.gateway.outcomes import Ended, Settled, Told, outcome_unknown
-from raftcoord.server.gateway.pending_commands import Submissions
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, outcome_unknown
+from raftcoord.server.gateway.pending_commands import PendingCommands
 
 CANCEL_TIMEOUT = 30.0
 """Seconds for each attempt at a cancel, and in which others are begun."""
@@ -95,9 +95,9 @@ class AcquireWait:
 
     def __init__(
         self,
-        owner: "AcquireWaits",
+        owner: "LockWaiters",
         command: Acquire,
-        told: Told,
+        told: OnDone,
         timeout: float,
         key: str | None,
         caller: Caller,
@@ -112,16 +112,20 @@ class AcquireWait:
         self.queued = False
         self.abandoned = False
         self.taken_back = False
-        self.ended: Ended | None = None
+        self.ended: CommandOutcome | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.submission: Submission = owner.submissions.prepare(
             command, self._outcome, timeout, key, caller, mark
         )
         self.seq = self.submission.seq
 
-    def _outcome(self, ended: Ended) -> None:
+    def _outcome(self, ended: CommandOutcome) -> None:
         """What became of the command itself."""
-        if isinstance(ended, Settled) and isinstance(ended.reply, Queued) and not self.abandoned:
+        if (
+            isinstance(ended, CommandResult)
+            and isinstance(ended.reply, Queued)
+            and not self.abandoned
+        ):
             self.queued = True
             self.since = self._owner.loop.time()
             self.replayed = ended.replayed
@@ -142,7 +146,7 @@ class AcquireWait:
         self._owner.finish(self, error)
 
 
-class AcquireWaits:
+class LockWaiters:
     """The acquires of this door that are not answered yet; at most `limit`.
 
     Args:
@@ -155,7 +159,7 @@ class AcquireWaits:
     def __init__(
         self,
         machine: Machine,
-        submissions: Submissions,
+        submissions: PendingCommands,
         limit: int,
         check: Callable[[Callable[[int | None], None]], None],
         behind: Callable[[], int],
@@ -175,7 +179,7 @@ class AcquireWaits:
         return len(self._waits)
 
     def mark(self, seq: int) -> str:
-        """As `Submissions.mark`, of one that waits."""
+        """As `PendingCommands.mark`, of one that waits."""
         wait = self._waits.get(seq) or self._lingering.get(seq)
         return "" if wait is None else wait.submission.mark.partition(" ")[0]
 
@@ -186,7 +190,7 @@ class AcquireWaits:
     def begin(
         self,
         command: Acquire,
-        told: Told,
+        told: OnDone,
         timeout: float,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -232,16 +236,16 @@ class AcquireWaits:
         if revision is None or error is None:
             wait.submission.propose()
         else:
-            self.finish(wait, Settled(error, revision))
+            self.finish(wait, CommandResult(error, revision))
 
-    def finish(self, wait: AcquireWait, ended: Ended) -> None:
+    def finish(self, wait: AcquireWait, ended: CommandOutcome) -> None:
         """The acquire has its answer."""
         if self._waits.pop(wait.seq, None) is None:
             return
         self.submissions.drop(wait.submission)
         if wait.timer is not None:
             wait.timer.cancel()
-        if wait.replayed and isinstance(ended, Settled):
+        if wait.replayed and isinstance(ended, CommandResult):
             ended = ended._replace(replayed=True)
         wait.ended = ended
         if wait.abandoned:
@@ -283,12 +287,12 @@ class AcquireWaits:
             self.finish(wait, OutcomeUnknown("the caller went away"))
         # Else its outcome is awaited: a cancel that overtook it would cancel nothing.
 
-    def give_back(self, acquire: SentAcquire, ended: Ended) -> None:
+    def give_back(self, acquire: SentAcquire, ended: CommandOutcome) -> None:
         """Release what an acquire got, or may have got, because nobody reads its response."""
         if _may_hold(ended):
             self.cancel(acquire)
 
-    def cancel(self, wait: SentAcquire, told: Told = lambda ended: None) -> None:
+    def cancel(self, wait: SentAcquire, told: OnDone = lambda ended: None) -> None:
         """Take an acquire back in the log."""
         command, seq = wait.command, wait.seq
         gateway, boot = self.submissions.gateway, self.submissions.boot
@@ -299,12 +303,12 @@ class AcquireWaits:
             cancel = CancelAcquire(name, owner, gateway, boot, seq, command.session, tuple(others))
         self._send(cancel, wait.caller, told, self.loop.time() + CANCEL_TIMEOUT)
 
-    def _send(self, cancel: CancelAcquire, caller: Caller, told: Told, until: float) -> None:
+    def _send(self, cancel: CancelAcquire, caller: Caller, told: OnDone, until: float) -> None:
         """Make an attempt at a cancel, and others while there is no room for it: nobody else
         would give back what its caller does not know of, for the whole wait and lease."""
 
-        def ended(ended: Ended) -> None:
-            why = ended.reply if isinstance(ended, Settled) else ended
+        def ended(ended: CommandOutcome) -> None:
+            why = ended.reply if isinstance(ended, CommandResult) else ended
             no_room = isinstance(why, Overloaded | StorageFull)
             if no_room and not self.closing and self.loop.time() + CANCEL_PAUSE < until:
                 self._send_later(cancel, caller, told, until, ended)
@@ -319,7 +323,12 @@ class AcquireWaits:
             submission.propose()
 
     def _send_later(
-        self, cancel: CancelAcquire, caller: Caller, told: Told, until: float, ended: Ended
+        self,
+        cancel: CancelAcquire,
+        caller: Caller,
+        told: OnDone,
+        until: float,
+        ended: CommandOutcome,
     ) -> None:
         if self.giving_back >= self._limit:
             told(ended)  # the wait ends by itself, the grant with its lease
@@ -337,7 +346,7 @@ class AcquireWaits:
 
     def event(
         self,
-        requests: tuple[Request, ...],
+        requests: tuple[RequestId, ...],
         reply: Reply | RaftcoordError,
         applied: Applied,
         number: int,
@@ -349,7 +358,7 @@ class AcquireWaits:
             ):
                 wait = self._waits.get(request.seq)
                 if wait is not None and not wait.taken_back:
-                    self.finish(wait, Settled(reply, applied.revision_of(number)))
+                    self.finish(wait, CommandResult(reply, applied.revision_of(number)))
 
     def look_up(self, revision: int) -> None:
         """Entries were passed over: find the waits that ended in them."""
@@ -359,11 +368,11 @@ class AcquireWaits:
             if (ended := self._found(wait, revision)) is not None:
                 self.finish(wait, ended)
 
-    def _found(self, wait: AcquireWait, revision: int) -> Ended | None:
+    def _found(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
         """How the wait ended by the machine's tables; None where it goes on."""
         command, locks = wait.command, self._machine.locks
         assert not isinstance(command, SimpleLock), "only the others are queued"
-        request = Request(self.submissions.gateway, self.submissions.boot, wait.seq)
+        request = RequestId(self.submissions.gateway, self.submissions.boot, wait.seq)
         holder = holder_of(command.session, wait.caller.identity, command.owner)
         names = _names(command)
         place = locks.queues.place(names[0], holder)
@@ -374,10 +383,10 @@ class AcquireWaits:
         if len(grants) == len(names):
             left = min(locks.grants.expires_in(grant) for _, grant in grants.values())
             tokens = {name: token for name, (token, _) in grants.items()}
-            return Settled(_granted(command, tokens, max(left - self._behind(), 0)), revision)
+            return CommandResult(_granted(command, tokens, max(left - self._behind(), 0)), revision)
         if command.session is not None and self._machine.sessions.live(command.session) is None:
             gone = SessionGone(f"session {command.session} has ended", session=command.session)
-            return Settled(gone, revision)
+            return CommandResult(gone, revision)
         said = "the wait ended in entries that this node was not shown; it holds nothing now"
         return outcome_unknown(said, "snapshot", wait.key)
 
@@ -397,9 +406,9 @@ class AcquireWaits:
         """
         wait.taken_back = True
 
-        def told(ended: Ended) -> None:
+        def told(ended: CommandOutcome) -> None:
             error: RaftcoordError
-            if isinstance(ended, Settled) and isinstance(ended.reply, AcquireCancelled):
+            if isinstance(ended, CommandResult) and isinstance(ended.reply, AcquireCancelled):
                 error = NotReady("this node stops; the wait was cancelled", reason="stopping")
             else:
                 error = outcome_unknown("this node stops", "stopping", wait.key)
@@ -420,9 +429,9 @@ def _granted(
     return Granted(command.name, tokens[command.name], command.owner, command.session, left)
 
 
-def _may_hold(ended: Ended) -> bool:
+def _may_hold(ended: CommandOutcome) -> bool:
     """Whether the acquire may have got something, or may yet."""
-    if isinstance(ended, Settled):
+    if isinstance(ended, CommandResult):
         return isinstance(ended.reply, Granted | AllGranted | Queued)
     return isinstance(ended, OutcomeUnknown)
 
@@ -431,7 +440,7 @@ def _too_many_wait() -> Overloaded:
     return Overloaded("too many wait at this node; try again", retry_after=1)
 
 
-class DecisionWaits:
+class DecisionWaiters:
     """Who waits for a transaction's decision; at most `limit`."""
 
     def __init__(self, limit: int) -> None:

@@ -22,7 +22,7 @@ from raftcoord.server.api.client_certificates import shown_by
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.response import Success, to_json
 from raftcoord.server.gateway.in_flight import AnswerGroup
-from raftcoord.server.gateway.outcomes import Ended, GroupSettled, too_many
+from raftcoord.server.gateway.outcomes import CommandOutcome, GroupResult, too_many
 from raftcoord.server.http.fast_reads import LockRead, LockReads
 from raftcoord.server.http.fast_writes import Desk, LockChange, name_in
 from raftcoord.server.http.heads import END, Heads, Place
@@ -73,7 +73,7 @@ class Hot:
         self.taken = 0
         self.loop = asyncio.get_running_loop()
         self.gateway = desk.front.gateway
-        self._told: list[tuple[list[Any], Ended | GroupSettled]] = []
+        self._told: list[tuple[list[Any], CommandOutcome | GroupResult]] = []
         self._rejected: list[tuple[LockChange, bytes]] = []
         self.reads = LockReads(self)
         self._too_many = too_many()
@@ -102,7 +102,7 @@ class Hot:
             if asked.connection.waits_for(asked):
                 asked.connection.write_answer(asked, response)
 
-    def answer_soon(self, asked: list[Any], ended: Ended | GroupSettled) -> None:
+    def answer_soon(self, asked: list[Any], ended: CommandOutcome | GroupResult) -> None:
         """Write the responses to these requests after the present turn of consensus: what that has
         for other members leaves first (9 % more cycles/s at 64 connections), and it meets no bug
         of a response."""
@@ -113,13 +113,13 @@ class Hot:
     def _answer(self) -> None:
         told, self._told = self._told, []
         for asked, ended in told:
-            if isinstance(ended, GroupSettled):
+            if isinstance(ended, GroupResult):
                 self._answer_group(asked, ended)
             else:
                 for one in asked:
                     one.connection.answer(one, ended)
 
-    def _answer_group(self, group: "list[LockChange]", ended: GroupSettled) -> None:
+    def _answer_group(self, group: "list[LockChange]", ended: GroupResult) -> None:
         # All responses are built before the first is written: a system call between two of them
         # would push this code out of the processor's caches.
         now, slow, timings = self.requests.now(), self.requests.slow, self.requests.timings
@@ -324,7 +324,7 @@ class HotConnection(RequestHandler):
         self._pass_on(data)
         self._go_on()
 
-    def answer(self, asked: LockChange, ended: Ended) -> None:
+    def answer(self, asked: LockChange, ended: CommandOutcome) -> None:
         """Write how a request ended, and go on with what came meanwhile."""
         asked.ended = ended
         if self._asked is asked:

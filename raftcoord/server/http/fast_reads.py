@@ -7,7 +7,7 @@ that turns out to be unusual before its response.
 import re
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.server.api.response import VARY, Answer, plain
+from raftcoord.server.api.response import VARY, Response, plain
 from raftcoord.server.http.fast_writes import Connection, FastPath
 from raftcoord.server.http.heads import END
 from raftcoord.server.routes import locks
@@ -73,7 +73,7 @@ class LockReads:
     def _evaluate(self, reads: list[LockRead], outcome: int | RaftcoordError | None) -> None:
         """Read the state in the call that says that it is current, and respond after the turn."""
         front = self._front
-        answers: list[tuple[LockRead, Answer | None]] = []
+        answers: list[tuple[LockRead, Response | None]] = []
         for read in reads:
             answer = None
             if isinstance(outcome, RaftcoordError):
@@ -81,13 +81,13 @@ class LockReads:
             elif outcome is not None and not front.machine.access.begun:
                 try:
                     view = locks.view(front, front.machine.locks.get(read.name))
-                    answer = Answer(view, outcome)
+                    answer = Response(view, outcome)
                 except Exception:  # noqa: BLE001  # the handler meets it too, and reports it
                     answer = None
             answers.append((read, answer))
         front.gateway.after_turn(lambda: self._respond(answers))
 
-    def _respond(self, answers: list[tuple[LockRead, Answer | None]]) -> None:
+    def _respond(self, answers: list[tuple[LockRead, Response | None]]) -> None:
         for read, answer in answers:
             if not read.connection.waits_for(read):
                 continue  # its end was or will be reported
@@ -96,7 +96,7 @@ class LockReads:
             else:
                 read.connection.write_answer(read, self._written(read, answer))
 
-    def _written(self, read: LockRead, answer: Answer) -> bytes:
+    def _written(self, read: LockRead, answer: Response) -> bytes:
         self.hot.requests.answered(locks.get_lock, answer, read)
         answer.headers += self.hot.desk.reports.header(read)
         if not answer.problem:

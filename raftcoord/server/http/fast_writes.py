@@ -9,16 +9,16 @@ from raftcoord.commands import AcquireLock
 from raftcoord.commands.access import NOBODY
 from raftcoord.errors import RaftcoordError
 from raftcoord.server.api import fields
-from raftcoord.server.api.response import Answer, plain
+from raftcoord.server.api.response import Response, plain
 from raftcoord.server.api.router import decode
-from raftcoord.server.context import Front, check_refusal, settled
+from raftcoord.server.context import AppContext, check_refusal, settled
 from raftcoord.server.gateway.in_flight import AnswerGroup, Member, PlainGroup, Submission
-from raftcoord.server.gateway.outcomes import Ended, GroupSettled
+from raftcoord.server.gateway.outcomes import CommandOutcome, GroupResult
 from raftcoord.server.gateway.waiters import AcquireWait
 from raftcoord.server.http.heads import Heads
 from raftcoord.server.http.origins import Origins
-from raftcoord.server.operations.request_log import Reports
-from raftcoord.server.operations.request_metrics import Requests
+from raftcoord.server.operations.request_log import RequestLog
+from raftcoord.server.operations.request_metrics import RequestMetrics
 from raftcoord.server.routes import locks
 
 CHANGES = {action.encode(): change for action, change in locks.CHANGES.items()}
@@ -27,25 +27,25 @@ CHANGES = {action.encode(): change for action, change in locks.CHANGES.items()}
 class Desk(Protocol):
     """What is needed of the door; it says what these are."""
 
-    front: Front
-    reports: Reports
+    front: AppContext
+    reports: RequestLog
     origins: Origins
     revision: Callable[[], int]
 
     def begun(self) -> None: ...
     def ended(self) -> None: ...
-    def failed(self, error: Exception, method: str, target: str) -> Answer: ...
+    def failed(self, error: Exception, method: str, target: str) -> Response: ...
 
 
 class FastPath(Protocol):
     """What requests need of `hot.Hot`."""
 
     desk: Desk
-    requests: Requests
+    requests: RequestMetrics
     heads: Heads
     told: AnswerGroup
 
-    def answer_soon(self, asked: list[Any], ended: Ended | GroupSettled) -> None: ...
+    def answer_soon(self, asked: list[Any], ended: CommandOutcome | GroupResult) -> None: ...
 
 
 class Connection(Protocol):
@@ -58,7 +58,7 @@ class Connection(Protocol):
     def is_idle(self) -> bool: ...
     def begin(self, asked: Any) -> None: ...
     def waits_for(self, asked: Any) -> bool: ...
-    def answer(self, asked: Any, ended: Ended) -> None: ...
+    def answer(self, asked: Any, ended: CommandOutcome) -> None: ...
     def write_answer(self, asked: Any, data: bytes) -> None: ...
     def write_success(self, asked: Any, data: bytes, time: float) -> None: ...
     def hand_over(self, asked: Any, data: bytes) -> None: ...
@@ -112,7 +112,7 @@ class LockChange:
         self.began = self.hot.requests.now()
         self.command: Any = None
         self.caller = NOBODY
-        self.ended: Ended | None = None
+        self.ended: CommandOutcome | None = None
         return self
 
     def read(self, body: bytes) -> None:
@@ -152,7 +152,7 @@ class LockChange:
         else:
             self.submission = gateway.send(self.command, told, caller=self.caller)
 
-    def answer(self, ended: Ended) -> bytes:
+    def answer(self, ended: CommandOutcome) -> bytes:
         """Return the bytes of the response to this outcome."""
         if self.group is not None:
             self.submission = Member(self.group, self.seq)
@@ -173,7 +173,7 @@ class LockChange:
         method, target, _ = self.head[0].decode().split(" ")
         return method, target
 
-    def written(self, answer: Answer) -> bytes:
+    def written(self, answer: Response) -> bytes:
         """What is written for an answer."""
         self.hot.requests.answered(self.change.handler, answer, self)
         answer.headers += self.hot.desk.reports.header(self)

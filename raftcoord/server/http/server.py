@@ -19,15 +19,15 @@ from raftcoord.server.api.auth import SIMPLE, is_open, reads
 from raftcoord.server.api.event_stream import EventStream
 from raftcoord.server.api.file_stream import FileStream
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import NO_STORE, SAFE, Answer, plain, write
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import NO_STORE, SAFE, Response, plain, write
 from raftcoord.server.api.router import Handler, Router
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.http.fast_path import HEAD_PATIENCE, Hot, HotConnection, possible
 from raftcoord.server.http.origins import Origins
 from raftcoord.server.http.stream import StreamSocket
 from raftcoord.server.operations.quotas import is_vital, network
-from raftcoord.server.operations.request_log import Reports
+from raftcoord.server.operations.request_log import RequestLog
 
 _log = logging.getLogger("raftcoord.door")
 
@@ -39,7 +39,7 @@ LINGER = 2.0
 """Seconds the rest of a body is read and dropped after its answer, so that it can be read."""
 
 
-class Door:
+class HttpApp:
     """Answers requests.
 
     Args:
@@ -52,7 +52,7 @@ class Door:
         self,
         router: Router,
         origins: Origins,
-        front: Front,
+        front: AppContext,
         revision: Callable[[], int],
         incident: Callable[[], str],
     ) -> None:
@@ -61,7 +61,7 @@ class Door:
         self.front = front
         self.revision = revision
         self._incident = incident
-        self.reports = Reports(front.gateway, front.requests, front.slow, front.held_up)
+        self.reports = RequestLog(front.gateway, front.requests, front.slow, front.held_up)
         self._active = 0
         self._idle: asyncio.Future[None] | None = None
 
@@ -90,7 +90,7 @@ class Door:
             await asyncio.wait([self._idle], timeout=seconds)
 
     async def _answer(self, request: BaseRequest) -> StreamResponse:
-        call = Call.of(request, request.method, _target(request))
+        call = Request.of(request, request.method, _target(request))
         try:
             self.origins.check(request)
         except RaftcoordError as error:
@@ -111,7 +111,7 @@ class Door:
             response.unwritten = partial(self.front.gateway.acquires.abandon, answer.wait)
         return response
 
-    async def handle(self, call: Call) -> Answer:
+    async def handle(self, call: Request) -> Response:
         """What its handler answers to a request; what goes wrong is an answer too."""
         handler, traces = None, self.front.traces
         span = None if traces is None else traces.begin(call)
@@ -121,7 +121,7 @@ class Door:
             handler, call.names = self._resolve(call)
             answer = await self._admitted(handler, call)
         except asyncio.CancelledError:  # who asked went away, and may be told of all the same
-            self._audit(handler, call, Answer(None, status=GONE))
+            self._audit(handler, call, Response(None, status=GONE))
             if span is not None:
                 span.end()
             raise
@@ -135,21 +135,21 @@ class Door:
             traces.end(span, call, route, answer)
         return answer
 
-    def _resolve(self, call: Call) -> tuple[Handler, list[str]]:
+    def _resolve(self, call: Request) -> tuple[Handler, list[str]]:
         try:
             return self._router.resolve(call.method, call.path)
         except RaftcoordError:
             self._count(call)  # who asks for what there is not asks as well
             raise
 
-    def _audit(self, handler: Handler | None, call: Call, answer: Answer) -> None:
+    def _audit(self, handler: Handler | None, call: Request, answer: Response) -> None:
         audit = self.front.audit
         if audit is not None and handler is not None:
             route = self.front.requests.routes[handler]
             read = reads(route) and not is_open(route)
             audit.answered(route, call, answer, self.reports.name, read=read)
 
-    async def _admitted(self, handler: Handler, call: Call) -> Answer:
+    async def _admitted(self, handler: Handler, call: Request) -> Response:
         """What the handler answers, where its caller may ask, and hear it."""
         front, gateway = self.front, self.front.gateway
         routes = front.requests.routes
@@ -166,7 +166,7 @@ class Door:
             front.auth.answered(gateway, call, routes[handler], answer)
         return answer
 
-    def _count(self, call: Call) -> None:
+    def _count(self, call: Request) -> None:
         """It is one request more of its caller. Raises RateLimited."""
         quotas = self.front.quotas
         if quotas is not None:
@@ -174,7 +174,7 @@ class Door:
             caller = identity or network(call.request.remote or "")
             quotas.take(caller, vital=is_vital(call.method, call.target))
 
-    def failed(self, error: Exception, method: str, target: str) -> Answer:
+    def failed(self, error: Exception, method: str, target: str) -> Response:
         """The answer where a request met an error, or a bug, which the log gets too."""
         if isinstance(error, RaftcoordError):
             # A refusal before the route's handler must not be kept for those that get behind it.
@@ -205,7 +205,7 @@ class _Connection(HotConnection):
 
     __slots__ = ("_door",)
 
-    def __init__(self, manager: Server, hot: Hot | None, door: Door, **options: Any) -> None:
+    def __init__(self, manager: Server, hot: Hot | None, door: HttpApp, **options: Any) -> None:
         super().__init__(manager, hot, **options)
         self._door = door
 
@@ -229,7 +229,7 @@ class _Connection(HotConnection):
         return self._door.last_words(Malformed(text, field="request", allowed="a whole head"), 408)
 
 
-class DoorServer(Server):
+class HttpServer(Server):
     """Makes a connection object for each connection.
 
     Args:
@@ -238,7 +238,7 @@ class DoorServer(Server):
         hot: whether plain requests for locks may go the short way (`hot`).
     """
 
-    def __init__(self, door: Door, limit: int, *, of_one: int = 0, hot: bool = True) -> None:
+    def __init__(self, door: HttpApp, limit: int, *, of_one: int = 0, hot: bool = True) -> None:
         # A handler whose caller went away is cancelled: what it acquired is given back.
         super().__init__(door, handler_cancellation=True)
         self.hot = Hot(door) if hot and possible() else None

@@ -32,15 +32,15 @@ from raftcoord.server.api import event_stream, fields
 from raftcoord.server.api.auth import HEADER
 from raftcoord.server.api.client_certificates import shown_by
 from raftcoord.server.api.event_stream import Messages
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer, date
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response, date
 from raftcoord.server.api.router import decode
-from raftcoord.server.context import Front, check_refusal, settled
+from raftcoord.server.context import AppContext, check_refusal, settled
 from raftcoord.server.gateway.in_flight import AnswerGroup, Member
-from raftcoord.server.gateway.outcomes import Ended, GroupSettled, Settled, too_many
-from raftcoord.server.http.stream_requests import Request, StandIn, StreamRequest, address_of
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, GroupResult, too_many
+from raftcoord.server.http.stream_requests import RequestFrame, StandIn, StreamRequest, address_of
 from raftcoord.server.operations.quotas import is_vital, network
-from raftcoord.server.operations.request_log import Reports
+from raftcoord.server.operations.request_log import RequestLog
 from raftcoord.server.routes import locks, sessions
 
 MAX_FRAME = 1 << 20
@@ -58,24 +58,24 @@ _LOCKS, _SESSIONS = "/v1/locks/", "/v1/sessions/"
 _KEEPALIVE = "/keepalive"
 
 
-_decode = msgspec.msgpack.Decoder(Annotated[list[Request], msgspec.Meta(min_length=1)]).decode
+_decode = msgspec.msgpack.Decoder(Annotated[list[RequestFrame], msgspec.Meta(min_length=1)]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Desk(Protocol):
     """What is needed of the door; it says what these are."""
 
-    front: Front
-    reports: Reports
+    front: AppContext
+    reports: RequestLog
     revision: Callable[[], int]
 
     def begun(self) -> None: ...
     def ended(self) -> None: ...
-    def failed(self, error: Exception, method: str, target: str) -> Answer: ...
-    async def handle(self, call: Call) -> Answer: ...
+    def failed(self, error: Exception, method: str, target: str) -> Response: ...
+    async def handle(self, call: Request) -> Response: ...
 
 
-Made = Callable[[], Answer]
+Made = Callable[[], Response]
 """Makes an answer, once it is written."""
 
 
@@ -94,7 +94,7 @@ class Stream:
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, StreamRequest] = {}
         self._told: dict[StreamRequest, Made] = {}
-        self._groups: list[tuple[list[Any], Ended | GroupSettled]] = []
+        self._groups: list[tuple[list[Any], CommandOutcome | GroupResult]] = []
         self._writes = False
         self._group_told: AnswerGroup = self._tell_group
         self._rows: list[tuple[Any, ...]] = []
@@ -123,7 +123,7 @@ class Stream:
             else:
                 self._begin(request)
 
-    def _begin(self, request: Request) -> None:
+    def _begin(self, request: RequestFrame) -> None:
         asked = self._open[request.id] = StreamRequest(request, self._requests.now())
         self._desk.begun()
         try:
@@ -133,7 +133,7 @@ class Stream:
         except Exception as error:  # noqa: BLE001  # what goes wrong is an answer too
             self._tell(asked, partial(self._failed, request, error))
 
-    def _check_room(self, request: Request) -> None:
+    def _check_room(self, request: RequestFrame) -> None:
         if len(self._open) > IN_FLIGHT:
             vital = is_vital(request.method, request.target)
             room = 2 * IN_FLIGHT if vital else IN_FLIGHT
@@ -141,7 +141,7 @@ class Stream:
                 detail = f"{room} requests of this connection have no answer yet"
                 raise LimitReached(detail, field="in_flight", limit=room)
 
-    def _send(self, asked: StreamRequest, request: Request) -> bool:
+    def _send(self, asked: StreamRequest, request: RequestFrame) -> bool:
         """Make it a command where it is one that most traffic consists of; else False."""
         target = request.target
         if request.method != "POST" or request.headers:
@@ -217,16 +217,23 @@ class Stream:
         return True
 
     def _changed(
-        self, asked: StreamRequest, change: locks.Change, command: Any, caller: Caller, ended: Ended
+        self,
+        asked: StreamRequest,
+        change: locks.Change,
+        command: Any,
+        caller: Caller,
+        ended: CommandOutcome,
     ) -> None:
-        if isinstance(ended, Settled):
+        if isinstance(ended, CommandResult):
             try:
                 check_refusal(self._desk.front, asked, command, caller, ended)
             except RaftcoordError as error:
                 ended = error
         self._settled(asked, change.answer, ended)
 
-    def _settled(self, asked: StreamRequest, shape: Callable[[Any], Any], ended: Ended) -> None:
+    def _settled(
+        self, asked: StreamRequest, shape: Callable[[Any], Any], ended: CommandOutcome
+    ) -> None:
         if isinstance(ended, RaftcoordError):
             self._tell(asked, partial(self._failed, asked.request, ended))
         else:
@@ -241,7 +248,7 @@ class Stream:
         revision: int,
         error: RaftcoordError | None,
     ) -> None:
-        ended: Ended = error or Settled(KeptAlive((left,)), revision)
+        ended: CommandOutcome = error or CommandResult(KeptAlive((left,)), revision)
         if error is None:
             access = self._desk.front.machine.access
             try:
@@ -252,10 +259,10 @@ class Stream:
                 ended = Unauthenticated("this cluster wants a credential", reason="missing")
         self._settled(asked, partial(sessions.kept_alive, self._desk.front, session), ended)
 
-    async def _handle(self, asked: StreamRequest, request: Request) -> None:
+    async def _handle(self, asked: StreamRequest, request: RequestFrame) -> None:
         """What a handler makes of it."""
         stand_in = cast(BaseRequest, StandIn(request, self._authorization, self._transport))
-        call = Call.of(stand_in, request.method, request.target)
+        call = Request.of(stand_in, request.method, request.target)
         has_name = bool(call.id)
         answer = await self._desk.handle(call)
         if has_name:
@@ -269,7 +276,7 @@ class Stream:
         asked.wait = answer.wait
         self._tell(asked, lambda: answer)
 
-    async def _follow(self, request: Request, following: Messages) -> Answer:
+    async def _follow(self, request: RequestFrame, following: Messages) -> Response:
         """Send all messages on; the answer that ends them."""
         try:
             while True:
@@ -283,14 +290,14 @@ class Stream:
         finally:
             following.close()
 
-    def _failed(self, request: Request, error: Exception) -> Answer:
+    def _failed(self, request: RequestFrame, error: Exception) -> Response:
         return self._desk.failed(error, request.method, request.target)
 
     def _cancel(self, number: int) -> None:
         asked = self._open.get(number)
         if asked is not None and not asked.cancelled:
             self._take_back(asked)
-            self._tell(asked, lambda: Answer(None, status=CANCELLED))
+            self._tell(asked, lambda: Response(None, status=CANCELLED))
             asked.cancelled = True
 
     def _take_back(self, asked: StreamRequest) -> None:
@@ -308,7 +315,7 @@ class Stream:
             self._told[asked] = made
             self._write_soon()
 
-    def _tell_group(self, group: list[Any], ended: Ended | GroupSettled) -> None:
+    def _tell_group(self, group: list[Any], ended: CommandOutcome | GroupResult) -> None:
         """Respond to plain commands after this turn of consensus."""
         self._groups.append((group, ended))
         self._write_soon()
@@ -331,7 +338,7 @@ class Stream:
                     if change is locks.ACQUIRE:
                         self._gateway.acquires.give_back(asked, _one(ended, number))
                     continue
-                if isinstance(ended, GroupSettled) and took <= slow:
+                if isinstance(ended, GroupResult) and took <= slow:
                     reply = ended.replies[number]
                     if type(reply) is change.reply:
                         with suppress(Exception):  # the way below meets the bug too, and reports it
@@ -363,7 +370,7 @@ class Stream:
         for asked in (*done, *told):
             self._over(asked)
 
-    def _row(self, number: int, answer: Answer) -> tuple[Any, ...]:
+    def _row(self, number: int, answer: Response) -> tuple[Any, ...]:
         row = (number, answer.status, answer.revision or self._desk.revision(), answer.value)
         if not answer.headers:
             return row
@@ -429,9 +436,9 @@ class Stream:
             self._over(asked)
 
 
-def _one(ended: Ended | GroupSettled, number: int) -> Ended:
+def _one(ended: CommandOutcome | GroupResult, number: int) -> CommandOutcome:
     """Return the outcome of one command of a group."""
-    return ended.one(number) if isinstance(ended, GroupSettled) else ended
+    return ended.one(number) if isinstance(ended, GroupResult) else ended
 
 
 def _head(size: int) -> bytes:

@@ -14,7 +14,7 @@ from raftcoord.server.gateway.waiters import AcquireWait
 from raftcoord.server.routes import locks
 
 
-class Request(msgspec.Struct, array_like=True, gc=False):
+class RequestFrame(msgspec.Struct, array_like=True, gc=False):
     """A request on the wire."""
 
     id: int
@@ -31,7 +31,7 @@ class StandIn:
     __slots__ = ("_data", "headers", "transport")
 
     def __init__(
-        self, request: Request, authorization: str | None, transport: asyncio.Transport
+        self, request: RequestFrame, authorization: str | None, transport: asyncio.Transport
     ) -> None:
         self.transport = transport
         self.headers = CIMultiDict(request.headers or {})
@@ -89,7 +89,7 @@ class StreamRequest:
     command: Any
     seq: int
 
-    def __init__(self, request: Request, began: float) -> None:
+    def __init__(self, request: RequestFrame, began: float) -> None:
         self.request = request
         self.began = began
         self.id = ""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from raftcoord.server.http.server import DoorServer
+from raftcoord.server.http.server import HttpServer
 
 PATIENCE: Final = 5.0
 """Seconds a caller has to agree on TLS, and to agree on its end."""
@@ -31,7 +31,7 @@ class SecureListener:
     """
 
     def __init__(
-        self, listener: socket.socket, door: DoorServer, context: Callable[[], ssl.SSLContext]
+        self, listener: socket.socket, door: HttpServer, context: Callable[[], ssl.SSLContext]
     ) -> None:
         self._listener = listener
         self._door = door

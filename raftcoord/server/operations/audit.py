@@ -36,14 +36,14 @@ from raftcoord.commands.access import (
 )
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.access.rights import needed
-from raftcoord.machine.events import Event, Request
+from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
 from raftcoord.server.addresses import normal
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.operations.audit_file import AuditFile
-from raftcoord.server.operations.request_metrics import Asked
+from raftcoord.server.operations.request_metrics import PendingRequest
 
 _LEFT_OUT: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
 _REFUSED: Final = (401, 403)
@@ -95,7 +95,7 @@ class Audit:
 
     def _waited(self, index: int, event: Event, own: int) -> None:
         """Whose wait ended in an entry of another."""
-        requests: tuple[Request, ...] = event.data.requests
+        requests: tuple[RequestId, ...] = event.data.requests
         error = getattr(event.data, "error", None)
         for request in requests:
             if (request.gateway, request.boot) == (self.gateway, self.boot) and request.seq != own:
@@ -107,7 +107,7 @@ class Audit:
                 )
 
     def withheld(
-        self, asked: Asked, command: Command, caller: Caller, error: RaftcoordError
+        self, asked: PendingRequest, command: Command, caller: Caller, error: RaftcoordError
     ) -> None:
         """A refusal was not given to its caller, who may not hear it any more."""
         self._tell(
@@ -130,7 +130,13 @@ class Audit:
         return {"request": called, "command": command} if called else {"request": command}
 
     def answered(
-        self, route: Route, call: Call, answer: Answer, name: Callable[[Call], str], *, read: bool
+        self,
+        route: Route,
+        call: Request,
+        answer: Response,
+        name: Callable[[Request], str],
+        *,
+        read: bool,
     ) -> None:
         """A request has its answer; told where no entry tells of it.
 
@@ -195,7 +201,7 @@ def _touched(command: Command, reply: Reply | RaftcoordError | None) -> list[str
     return [f"{kind}s" if number is None else f"{kind}s/{number}"]
 
 
-def _asked(route: Route, call: Call, answer: Answer) -> list[str] | None:
+def _asked(route: Route, call: Request, answer: Response) -> list[str] | None:
     """The same of a request that became no command, as far as its path says it."""
     if answer.problem and "resource" in answer.value:  # the simple protocol names it there
         return [_plain(unquote(answer.value["resource"]).removeprefix(_V1))]
@@ -207,7 +213,7 @@ def _asked(route: Route, call: Call, answer: Answer) -> list[str] | None:
     return [_plain(f"{kind}/{name.partition('.')[0] if kind == 'credentials' else name}")]
 
 
-def _shown(call: Call) -> str | None:
+def _shown(call: Request) -> str | None:
     """The public part of a credential that stands for nobody (any more), where it has the form."""
     found = _PUBLIC.fullmatch(call.request.headers.get("Authorization", ""))
     return None if found is None else found[1]
@@ -217,7 +223,7 @@ def _plain(text: str) -> str:
     return text[:_LONGEST].encode("utf-8", "replace").decode()
 
 
-def _address(call: Call) -> str | None:
+def _address(call: Request) -> str | None:
     transport = call.request.transport
     found = None if transport is None else transport.get_extra_info("peername")
     return normal(str(found[0])) if isinstance(found, tuple) else None

@@ -5,14 +5,14 @@ from collections.abc import Iterable, Iterator
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress, NodeStatus, PeerStatus
 from raftcoord.machine.store.alarms import Alarm
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.operations.members import members_of
 
 LAGGING = 1_000
 """Entries a member is behind where it is worth a word; a learner that is closer gets its vote."""
 
 
-def problems_of(front: Front) -> list[str]:
+def problems_of(front: AppContext) -> list[str]:
     """What this node has to say; nothing where all is well."""
     return problems(front.status(), front.machine.alarms) + front.worries()
 

@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from raftcoord.consensus.settings import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.operations.health import is_cut_off, problems_of
 from raftcoord.server.operations.members import members_of
 
@@ -24,7 +24,7 @@ _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
 
 
-def render(front: Front) -> bytes:
+def render(front: AppContext) -> bytes:
     """All metrics as text."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_House(front))
@@ -35,7 +35,7 @@ def render(front: Front) -> bytes:
 class _House(Collector):
     """The node's own metrics."""
 
-    def __init__(self, front: Front) -> None:
+    def __init__(self, front: AppContext) -> None:
         self._front = front
 
     def collect(self) -> Iterable[Metric]:
@@ -50,7 +50,7 @@ class _House(Collector):
         yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
 
 
-def _requests(front: Front) -> Metric:
+def _requests(front: AppContext) -> Metric:
     found = HistogramMetricFamily(
         "raftcoord_request_seconds",
         "From a request to its answer, with the time that it was to wait",
@@ -112,7 +112,7 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
     yield lag
 
 
-def _waiting(front: Front, status: NodeStatus) -> Iterator[Metric]:
+def _waiting(front: AppContext, status: NodeStatus) -> Iterator[Metric]:
     queues = _labelled("waiting", "What waits at this node, by what for", "queue")
     gateway = front.gateway
     depths = {
@@ -127,7 +127,7 @@ def _waiting(front: Front, status: NodeStatus) -> Iterator[Metric]:
     yield from _refusals(front)
 
 
-def _refusals(front: Front) -> Iterator[Metric]:
+def _refusals(front: AppContext) -> Iterator[Metric]:
     paces = {"commands": front.gateway.submissions.pace, "reads": front.gateway.reading.pace}
     taken = _labelled("taken_at_once", "Requests that are worked on at once at most", "what")
     refused = CounterMetricFamily(
@@ -146,7 +146,7 @@ def _refusals(front: Front) -> Iterator[Metric]:
 _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 
 
-def _state(front: Front) -> Iterator[Metric]:
+def _state(front: AppContext) -> Iterator[Metric]:
     """Of the replicated state: the same at all nodes that are up to date."""
     machine = front.machine
     yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
@@ -165,7 +165,7 @@ def _state(front: Front) -> Iterator[Metric]:
     yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
 
 
-def _audit(front: Front) -> Iterator[Metric]:
+def _audit(front: AppContext) -> Iterator[Metric]:
     lines = CounterMetricFamily(
         "raftcoord_audit_lines",
         "Lines for the audit log, by what became of them",

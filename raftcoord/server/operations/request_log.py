@@ -11,12 +11,12 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from raftcoord.consensus.slowness import Sparing
-from raftcoord.server.api.response import Answer
+from raftcoord.consensus.slowness import RateLimitedLogger
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.request_ids import HEADER
-from raftcoord.server.operations.request_metrics import Asked, Requests
+from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 
 _LOOKS: Final = ("/readyz",)
 """Whoever asks these wants to hear a no, as often as it is one."""
@@ -25,7 +25,7 @@ HeldUp = Callable[[float], dict[str, float]]
 """What took long at this node since then: as `consensus.slowness.Slowness.since`."""
 
 
-class Reports:
+class RequestLog:
     """The reports of one door.
 
     Args:
@@ -36,7 +36,7 @@ class Reports:
     def __init__(
         self,
         gateway: Gateway,
-        requests: Requests,
+        requests: RequestMetrics,
         slow: float = 0.0,
         held_up: HeldUp = lambda began: {},
     ) -> None:
@@ -46,15 +46,15 @@ class Reports:
         requests.unusual = self._tell
         self._held_up = held_up
         self._others = 0
-        self._late, self._failed = Sparing(), Sparing()
+        self._late, self._failed = RateLimitedLogger(), RateLimitedLogger()
 
-    def header(self, asked: Asked) -> bytes:
+    def header(self, asked: PendingRequest) -> bytes:
         """The line of an answer that says which request it answers."""
         if not asked.id and asked.submission is not None:  # nearly always, so it is short
             return self._gateway.submissions.header % asked.submission.seq
         return f"{HEADER}: {self.name(asked)}\r\n".encode()
 
-    def name(self, asked: Asked) -> str:
+    def name(self, asked: PendingRequest) -> str:
         """What a request is called."""
         if not asked.id:
             if asked.submission is not None:
@@ -64,20 +64,22 @@ class Reports:
                 asked.id = f"{self._gateway.submissions.prefix}r{self._others}"
         return asked.id
 
-    def _tell(self, handler: Handler | None, answer: Answer, asked: Asked, took: float) -> None:
+    def _tell(
+        self, handler: Handler | None, answer: Response, asked: PendingRequest, took: float
+    ) -> None:
         if answer.status >= 500:
             self._could_not(handler, answer, asked, took)
         else:
             self._took_long(answer, asked, took)
 
-    def _took_long(self, answer: Answer, asked: Asked, took: float) -> None:
+    def _took_long(self, answer: Response, asked: PendingRequest, took: float) -> None:
         waited = asked.waited + (0.0 if asked.wait is None else asked.wait.waited())
         if took - waited > self._slow and self._late.passes(self._requests.now()):
             about = self._about(answer, asked, took, waited)
             self._late.say(logging.WARNING, "slow request", about)
 
     def _could_not(
-        self, handler: Handler | None, answer: Answer, asked: Asked, took: float
+        self, handler: Handler | None, answer: Response, asked: PendingRequest, took: float
     ) -> None:
         route = self._requests.routes.get(handler) if handler is not None else None
         if route is not None and route.path in _LOOKS:
@@ -89,7 +91,9 @@ class Reports:
             about |= {key: problem[key] for key in ("type", "incident") if key in problem}
             self._failed.say(logging.WARNING, "request without success", about)
 
-    def _about(self, answer: Answer, asked: Asked, took: float, waited: float) -> dict[str, Any]:
+    def _about(
+        self, answer: Response, asked: PendingRequest, took: float, waited: float
+    ) -> dict[str, Any]:
         method, target = asked.line()
         request = {"request": self.name(asked)}
         if asked.submission is not None and asked.submission.id != asked.id:

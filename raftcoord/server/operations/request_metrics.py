@@ -7,7 +7,7 @@ from math import inf
 from typing import Any, NamedTuple, Protocol
 
 from raftcoord.consensus.timing import Timing
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
 from raftcoord.server.gateway.in_flight import Member, Submission
 from raftcoord.server.gateway.waiters import AcquireWait
@@ -21,10 +21,10 @@ class Counted(NamedTuple):
     timing: Timing
 
 
-class Asked(Protocol):
+class PendingRequest(Protocol):
     """A request, as far as the log may want to know of it.
 
-    began: by the clock of `Requests`. id: what it is called, once it is called anything.
+    began: by the clock of `RequestMetrics`. id: what it is called, once it is called anything.
     submission: its command, where it has one. wait: where it acquires something. waited: seconds
     that it was to wait otherwise.
     """
@@ -44,11 +44,11 @@ class Asked(Protocol):
         """Its method and its target."""
 
 
-Unusual = Callable[[Handler | None, Answer, Asked, float], None]
+Unusual = Callable[[Handler | None, Response, PendingRequest, float], None]
 """Is told of a request, and of how many seconds it took."""
 
 
-class Requests:
+class RequestMetrics:
     """The requests of this node's door. Every one passes here: it costs 0.75 µs of some 115, on
     a busy machine.
 
@@ -68,7 +68,7 @@ class Requests:
         self.slow = inf
         self.unusual: Unusual = lambda *_: None
 
-    def answered(self, handler: Handler | None, answer: Answer, asked: Asked) -> None:
+    def answered(self, handler: Handler | None, answer: Response, asked: PendingRequest) -> None:
         """One more has its answer."""
         status = answer.status
         took = self.now() - asked.began

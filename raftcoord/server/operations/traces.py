@@ -14,8 +14,8 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.config.keys import is_loopback
 from raftcoord.server.gateway.request_ids import TRACE, split_marks
@@ -39,7 +39,7 @@ class Traces:
         self._tracer = provider.get_tracer("raftcoord")
         self._context = TraceContextTextMapPropagator().extract
 
-    def begin(self, call: Call) -> Any:
+    def begin(self, call: Request) -> Any:
         """The span of a request; None where it belongs to no trace, or that is not recorded."""
         if TRACE not in call.request.headers:
             return None
@@ -58,7 +58,7 @@ class Traces:
         call.mark = f"{call.id} 00-{own.trace_id:032x}-{own.span_id:016x}-01"
         return span
 
-    def end(self, span: Any, call: Call, route: Route | None, answer: Answer) -> None:
+    def end(self, span: Any, call: Request, route: Route | None, answer: Response) -> None:
         """The request has its answer."""
         if route is not None:
             span.update_name(f"{route.method} {route.path}")

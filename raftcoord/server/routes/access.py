@@ -18,19 +18,18 @@ from raftcoord.commands.access import (
 )
 from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import fields, schemas
 from raftcoord.server.api.auth import Credential, new_credential
 from raftcoord.server.api.conditions import Condition
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     KEY,
     PAGES,
     READ,
-    Front,
+    AppContext,
     list_by_name,
     read,
     settled,
@@ -56,34 +55,34 @@ _ROLE = Body(_Role, {"rules": "a list of {verb, kind, prefix?}, at most 256"})
 _IDENTITY = Body(_Identity, {"roles": "a list of roles that there are, at most 64"})
 
 
-async def begin(front: Front, call: Call) -> Answer:
+async def begin(front: AppContext, call: Request) -> Response:
     """POST /v1/access:begin {identity} → {identity, credential}"""
     name = fields.name("identity", (await _plain(call, _BEGIN)).identity)
     made = new_credential()
     return await _given(front, call, name, made, BeginAccess(name, made.public, made.digest))
 
 
-async def get_access(front: Front, call: Call) -> Answer:
+async def get_access(front: AppContext, call: Request) -> Response:
     """GET /v1/access → {begun, identity, rules}: of who asks"""
     access, identity = front.machine.access, call.caller.identity
 
-    def query() -> shapes.Access:
+    def query() -> schemas.Access:
         # Where nobody is asked who he is, everybody may do what the operator may.
         rules = access.rules_of(identity if access.begun else OPERATOR)
         return {"begun": access.begun, "identity": identity or None, "rules": rules}
 
     found = await read(front, call.query(*READ), query)
-    return Answer(found.value, found.revision, headers=NO_STORE + found.headers)
+    return Response(found.value, found.revision, headers=NO_STORE + found.headers)
 
 
-async def add_credential(front: Front, call: Call) -> Answer:
+async def add_credential(front: AppContext, call: Request) -> Response:
     """POST /v1/identities/{name}/credentials → {identity, credential}"""
     await _plain(call, NOTHING)
     name, made = fields.name("name", call.names[0]), new_credential()
     return await _given(front, call, name, made, PutCredential(name, made.public, made.digest))
 
 
-async def _plain(call: Call, body: Body[Any]) -> Any:
+async def _plain(call: Request, body: Body[Any]) -> Any:
     call.query()
     if KEY in call.request.headers:
         # Its answer would be kept under the key, and a credential is kept nowhere.
@@ -92,23 +91,27 @@ async def _plain(call: Call, body: Body[Any]) -> Any:
 
 
 async def _given(
-    front: Front, call: Call, name: str, made: Credential, command: BeginAccess | PutCredential
-) -> Answer:
+    front: AppContext,
+    call: Request,
+    name: str,
+    made: Credential,
+    command: BeginAccess | PutCredential,
+) -> Response:
     """Show the credential, this once."""
     ended = await submit(front, call, command)
     if isinstance(ended.reply, RaftcoordError):
         return problem(ended.reply, ended.revision, headers=NO_STORE)
-    answer: shapes.CredentialGiven = {"identity": name, "credential": made.text}
-    return Answer(answer, ended.revision, headers=NO_STORE)
+    answer: schemas.CredentialGiven = {"identity": name, "credential": made.text}
+    return Response(answer, ended.revision, headers=NO_STORE)
 
 
-async def delete_credential(front: Front, call: Call) -> Answer:
+async def delete_credential(front: AppContext, call: Request) -> Response:
     """DELETE /v1/credentials/{id} → {name}"""
     public = _name(call).partition(".")[0]  # whoever sends all of it does not see it again
     return await _change(front, call, DeleteCredential(public))
 
 
-async def put_identity(front: Front, call: Call) -> Answer:
+async def put_identity(front: AppContext, call: Request) -> Response:
     """PUT /v1/identities/{name} {roles} → {name}"""
     name, exists = _name(call), _exists(call)
     roles = (await call.body(_IDENTITY)).roles
@@ -116,12 +119,12 @@ async def put_identity(front: Front, call: Call) -> Answer:
     return await _change(front, call, PutIdentity(name, roles, exists))
 
 
-async def delete_identity(front: Front, call: Call) -> Answer:
+async def delete_identity(front: AppContext, call: Request) -> Response:
     """DELETE /v1/identities/{name} → {name}"""
     return await _change(front, call, DeleteIdentity(_name(call)))
 
 
-async def put_role(front: Front, call: Call) -> Answer:
+async def put_role(front: AppContext, call: Request) -> Response:
     """PUT /v1/roles/{name} {rules: [{verb, kind, prefix?}]} → {name}"""
     name, exists = _name(call), _exists(call)
     rules = (await call.body(_ROLE)).rules
@@ -131,17 +134,17 @@ async def put_role(front: Front, call: Call) -> Answer:
     return await _change(front, call, PutRole(name, rules, exists))
 
 
-async def delete_role(front: Front, call: Call) -> Answer:
+async def delete_role(front: AppContext, call: Request) -> Response:
     """DELETE /v1/roles/{name} → {name}"""
     return await _change(front, call, DeleteRole(_name(call)))
 
 
-def _name(call: Call) -> str:
+def _name(call: Request) -> str:
     call.query()
     return fields.name("name", call.names[0])
 
 
-def _exists(call: Call) -> bool | None:
+def _exists(call: Request) -> bool | None:
     """Return `Condition.exists`: these have no versions, and no other tag ever matches."""
     condition = Condition.of(call.request)
     if not condition.versions or condition.versions[0] is not None:
@@ -150,15 +153,15 @@ def _exists(call: Call) -> bool | None:
     return condition.exists
 
 
-async def _change(front: Front, call: Call, command: Any) -> Answer:
+async def _change(front: AppContext, call: Request, command: Any) -> Response:
     return settled(await submit(front, call, command), _changed)
 
 
-def _changed(reply: AccessChanged) -> shapes.AccessChanged:
+def _changed(reply: AccessChanged) -> schemas.AccessChanged:
     return {"name": reply.name}
 
 
-async def list_identities(front: Front, call: Call) -> Answer:
+async def list_identities(front: AppContext, call: Request) -> Response:
     """GET /v1/identities?prefix&limit&after → {identities, next}"""
 
     def rows(*asked: Any) -> list[IdentityView]:
@@ -167,7 +170,7 @@ async def list_identities(front: Front, call: Call) -> Answer:
     return await list_by_name(front, call, "identities", rows, _identity)
 
 
-async def list_roles(front: Front, call: Call) -> Answer:
+async def list_roles(front: AppContext, call: Request) -> Response:
     """GET /v1/roles?prefix&limit&after → {roles, next}"""
 
     def rows(*asked: Any) -> list[RoleView]:
@@ -176,32 +179,32 @@ async def list_roles(front: Front, call: Call) -> Answer:
     return await list_by_name(front, call, "roles", rows, _role)
 
 
-def _identity(front: Front, found: IdentityView) -> shapes.Identity:
+def _identity(front: AppContext, found: IdentityView) -> schemas.Identity:
     roles, credentials = list(found.roles), list(found.credentials)
     return {"name": found.name, "roles": roles, "credentials": credentials}
 
 
-def _role(front: Front, found: RoleView) -> shapes.Role:
+def _role(front: AppContext, found: RoleView) -> schemas.Role:
     return {"name": found.name, "rules": list(found.rules)}
 
 
 _ONE_IDENTITY, _ONE_ROLE = "/v1/identities/{name}", "/v1/roles/{name}"
 
 ROUTES = (
-    Route("GET", "/v1/access", get_access, shapes.Access, query=READ),
-    Route("POST", "/v1/access:begin", begin, shapes.CredentialGiven, _BEGIN),
-    Route("GET", "/v1/identities", list_identities, shapes.Identities, query=PAGES),
-    Route("PUT", _ONE_IDENTITY, put_identity, shapes.AccessChanged, _IDENTITY, conditional=True),
-    Route("DELETE", _ONE_IDENTITY, delete_identity, shapes.AccessChanged),
+    Route("GET", "/v1/access", get_access, schemas.Access, query=READ),
+    Route("POST", "/v1/access:begin", begin, schemas.CredentialGiven, _BEGIN),
+    Route("GET", "/v1/identities", list_identities, schemas.Identities, query=PAGES),
+    Route("PUT", _ONE_IDENTITY, put_identity, schemas.AccessChanged, _IDENTITY, conditional=True),
+    Route("DELETE", _ONE_IDENTITY, delete_identity, schemas.AccessChanged),
     Route(
         "POST",
         "/v1/identities/{name}/credentials",
         add_credential,
-        shapes.CredentialGiven,
+        schemas.CredentialGiven,
         NOTHING,
     ),
-    Route("DELETE", "/v1/credentials/{id}", delete_credential, shapes.AccessChanged),
-    Route("GET", "/v1/roles", list_roles, shapes.Roles, query=PAGES),
-    Route("PUT", _ONE_ROLE, put_role, shapes.AccessChanged, _ROLE, conditional=True),
-    Route("DELETE", _ONE_ROLE, delete_role, shapes.AccessChanged),
+    Route("DELETE", "/v1/credentials/{id}", delete_credential, schemas.AccessChanged),
+    Route("GET", "/v1/roles", list_roles, schemas.Roles, query=PAGES),
+    Route("PUT", _ONE_ROLE, put_role, schemas.AccessChanged, _ROLE, conditional=True),
+    Route("DELETE", _ONE_ROLE, delete_role, schemas.AccessChanged),
 )

@@ -4,12 +4,11 @@ from msgspec import Struct
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.context import KEY, Front
+from raftcoord.server.context import KEY, AppContext
 from raftcoord.server.operations.health import is_cut_off, problems_of
 from raftcoord.server.operations.members import Members, members_of
 
@@ -21,11 +20,11 @@ class _Transfer(Struct, forbid_unknown_fields=True, gc=False):
 _TRANSFER = Body(_Transfer, {"to": "a member that votes; whoever is furthest where it is missing"})
 
 
-async def get_cluster(front: Front, call: Call) -> Answer:
+async def get_cluster(front: AppContext, call: Request) -> Response:
     """GET /v1/cluster → leader, members, and what is wrong, as far as this node knows"""
     call.query()
     status = front.status()
-    view: shapes.Cluster = {
+    view: schemas.Cluster = {
         "cluster": status.cluster,
         "node": status.id,
         "cut_off": is_cut_off(status),
@@ -48,7 +47,7 @@ async def get_cluster(front: Front, call: Call) -> Answer:
         ],
         "problems": problems_of(front),
     }
-    return Answer(view, status.revision, headers=NO_STORE)
+    return Response(view, status.revision, headers=NO_STORE)
 
 
 def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
@@ -61,24 +60,24 @@ def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
     return "follower" if member.voter else "learner"
 
 
-async def remove_member(front: Front, call: Call) -> Answer:
+async def remove_member(front: AppContext, call: Request) -> Response:
     """DELETE /v1/cluster/members/{id} → {id}"""
     call.query()
     members = _members(front, call, remove_member)
     name = fields.name("id", call.names[0])
-    return Answer({"id": name}, await members.remove(name))
+    return Response({"id": name}, await members.remove(name))
 
 
-async def transfer(front: Front, call: Call) -> Answer:
+async def transfer(front: AppContext, call: Request) -> Response:
     """POST /v1/cluster/transfer {to?} → {leader, term}"""
     call.query()
     body = await call.body(_TRANSFER)
     to = None if body.to is None else fields.name("to", body.to)
     status = await _members(front, call, transfer).transfer(to)
-    return Answer({"leader": status.leader, "term": status.term}, status.revision)
+    return Response({"leader": status.leader, "term": status.term}, status.revision)
 
 
-def _members(front: Front, call: Call, handler: Handler) -> Members:
+def _members(front: AppContext, call: Request, handler: Handler) -> Members:
     if KEY in call.request.headers:
         # Members are no matter of the machine, which keeps the answers under a key.
         raise Malformed(f"{KEY} is not heeded by this route", field=KEY, allowed="no such header")
@@ -94,7 +93,7 @@ def _members(front: Front, call: Call, handler: Handler) -> Members:
 
 
 ROUTES = (
-    Route("GET", "/v1/cluster", get_cluster, shapes.Cluster),
-    Route("DELETE", "/v1/cluster/members/{id}", remove_member, shapes.MemberRemoved),
-    Route("POST", "/v1/cluster/transfer", transfer, shapes.Transferred, _TRANSFER),
+    Route("GET", "/v1/cluster", get_cluster, schemas.Cluster),
+    Route("DELETE", "/v1/cluster/members/{id}", remove_member, schemas.MemberRemoved),
+    Route("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
 )

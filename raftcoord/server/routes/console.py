@@ -9,14 +9,14 @@ from typing import Final
 
 from raftcoord import __version__
 from raftcoord.errors import NotFound
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import schemas
 from raftcoord.server.api.conditions import is_known
 from raftcoord.server.api.media import accepts_html
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.console import FILES, File
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.operations.members import members_of
 
 _POLICY: Final = (
@@ -41,29 +41,29 @@ _SEE: Final = {
 }
 
 
-async def welcome(front: Front, call: Call) -> Answer:
+async def welcome(front: AppContext, call: Request) -> Response:
     """GET / → the console for a browser, {node, cluster, leader, version, see} for others"""
     call.query()
     if accepts_html(call.request):
         return _page(front, call, "console.html")
     status = front.status()
-    view: shapes.Welcome = {
+    view: schemas.Welcome = {
         "node": status.id,
         "cluster": status.cluster,
         "leader": status.leader,
         "version": __version__,
         "see": _SEE,
     }
-    return Answer(view, status.revision, headers=NO_STORE)
+    return Response(view, status.revision, headers=NO_STORE)
 
 
-async def docs(front: Front, call: Call) -> Answer:
+async def docs(front: AppContext, call: Request) -> Response:
     """GET /docs → a page that lists the API, and sends requests"""
     call.query()
     return _page(front, call, "docs.html")
 
 
-async def file(front: Front, call: Call) -> Answer:
+async def file(front: AppContext, call: Request) -> Response:
     """GET /console/{file} → a part of these pages"""
     call.query()
     found = FILES.get(call.names[0])
@@ -72,7 +72,7 @@ async def file(front: Front, call: Call) -> Answer:
     return _answer(call, found, _GUARDS)
 
 
-def _page(front: Front, call: Call, name: str) -> Answer:
+def _page(front: AppContext, call: Request, name: str) -> Response:
     """A page, which may find out whether other members answer, where this node does not."""
     members = members_of(front.status()).values()
     others = [f" {one.http}" for one in members if _ADDRESS.fullmatch(one.http)]
@@ -81,16 +81,16 @@ def _page(front: Front, call: Call, name: str) -> Answer:
     return _answer(call, FILES[name], guards)
 
 
-def _answer(call: Call, found: File, guards: bytes) -> Answer:
+def _answer(call: Request, found: File, guards: bytes) -> Response:
     # Asked for anew each time: after an upgrade the parts of a page belong together.
     headers = b"ETag: %b\r\nCache-Control: no-cache\r\n%b" % (found.tag.encode(), guards)
     if is_known(call.request, found.tag):
-        return Answer(None, status=304, headers=headers, media=found.media)
-    return Answer(found.data, headers=headers, media=found.media)
+        return Response(None, status=304, headers=headers, media=found.media)
+    return Response(found.data, headers=headers, media=found.media)
 
 
 ROUTES = (
-    Route("GET", "/", welcome, shapes.Welcome),
+    Route("GET", "/", welcome, schemas.Welcome),
     Route("GET", "/docs", docs),
     Route("GET", "/console/{file}", file),
 )

@@ -22,16 +22,15 @@ from raftcoord.commands import (
 from raftcoord.commands.elections import LOCK, candidacy
 from raftcoord.errors import Malformed
 from raftcoord.machine.locks.elections import ElectionView, TermView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     PAGES,
     READ,
-    Front,
+    AppContext,
     ago,
     left,
     list_by_name,
@@ -101,7 +100,7 @@ _REFRESH = Body(_Refresh, {**_LEADER, "ttl": _TTL})
 _PROCLAIM = Body(_Proclaim, {**_LEADER, "value": _VALUE})
 
 
-async def campaign(front: Front, call: Call) -> Answer:
+async def campaign(front: AppContext, call: Request) -> Response:
     """POST /v1/elections/{name}/campaign {owner, session?, ttl?, wait?, value?, meta?}
     → {name, token, leader, expires_in}"""
     name, body = await _asked(call, _CAMPAIGN)
@@ -118,7 +117,7 @@ async def campaign(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _elected)
 
 
-async def resign(front: Front, call: Call) -> Answer:
+async def resign(front: AppContext, call: Request) -> Response:
     """POST /v1/elections/{name}/resign {owner, token, session?} → {name, token}"""
     name, body = await _asked(call, _RESIGN)
     owner = fields.name("owner", body.owner)
@@ -126,7 +125,7 @@ async def resign(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _resigned)
 
 
-async def refresh(front: Front, call: Call) -> Answer:
+async def refresh(front: AppContext, call: Request) -> Response:
     """POST /v1/elections/{name}/refresh {owner, token, session?, ttl?}
     → {name, token, expires_in}"""
     name, body = await _asked(call, _REFRESH)
@@ -135,14 +134,14 @@ async def refresh(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _refreshed)
 
 
-async def cancel(front: Front, call: Call) -> Answer:
+async def cancel(front: AppContext, call: Request) -> Response:
     """POST /v1/elections/{name}/cancel {owner, session?} → {name, cancelled}"""
     name, body = await _asked(call, _CANCEL)
     command = CancelWait(LOCK + name, fields.name("owner", body.owner), body.session)
     return settled(await submit(front, call, command), _cancelled)
 
 
-async def depose(front: Front, call: Call) -> Answer:
+async def depose(front: AppContext, call: Request) -> Response:
     """DELETE /v1/elections/{name}?token → {name, token}"""
     asked = call.query("token")
     name = fields.name("name", call.names[0])
@@ -150,7 +149,7 @@ async def depose(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _deposed)
 
 
-async def proclaim(front: Front, call: Call) -> Answer:
+async def proclaim(front: AppContext, call: Request) -> Response:
     """POST /v1/elections/{name}/proclaim {owner, token, value, session?} → {name, token}"""
     name, body = await _asked(call, _PROCLAIM)
     owner, value = fields.name("owner", body.owner), fields.any_value("value", body.value)
@@ -158,15 +157,15 @@ async def proclaim(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _proclaimed)
 
 
-async def get_election(front: Front, call: Call) -> Answer:
+async def get_election(front: AppContext, call: Request) -> Response:
     """GET /v1/elections/{name} → {name, leader, last, value, value_token, value_ago, queue}"""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     found = await read(front, asked, lambda: _view(front, front.machine.elections.get(name)))
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def list_elections(front: Front, call: Call) -> Answer:
+async def list_elections(front: AppContext, call: Request) -> Response:
     """GET /v1/elections?prefix&limit&after → {elections, next}"""
 
     def rows(*asked: Any) -> list[ElectionView]:
@@ -175,7 +174,7 @@ async def list_elections(front: Front, call: Call) -> Answer:
     return await list_by_name(front, call, "elections", rows, _view)
 
 
-async def _asked(call: Call, shape: Body[Any]) -> tuple[str, Any]:
+async def _asked(call: Request, shape: Body[Any]) -> tuple[str, Any]:
     call.query()
     return fields.name("name", call.names[0]), await call.body(shape)
 
@@ -184,8 +183,8 @@ def _ttl(value: float | None) -> int | None:
     return None if value is None else fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
-def _elected(reply: Granted) -> shapes.Elected:
-    leader: shapes.Owner = {"owner": reply.owner}
+def _elected(reply: Granted) -> schemas.Elected:
+    leader: schemas.Owner = {"owner": reply.owner}
     if reply.session is not None:
         leader["session"] = reply.session
     return {
@@ -196,20 +195,20 @@ def _elected(reply: Granted) -> shapes.Elected:
     }
 
 
-def _resigned(reply: Released) -> shapes.Led:
+def _resigned(reply: Released) -> schemas.Led:
     return {"name": reply.name.removeprefix(LOCK), "token": reply.token}
 
 
-def _cancelled(reply: AcquireCancelled) -> shapes.Cancelled:
+def _cancelled(reply: AcquireCancelled) -> schemas.Cancelled:
     return {"name": reply.name.removeprefix(LOCK), "cancelled": reply.was == "waiting"}
 
 
-def _deposed(reply: ForceReleased) -> shapes.Deposed:
+def _deposed(reply: ForceReleased) -> schemas.Deposed:
     token = reply.tokens[0] if reply.tokens else None
     return {"name": reply.name.removeprefix(LOCK), "token": token}
 
 
-def _refreshed(reply: Refreshed) -> shapes.Refreshed:
+def _refreshed(reply: Refreshed) -> schemas.Refreshed:
     return {
         "name": reply.name.removeprefix(LOCK),
         "token": reply.token,
@@ -217,11 +216,11 @@ def _refreshed(reply: Refreshed) -> shapes.Refreshed:
     }
 
 
-def _proclaimed(reply: Proclaimed) -> shapes.Led:
+def _proclaimed(reply: Proclaimed) -> schemas.Led:
     return {"name": reply.name, "token": reply.token}
 
 
-def _view(front: Front, election: ElectionView) -> shapes.Election:
+def _view(front: AppContext, election: ElectionView) -> schemas.Election:
     said = election.value_ago
     return {
         "name": election.name,
@@ -234,8 +233,8 @@ def _view(front: Front, election: ElectionView) -> shapes.Election:
     }
 
 
-def _term(front: Front, term: TermView) -> shapes.Term:
-    view: shapes.Term = {
+def _term(front: AppContext, term: TermView) -> schemas.Term:
+    view: schemas.Term = {
         "owner": term.owner,
         "token": term.token,
         "elected_ago": ago(front, term.elected_ago),
@@ -252,12 +251,12 @@ def _term(front: Front, term: TermView) -> shapes.Term:
 
 
 ROUTES = (
-    Route("GET", "/v1/elections", list_elections, shapes.Elections, query=PAGES),
-    Route("GET", "/v1/elections/{name}", get_election, shapes.Election, query=READ),
-    Route("DELETE", "/v1/elections/{name}", depose, shapes.Deposed, query=("token",)),
-    Route("POST", "/v1/elections/{name}/campaign", campaign, shapes.Elected, _CAMPAIGN),
-    Route("POST", "/v1/elections/{name}/refresh", refresh, shapes.Refreshed, _REFRESH),
-    Route("POST", "/v1/elections/{name}/resign", resign, shapes.Led, _RESIGN),
-    Route("POST", "/v1/elections/{name}/cancel", cancel, shapes.Cancelled, _CANCEL),
-    Route("POST", "/v1/elections/{name}/proclaim", proclaim, shapes.Led, _PROCLAIM),
+    Route("GET", "/v1/elections", list_elections, schemas.Elections, query=PAGES),
+    Route("GET", "/v1/elections/{name}", get_election, schemas.Election, query=READ),
+    Route("DELETE", "/v1/elections/{name}", depose, schemas.Deposed, query=("token",)),
+    Route("POST", "/v1/elections/{name}/campaign", campaign, schemas.Elected, _CAMPAIGN),
+    Route("POST", "/v1/elections/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),
+    Route("POST", "/v1/elections/{name}/resign", resign, schemas.Led, _RESIGN),
+    Route("POST", "/v1/elections/{name}/cancel", cancel, schemas.Cancelled, _CANCEL),
+    Route("POST", "/v1/elections/{name}/proclaim", proclaim, schemas.Led, _PROCLAIM),
 )

@@ -23,16 +23,15 @@ from raftcoord.commands import (
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
 from raftcoord.server.context import (
     MAX_REVISION,
     PAGES,
     READ,
-    Front,
+    AppContext,
     left,
     list_by_name,
     read,
@@ -191,20 +190,20 @@ def _usual_ttl(value: float) -> int:
     return fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
-async def acquire(front: Front, call: Call) -> Answer:
+async def acquire(front: AppContext, call: Request) -> Response:
     """POST /v1/locks/{name}/acquire {owner, session?, ttl?, wait?, meta?, mode?, permits?, limit?,
     delay?, hold_at_least?, max_hold?, reentrant?} → {name, token, holder, expires_in, count?}"""
     command = await _command(ACQUIRE, call)
     return settled(await submit(front, call, command), ACQUIRE.answer)
 
 
-async def release(front: Front, call: Call) -> Answer:
+async def release(front: AppContext, call: Request) -> Response:
     """POST /v1/locks/{name}/release {owner, token, session?} → {name, token, count?}"""
     command = await _command(RELEASE, call)
     return settled(await submit(front, call, command), RELEASE.answer)
 
 
-async def _command(change: Change, call: Call) -> Any:
+async def _command(change: Change, call: Request) -> Any:
     call.query()
     name = fields.name("name", call.names[0])
     return change.command(name, await call.body(change.body))
@@ -252,7 +251,7 @@ def _release_command(name: str, body: _Release) -> ReleaseLock:
     return ReleaseLock(name, fields.name("owner", body.owner), body.token, body.session)
 
 
-async def refresh(front: Front, call: Call) -> Answer:
+async def refresh(front: AppContext, call: Request) -> Response:
     """POST /v1/locks/{name}/refresh {owner, token, session?, ttl?} → {name, token, expires_in}"""
     command = await _command(REFRESH, call)
     return settled(await submit(front, call, command), REFRESH.answer)
@@ -263,7 +262,7 @@ def _refresh_command(name: str, body: _Refresh) -> RefreshLock:
     return RefreshLock(name, owner, body.token, body.session, _ttl(body.ttl))
 
 
-async def cancel(front: Front, call: Call) -> Answer:
+async def cancel(front: AppContext, call: Request) -> Response:
     """POST /v1/locks/{name}/cancel {owner, session?} → {name, cancelled}"""
     call.query()
     name = fields.name("name", call.names[0])
@@ -272,7 +271,7 @@ async def cancel(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _cancelled)
 
 
-async def force_release(front: Front, call: Call) -> Answer:
+async def force_release(front: AppContext, call: Request) -> Response:
     """DELETE /v1/locks/{name}?token → {name, tokens, more}"""
     asked = call.query("token")
     name = fields.name("name", call.names[0])
@@ -280,7 +279,7 @@ async def force_release(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _forced)
 
 
-async def check(front: Front, call: Call) -> Answer:
+async def check(front: AppContext, call: Request) -> Response:
     """POST /v1/locks/{name}/check {token} → {name, token, holds, holder?}"""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
@@ -294,18 +293,18 @@ async def check(front: Front, call: Call) -> Answer:
         return answer
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def get_lock(front: Front, call: Call) -> Answer:
+async def get_lock(front: AppContext, call: Request) -> Response:
     """GET /v1/locks/{name} → {name, holders, queue}"""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     found = await read(front, asked, lambda: view(front, front.machine.locks.get(name)))
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def list_locks(front: Front, call: Call) -> Answer:
+async def list_locks(front: AppContext, call: Request) -> Response:
     """GET /v1/locks?prefix&limit&after → {locks, next}"""
 
     def rows(*asked: Any) -> list[LockView]:
@@ -318,11 +317,11 @@ def _ttl(value: float | None) -> int | None:
     return None if value is None else fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
-def _granted(reply: Granted) -> shapes.Granted:
-    holder: shapes.Owner = {"owner": reply.owner}
+def _granted(reply: Granted) -> schemas.Granted:
+    holder: schemas.Owner = {"owner": reply.owner}
     if reply.session is not None:
         holder["session"] = reply.session
-    answer: shapes.Granted = {
+    answer: schemas.Granted = {
         "name": reply.name,
         "token": reply.token,
         "holder": holder,
@@ -333,29 +332,29 @@ def _granted(reply: Granted) -> shapes.Granted:
     return answer
 
 
-def _released(reply: Released) -> shapes.Released:
-    answer: shapes.Released = {"name": reply.name, "token": reply.token}
+def _released(reply: Released) -> schemas.Released:
+    answer: schemas.Released = {"name": reply.name, "token": reply.token}
     if reply.count is not None:
         answer["count"] = reply.count
     return answer
 
 
-def _cancelled(reply: AcquireCancelled) -> shapes.Cancelled:
+def _cancelled(reply: AcquireCancelled) -> schemas.Cancelled:
     return {"name": reply.name, "cancelled": reply.was == "waiting"}
 
 
-def _forced(reply: ForceReleased) -> shapes.ForceReleased:
+def _forced(reply: ForceReleased) -> schemas.ForceReleased:
     return {"name": reply.name, "tokens": reply.tokens, "more": reply.more}
 
 
-def _refreshed(reply: Refreshed) -> shapes.Refreshed:
+def _refreshed(reply: Refreshed) -> schemas.Refreshed:
     return {"name": reply.name, "token": reply.token, "expires_in": seconds(reply.expires_in)}
 
 
-def view(front: Front, lock: LockView) -> shapes.Lock:
+def view(front: AppContext, lock: LockView) -> schemas.Lock:
     """Return what a read shows of a lock."""
     holders = [_holder(front, holder) for holder in lock.holders]
-    view: shapes.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
+    view: schemas.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
     if lock.taken is not None:
         view["taken"] = lock.taken
     if lock.limit is not None:
@@ -365,8 +364,8 @@ def view(front: Front, lock: LockView) -> shapes.Lock:
     return view
 
 
-def _holder(front: Front, holder: HolderView) -> shapes.Holder:
-    view: shapes.Holder = {
+def _holder(front: AppContext, holder: HolderView) -> schemas.Holder:
+    view: schemas.Holder = {
         "owner": holder.owner,
         "token": holder.token,
         "mode": holder.mode,
@@ -389,12 +388,12 @@ CHANGES = {"acquire": ACQUIRE, "release": RELEASE, "refresh": REFRESH}
 """Those that most traffic consists of, by the last part of their path."""
 
 ROUTES = (
-    Route("GET", "/v1/locks", list_locks, shapes.Locks, query=PAGES),
-    Route("GET", "/v1/locks/{name}", get_lock, shapes.Lock, query=READ),
-    Route("POST", "/v1/locks/{name}/acquire", acquire, shapes.Granted, _ACQUIRE),
-    Route("POST", "/v1/locks/{name}/release", release, shapes.Released, _RELEASE),
-    Route("POST", "/v1/locks/{name}/refresh", refresh, shapes.Refreshed, _REFRESH),
-    Route("POST", "/v1/locks/{name}/check", check, shapes.Checked, _CHECK, query=READ),
-    Route("POST", "/v1/locks/{name}/cancel", cancel, shapes.Cancelled, _CANCEL),
-    Route("DELETE", "/v1/locks/{name}", force_release, shapes.ForceReleased, query=("token",)),
+    Route("GET", "/v1/locks", list_locks, schemas.Locks, query=PAGES),
+    Route("GET", "/v1/locks/{name}", get_lock, schemas.Lock, query=READ),
+    Route("POST", "/v1/locks/{name}/acquire", acquire, schemas.Granted, _ACQUIRE),
+    Route("POST", "/v1/locks/{name}/release", release, schemas.Released, _RELEASE),
+    Route("POST", "/v1/locks/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),
+    Route("POST", "/v1/locks/{name}/check", check, schemas.Checked, _CHECK, query=READ),
+    Route("POST", "/v1/locks/{name}/cancel", cancel, schemas.Cancelled, _CANCEL),
+    Route("DELETE", "/v1/locks/{name}", force_release, schemas.ForceReleased, query=("token",)),
 )

@@ -13,12 +13,11 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import Front, seconds, settled, submit
+from raftcoord.server.context import AppContext, seconds, settled, submit
 from raftcoord.server.routes import locks
 
 _NAMES = f"1 to {bounds.LOCKS_AT_ONCE} different names"
@@ -51,7 +50,7 @@ _ACQUIRE = Body(_Acquire, {**locks.ALLOWED, "names": _NAMES})
 _RELEASE = Body(_Release, {**locks.ALLOWED, "tokens": _TOKENS})
 
 
-async def acquire(front: Front, call: Call) -> Answer:
+async def acquire(front: AppContext, call: Request) -> Response:
     """POST /v1/locks:acquire {names, owner, session?, ttl?, wait?, meta?, mode?, delay?,
     hold_at_least?, max_hold?} → {tokens, holder, expires_in}"""
     call.query()
@@ -74,7 +73,7 @@ async def acquire(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, command), _granted)
 
 
-async def release(front: Front, call: Call) -> Answer:
+async def release(front: AppContext, call: Request) -> Response:
     """POST /v1/locks:release {tokens, owner, session?} → {tokens}"""
     call.query()
     body = await call.body(_RELEASE)
@@ -90,18 +89,18 @@ def _check_count(field: str, count: int, different: int, allowed: str) -> None:
         raise Malformed(text, field=field, limit=bounds.LOCKS_AT_ONCE, allowed=allowed)
 
 
-def _granted(reply: AllGranted) -> shapes.AllGranted:
-    holder: shapes.Owner = {"owner": reply.owner}
+def _granted(reply: AllGranted) -> schemas.AllGranted:
+    holder: schemas.Owner = {"owner": reply.owner}
     if reply.session is not None:
         holder["session"] = reply.session
     return {"tokens": reply.tokens, "holder": holder, "expires_in": seconds(reply.expires_in)}
 
 
-def _released(reply: AllReleased) -> shapes.AllReleased:
+def _released(reply: AllReleased) -> schemas.AllReleased:
     return {"tokens": reply.tokens}
 
 
 ROUTES = (
-    Route("POST", "/v1/locks:acquire", acquire, shapes.AllGranted, _ACQUIRE),
-    Route("POST", "/v1/locks:release", release, shapes.AllReleased, _RELEASE),
+    Route("POST", "/v1/locks:acquire", acquire, schemas.AllGranted, _ACQUIRE),
+    Route("POST", "/v1/locks:release", release, schemas.AllReleased, _RELEASE),
 )

@@ -8,14 +8,13 @@ from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
 from raftcoord.commands.once import RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     READ,
-    Front,
+    AppContext,
     ago,
     authorize,
     idempotency_key,
@@ -28,7 +27,7 @@ from raftcoord.server.context import (
     still_may,
     submit,
 )
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 
 
 class _Claim(Struct, forbid_unknown_fields=True, gc=False):
@@ -47,7 +46,7 @@ _CLAIM = Body(
 )
 
 
-async def claim(front: Front, call: Call) -> Answer:
+async def claim(front: AppContext, call: Request) -> Response:
     """POST /v1/once/{name}/{slot} {owner, retention?, meta?} → {name, slot, owner, retention}"""
     call.query()
     name, slot = _names(call)
@@ -58,7 +57,7 @@ async def claim(front: Front, call: Call) -> Answer:
     return settled(await _claimed(front, call, command), _answer)
 
 
-async def _claimed(front: Front, call: Call, command: ClaimSlot) -> Settled:
+async def _claimed(front: AppContext, call: Request, command: ClaimSlot) -> CommandResult:
     """Ask the log only for a slot that is free, or for what was claimed under a key: all but one
     claim come later than the first."""
     await authorize(front, call, command)
@@ -70,11 +69,11 @@ async def _claimed(front: Front, call: Call, command: ClaimSlot) -> Settled:
     if idempotency_key(call) is None and query() is not None:
         known, revision = await front.gateway.read(query)
         if known is not None:
-            return Settled(known, revision)
+            return CommandResult(known, revision)
     return await submit(front, call, command)
 
 
-async def get_slot(front: Front, call: Call) -> Answer:
+async def get_slot(front: AppContext, call: Request) -> Response:
     """GET /v1/once/{name}/{slot} → {name, slot, claimant}"""
     asked = call.query(*READ)
     name, slot = _names(call)
@@ -85,10 +84,10 @@ async def get_slot(front: Front, call: Call) -> Answer:
         return {"name": name, "slot": slot, "claimant": claimant}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def list_slots(front: Front, call: Call) -> Answer:
+async def list_slots(front: AppContext, call: Request) -> Response:
     """GET /v1/once/{name}?limit&after → {slots, next}"""
     asked = call.query("limit", "after", *READ)
     name, size = fields.name("name", call.names[0]), page_size(asked)
@@ -102,10 +101,10 @@ async def list_slots(front: Front, call: Call) -> Answer:
         return {"slots": slots, "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def list_under(front: Front, call: Call) -> Answer:
+async def list_under(front: AppContext, call: Request) -> Response:
     """prefix&limit → {once, next}: slots of many names, for watchers who missed something."""
     asked = call.query("prefix", "limit", *READ)
     size = page_size(asked)
@@ -120,14 +119,14 @@ async def list_under(front: Front, call: Call) -> Answer:
         return {"once": slots, "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-def _names(call: Call) -> tuple[str, str]:
+def _names(call: Request) -> tuple[str, str]:
     return fields.name("name", call.names[0]), fields.name("slot", call.names[1])
 
 
-def _answer(reply: SlotClaimed) -> shapes.SlotClaimed:
+def _answer(reply: SlotClaimed) -> schemas.SlotClaimed:
     return {
         "name": reply.name,
         "slot": reply.slot,
@@ -136,8 +135,8 @@ def _answer(reply: SlotClaimed) -> shapes.SlotClaimed:
     }
 
 
-def _claimant(front: Front, slot: SlotView) -> shapes.Claimant:
-    view: shapes.Claimant = {
+def _claimant(front: AppContext, slot: SlotView) -> schemas.Claimant:
+    view: schemas.Claimant = {
         "owner": slot.owner,
         "claimed_ago": ago(front, slot.claimed_ago),
         "expires_in": left(front, slot.expires_in),
@@ -148,7 +147,7 @@ def _claimant(front: Front, slot: SlotView) -> shapes.Claimant:
 
 
 ROUTES = (
-    Route("GET", "/v1/once/{name}", list_slots, shapes.Slots, query=("limit", "after", *READ)),
-    Route("GET", "/v1/once/{name}/{slot}", get_slot, shapes.Slot, query=READ),
-    Route("POST", "/v1/once/{name}/{slot}", claim, shapes.SlotClaimed, _CLAIM),
+    Route("GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ)),
+    Route("GET", "/v1/once/{name}/{slot}", get_slot, schemas.Slot, query=READ),
+    Route("POST", "/v1/once/{name}/{slot}", claim, schemas.SlotClaimed, _CLAIM),
 )

@@ -11,14 +11,13 @@ from typing import Any, Final
 import msgspec
 
 from raftcoord import __version__
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import fields, schemas
 from raftcoord.server.api.conditions import HEADERS
 from raftcoord.server.api.media import JSON, MSGPACK
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import KEY, PAGE, Front
+from raftcoord.server.context import KEY, PAGE, AppContext
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _NUMBERS: Final = ("sessions", "transactions")
@@ -78,9 +77,9 @@ _OTHER: Final = {
 def described(*others: Route) -> tuple[Route, ...]:
     """These routes, and /openapi.json, which describes all of them."""
 
-    async def describe(front: Front, call: Call) -> Answer:
+    async def describe(front: AppContext, call: Request) -> Response:
         call.query()
-        return Answer(document(routes))
+        return Response(document(routes))
 
     routes = (*others, Route("GET", "/openapi.json", describe))
     return routes
@@ -90,8 +89,8 @@ def described(*others: Route) -> tuple[Route, ...]:
 def document(routes: tuple[Route, ...]) -> dict[str, Any]:
     """The description of the routes."""
     answers = {route.answer for route in routes if route.answer is not None}
-    named = sorted((*answers, shapes.Problem), key=lambda shape: str(shape.__name__))
-    _, schemas = msgspec.json.schema_components(named, ref_template=_REFERENCE)
+    named = sorted((*answers, schemas.Problem), key=lambda shape: str(shape.__name__))
+    _, json_schemas = msgspec.json.schema_components(named, ref_template=_REFERENCE)
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route)
@@ -104,7 +103,7 @@ def document(routes: tuple[Route, ...]) -> dict[str, Any]:
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
-        "components": {"schemas": schemas},
+        "components": {"schemas": json_schemas},
     }
 
 

@@ -7,13 +7,12 @@ from msgspec import Meta, Struct
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
 from raftcoord.machine.rings.records import Found
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.api.slices import in_slices
-from raftcoord.server.context import READ, Front, read
+from raftcoord.server.context import READ, AppContext, read
 
 LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25
@@ -46,7 +45,7 @@ _LOOKUP = Body(
 )
 
 
-async def look_up(front: Front, call: Call) -> Answer:
+async def look_up(front: AppContext, call: Request) -> Response:
     """GET /v1/rings/{name}/lookup?key&n → {members, version, state, token?, session?}"""
     asked = call.query("key", "n", *READ)
     name = fields.name("name", call.names[0])
@@ -58,10 +57,10 @@ async def look_up(front: Front, call: Call) -> Answer:
     )
     (place,) = found.value
     view = {"members": list(place.members), "version": place.version, "state": _state(place)}
-    return Answer(view | _server(place), found.revision, headers=found.headers)
+    return Response(view | _server(place), found.revision, headers=found.headers)
 
 
-async def look_up_many(front: Front, call: Call) -> Answer:
+async def look_up_many(front: AppContext, call: Request) -> Response:
     """POST /v1/rings/{name}/lookup {keys, n?} or {keys, loads, balance?}
     → {members: {key: [..]}, version, state, settled?: {key: {token, session}}}"""
     asked = call.query(*READ)
@@ -76,10 +75,10 @@ async def look_up_many(front: Front, call: Call) -> Answer:
     found = await read(front, asked, lambda: front.machine.rings.find(name, keys, body.n))
     places = [place async for place in in_slices(found.value, SLICE, _cost)]
     view = _many(dict(zip(keys, places, strict=True)))
-    return Answer(view, found.revision, headers=found.headers)
+    return Response(view, found.revision, headers=found.headers)
 
 
-async def _spread(front: Front, asked: dict[str, str], name: str, body: _Lookup) -> Answer:
+async def _spread(front: AppContext, asked: dict[str, str], name: str, body: _Lookup) -> Response:
     """Look keys up by the loads of the members: one member for each, that has room."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
     fields.number("balance", balance, 1, MAX_BALANCE)
@@ -93,27 +92,27 @@ async def _spread(front: Front, asked: dict[str, str], name: str, body: _Lookup)
         member = spread.place(key)
         members[key] = [] if member is None else [member]
     view = {"members": members, "version": version, "state": ADVICE}
-    return Answer(view, found.revision, headers=found.headers)
+    return Response(view, found.revision, headers=found.headers)
 
 
 def _cost(place: Found) -> int:
     return max(len(place.members), 1)
 
 
-def _state(place: Found) -> shapes.State:
+def _state(place: Found) -> schemas.State:
     if place.moving:
         return MOVING
     return ADVICE if place.token is None else SETTLED
 
 
-def _server(place: Found) -> shapes.Server:
+def _server(place: Found) -> schemas.Server:
     """Who may serve a key, where the ring hands over and somebody may."""
     return {} if place.token is None else {"token": place.token, "session": place.session}
 
 
-def _many(places: dict[str, Found]) -> shapes.Places:
+def _many(places: dict[str, Found]) -> schemas.Places:
     states = dict.fromkeys(map(_state, places.values()))
-    view: shapes.Places = {
+    view: schemas.Places = {
         "members": {key: list(place.members) for key, place in places.items()},
         "version": next(iter(places.values())).version,
         "state": MOVING if MOVING in states else next(iter(states)),
@@ -125,6 +124,6 @@ def _many(places: dict[str, Found]) -> shapes.Places:
 
 
 ROUTES = (
-    Route("GET", "/v1/rings/{name}/lookup", look_up, shapes.Place, query=("key", "n", *READ)),
-    Route("POST", "/v1/rings/{name}/lookup", look_up_many, shapes.Places, _LOOKUP, query=READ),
+    Route("GET", "/v1/rings/{name}/lookup", look_up, schemas.Place, query=("key", "n", *READ)),
+    Route("POST", "/v1/rings/{name}/lookup", look_up_many, schemas.Places, _LOOKUP, query=READ),
 )

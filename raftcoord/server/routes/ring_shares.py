@@ -3,20 +3,19 @@
 from collections import Counter
 
 from raftcoord.machine.rings.records import Plan
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.api.slices import in_slices
-from raftcoord.server.context import MAX_REVISION, READ, Front, read
+from raftcoord.server.context import MAX_REVISION, READ, AppContext, read
 from raftcoord.server.routes.ring_spans import SLICE
 
 AROUND = 720
 """Positions of the picture: two for each degree."""
 
 
-async def shares(front: Front, call: Call) -> Answer:
+async def shares(front: AppContext, call: Request) -> Response:
     """GET /v1/rings/{name}/shares?version → {name, version, members, around}"""
     asked = call.query("version", *READ)
     name = fields.name("name", call.names[0])
@@ -33,13 +32,15 @@ async def shares(front: Front, call: Call) -> Answer:
         seen += [owner] * (last * AROUND // size + 1 - len(seen))
     members = sorted(lengths)
     places = {member: place for place, member in enumerate(members)}
-    view: shapes.Shares = {
+    view: schemas.Shares = {
         "name": name,
         "version": whole.after,
         "members": [{"id": member, "share": lengths[member] / size} for member in members],
         "around": [places[member] for member in seen],
     }
-    return Answer(view, found.revision, headers=found.headers)
+    return Response(view, found.revision, headers=found.headers)
 
 
-ROUTES = (Route("GET", "/v1/rings/{name}/shares", shares, shapes.Shares, query=("version", *READ)),)
+ROUTES = (
+    Route("GET", "/v1/rings/{name}/shares", shares, schemas.Shares, query=("version", *READ)),
+)

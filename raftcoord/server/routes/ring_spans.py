@@ -9,13 +9,12 @@ from typing import Any
 
 from raftcoord.errors import Malformed
 from raftcoord.machine.rings.records import Owned, Plan
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.api.slices import in_slices
-from raftcoord.server.context import MAX_REVISION, PAGE, READ, Front, read
+from raftcoord.server.context import MAX_REVISION, PAGE, READ, AppContext, read
 
 SLICE = 256
 """Ranges that are reckoned before others have their turn: half a millisecond."""
@@ -23,7 +22,7 @@ OWNED, MOVED = ("token", "settled"), ("from", "to")
 """What is said of a range beside its ends; the first where the ring hands over."""
 
 
-async def member_ranges(front: Front, call: Call) -> Answer:
+async def member_ranges(front: AppContext, call: Request) -> Response:
     """GET /v1/rings/{name}/ranges?member&limit&after → {member, version, share, ranges, next}"""
     asked = call.query("member", "limit", "after", *READ)
     name, member = (
@@ -39,10 +38,10 @@ async def member_ranges(front: Front, call: Call) -> Answer:
         "version": owned.version,
         **_page(ranges, owned.digits, limit, asked, OWNED),
     }
-    return Answer(view, found.revision, headers=found.headers)
+    return Response(view, found.revision, headers=found.headers)
 
 
-async def plan(front: Front, call: Call) -> Answer:
+async def plan(front: AppContext, call: Request) -> Response:
     """GET /v1/rings/{name}/plan?from&to&limit&after → {from, to, share, ranges, next}"""
     asked = call.query("from", "to", "limit", "after", *READ)
     name = fields.name("name", call.names[0])
@@ -58,7 +57,7 @@ async def plan(front: Front, call: Call) -> Answer:
         "to": planned.after,
         **_page(ranges, planned.digits, limit, asked, MOVED),
     }
-    return Answer(view, found.revision, headers=found.headers)
+    return Response(view, found.revision, headers=found.headers)
 
 
 def _asked(asked: dict[str, str], field: str) -> str:
@@ -123,14 +122,14 @@ ROUTES = (
         "GET",
         "/v1/rings/{name}/ranges",
         member_ranges,
-        shapes.Ranges,
+        schemas.Ranges,
         query=("member", "limit", "after", *READ),
     ),
     Route(
         "GET",
         "/v1/rings/{name}/plan",
         plan,
-        shapes.Plan,
+        schemas.Plan,
         query=("from", "to", "limit", "after", *READ),
     ),
 )

@@ -25,17 +25,16 @@ from raftcoord.errors import (
     VersionConflict,
 )
 from raftcoord.machine.rings.records import MemberView, RingView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import fields, schemas
 from raftcoord.server.api.conditions import Condition, entity_tag, is_excluded, is_known
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ,
-    Front,
+    AppContext,
     authorize,
     idempotency_key,
     page,
@@ -44,7 +43,7 @@ from raftcoord.server.context import (
     settled,
     submit,
 )
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.routes import ring_lookups, ring_shares, ring_spans
 
 _Change = PutRing | JoinRing | LeaveRing | DeleteRing
@@ -96,7 +95,7 @@ _ACKNOWLEDGE = Body(
 )
 
 
-async def put_ring(front: Front, call: Call) -> Answer:
+async def put_ring(front: AppContext, call: Request) -> Response:
     """PUT /v1/rings/{name} {virtual_nodes?, replicas?, hash?, handoff?}
     → {name, version, changed}"""
     call.query()
@@ -117,7 +116,7 @@ async def put_ring(front: Front, call: Call) -> Answer:
     return _changed(await _submit(front, call, command, name, condition))
 
 
-async def delete_ring(front: Front, call: Call) -> Answer:
+async def delete_ring(front: AppContext, call: Request) -> Response:
     """DELETE /v1/rings/{name} → {name, version}"""
     call.query()
     condition = Condition.of(call.request)
@@ -125,7 +124,7 @@ async def delete_ring(front: Front, call: Call) -> Answer:
     return settled(await _submit(front, call, DeleteRing(name), name, condition), _deleted)
 
 
-async def put_member(front: Front, call: Call) -> Answer:
+async def put_member(front: AppContext, call: Request) -> Response:
     """PUT /v1/rings/{name}/members/{id} {weight?, address?, zone?, meta?, session?, state?}
     → {name, version, changed}"""
     call.query()
@@ -149,7 +148,7 @@ async def put_member(front: Front, call: Call) -> Answer:
     return _changed(await _submit(front, call, command, ring, condition))
 
 
-async def delete_member(front: Front, call: Call) -> Answer:
+async def delete_member(front: AppContext, call: Request) -> Response:
     """DELETE /v1/rings/{name}/members/{id} → {name, version, changed}"""
     call.query()
     condition = Condition.of(call.request)
@@ -161,8 +160,8 @@ async def delete_member(front: Front, call: Call) -> Answer:
 
 
 async def _submit(
-    front: Front, call: Call, command: _Change, ring: str, condition: Condition
-) -> Settled:
+    front: AppContext, call: Request, command: _Change, ring: str, condition: Condition
+) -> CommandResult:
     """Submit a change under the condition of its request (RFC 9110 §13.2.2).
 
     Raises:
@@ -182,7 +181,9 @@ async def _submit(
     return ended
 
 
-def _check(front: Front, call: Call, command: _Change, ring: str, condition: Condition) -> None:
+def _check(
+    front: AppContext, call: Request, command: _Change, ring: str, condition: Condition
+) -> None:
     """Check the conditions that no command checks.
 
     Versions only rise, so a version that the client has seen and that is not current now will not
@@ -208,7 +209,7 @@ def _check(front: Front, call: Call, command: _Change, ring: str, condition: Con
         raise PreconditionFailed(text, name=ring, version=found.version)
 
 
-async def acknowledge(front: Front, call: Call) -> Answer:
+async def acknowledge(front: AppContext, call: Request) -> Response:
     """POST /v1/rings/{name}/members/{id}/ack {version, session} → {name, version, changed}"""
     call.query()
     ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
@@ -217,7 +218,7 @@ async def acknowledge(front: Front, call: Call) -> Answer:
     return _changed(await submit(front, call, command))
 
 
-async def get_ring(front: Front, call: Call) -> Answer:
+async def get_ring(front: AppContext, call: Request) -> Response:
     """GET /v1/rings/{name}?version → the ring; ETag is its version"""
     asked = call.query("version", *READ)
     name = fields.name("name", call.names[0])
@@ -230,11 +231,11 @@ async def get_ring(front: Front, call: Call) -> Answer:
         text = f"If-Match excludes this: ring {name} is at version {ring.version}"
         return problem(PreconditionFailed(text, name=name, version=ring.version), found.revision)
     if is_known(call.request, tag):
-        return Answer(None, found.revision, status=304, headers=headers)
-    return Answer(_view(ring), found.revision, headers=headers)
+        return Response(None, found.revision, status=304, headers=headers)
+    return Response(_view(ring), found.revision, headers=headers)
 
 
-async def list_rings(front: Front, call: Call) -> Answer:
+async def list_rings(front: AppContext, call: Request) -> Response:
     """GET /v1/rings?limit&after → {rings, next}"""
     asked = call.query("limit", "after", *READ)
     size = page_size(asked)
@@ -246,27 +247,27 @@ async def list_rings(front: Front, call: Call) -> Answer:
         return {"rings": rings, "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
 def _tag(version: int) -> bytes:
     return b'ETag: "%d"\r\n' % version
 
 
-def _changed(ended: Settled) -> Answer:
+def _changed(ended: CommandResult) -> Response:
     tag = _tag(ended.reply.version) if isinstance(ended.reply, RingChanged) else b""
     return settled(ended, _change_view, tag)
 
 
-def _change_view(reply: RingChanged) -> shapes.RingChanged:
+def _change_view(reply: RingChanged) -> schemas.RingChanged:
     return {"name": reply.name, "version": reply.version, "changed": reply.changed}
 
 
-def _deleted(reply: RingDeleted) -> shapes.RingVersion:
+def _deleted(reply: RingDeleted) -> schemas.RingVersion:
     return {"name": reply.name, "version": reply.version}
 
 
-def _view(ring: RingView) -> shapes.Ring:
+def _view(ring: RingView) -> schemas.Ring:
     return {
         "name": ring.name,
         "version": ring.version,
@@ -278,8 +279,8 @@ def _view(ring: RingView) -> shapes.Ring:
     }
 
 
-def _member(member: MemberView) -> shapes.Member:
-    view: shapes.Member = {"id": member.id, "weight": member.weight, "state": member.state}
+def _member(member: MemberView) -> schemas.Member:
+    view: schemas.Member = {"id": member.id, "weight": member.weight, "state": member.state}
     if member.address is not None:
         view["address"] = member.address
     if member.zone is not None:
@@ -294,20 +295,20 @@ def _member(member: MemberView) -> shapes.Member:
 _MEMBER = "/v1/rings/{name}/members/{id}"
 
 ROUTES = (
-    Route("GET", "/v1/rings", list_rings, shapes.Rings, query=("limit", "after", *READ)),
+    Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ)),
     Route(
         "GET",
         "/v1/rings/{name}",
         get_ring,
-        shapes.Ring,
+        schemas.Ring,
         query=("version", *READ),
         conditional=True,
     ),
-    Route("PUT", "/v1/rings/{name}", put_ring, shapes.RingChanged, _PUT, conditional=True),
-    Route("DELETE", "/v1/rings/{name}", delete_ring, shapes.RingVersion, conditional=True),
-    Route("PUT", _MEMBER, put_member, shapes.RingChanged, _JOIN, conditional=True),
-    Route("DELETE", _MEMBER, delete_member, shapes.RingChanged, conditional=True),
-    Route("POST", _MEMBER + "/ack", acknowledge, shapes.RingChanged, _ACKNOWLEDGE),
+    Route("PUT", "/v1/rings/{name}", put_ring, schemas.RingChanged, _PUT, conditional=True),
+    Route("DELETE", "/v1/rings/{name}", delete_ring, schemas.RingVersion, conditional=True),
+    Route("PUT", _MEMBER, put_member, schemas.RingChanged, _JOIN, conditional=True),
+    Route("DELETE", _MEMBER, delete_member, schemas.RingChanged, conditional=True),
+    Route("POST", _MEMBER + "/ack", acknowledge, schemas.RingChanged, _ACKNOWLEDGE),
     *ring_lookups.ROUTES,
     *ring_spans.ROUTES,
     *ring_shares.ROUTES,

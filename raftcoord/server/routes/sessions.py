@@ -17,15 +17,14 @@ from raftcoord.commands import (
 from raftcoord.commands.elections import LOCK
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ,
-    Front,
+    AppContext,
     authorize,
     idempotency_key,
     left,
@@ -37,7 +36,7 @@ from raftcoord.server.context import (
     still_may,
     submit,
 )
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 
 MAX_ID = MAX_REVISION
 
@@ -56,7 +55,7 @@ NOTHING = Body(_Nothing, {})
 """The body of a request that says all in its path."""
 
 
-async def open_session(front: Front, call: Call) -> Answer:
+async def open_session(front: AppContext, call: Request) -> Response:
     """POST /v1/sessions {ttl, meta?} → {id, ttl}"""
     call.query()
     body = await call.body(_OPEN)
@@ -64,7 +63,7 @@ async def open_session(front: Front, call: Call) -> Answer:
     return settled(await submit(front, call, OpenSession(ttl, fields.meta(body.meta))), _opened)
 
 
-async def keep_alive(front: Front, call: Call) -> Answer:
+async def keep_alive(front: AppContext, call: Request) -> Response:
     """POST /v1/sessions/{id}/keepalive → {expires_in, revoked?}"""
     call.query()
     await call.body(NOTHING)
@@ -73,28 +72,28 @@ async def keep_alive(front: Front, call: Call) -> Answer:
     if idempotency_key(call) is None:
         expires_in, revision = await front.gateway.keep_alive(session)
         still_may(front, call, KeepAlive((session,)))
-        ended = Settled(KeptAlive((expires_in,)), revision)
+        ended = CommandResult(KeptAlive((expires_in,)), revision)
     else:  # not gathered with others: it is kept apart from them
         ended = await submit(front, call, KeepAlive((session,)))
     return settled(ended, partial(kept_alive, front, session))
 
 
-async def close_session(front: Front, call: Call) -> Answer:
+async def close_session(front: AppContext, call: Request) -> Response:
     """DELETE /v1/sessions/{id} → {id}"""
     call.query()
     command = CloseSession(session_id(call.names[0]))
     return settled(await submit(front, call, command), _closed)
 
 
-async def get_session(front: Front, call: Call) -> Answer:
+async def get_session(front: AppContext, call: Request) -> Response:
     """GET /v1/sessions/{id} → {id, ttl, expires_in, meta?}"""
     asked = call.query(*READ)
     session = session_id(call.names[0])
     found = await read(front, asked, lambda: _view(front, front.machine.sessions.get(session)))
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-async def list_sessions(front: Front, call: Call) -> Answer:
+async def list_sessions(front: AppContext, call: Request) -> Response:
     """GET /v1/sessions?limit&after → {sessions, next}"""
     asked = call.query("limit", "after", *READ)
     size = page_size(asked)
@@ -107,7 +106,7 @@ async def list_sessions(front: Front, call: Call) -> Answer:
         return {"sessions": [_view(front, session) for session in rows], "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
 def session_id(text: str) -> int:
@@ -126,11 +125,11 @@ def _unknown(shown: int | str) -> UnknownSession:
     return UnknownSession(f"there is no session {shown}, or it has ended", id=shown)
 
 
-def _opened(reply: SessionOpened) -> shapes.SessionOpened:
+def _opened(reply: SessionOpened) -> schemas.SessionOpened:
     return {"id": reply.id, "ttl": seconds(reply.ttl)}
 
 
-def kept_alive(front: Front, session: int, reply: KeptAlive) -> shapes.KeptAlive:
+def kept_alive(front: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
     """The answer to a keepalive. Raises UnknownSession where the session is gone."""
     (expires_in,) = reply.expires_in
     if expires_in is None:
@@ -141,9 +140,9 @@ def kept_alive(front: Front, session: int, reply: KeptAlive) -> shapes.KeptAlive
     return {"expires_in": seconds(expires_in), "revoked": [_revoked(one) for one in revoked]}
 
 
-def _revoked(grant: Revoked) -> shapes.Revoked:
+def _revoked(grant: Revoked) -> schemas.Revoked:
     kind = "elections" if grant.name.startswith(LOCK) else "locks"
-    shown: shapes.Revoked = {
+    shown: schemas.Revoked = {
         "kind": kind,
         "name": grant.name.removeprefix(LOCK),
         "token": grant.token,
@@ -153,12 +152,12 @@ def _revoked(grant: Revoked) -> shapes.Revoked:
     return shown
 
 
-def _closed(reply: SessionClosed) -> shapes.SessionClosed:
+def _closed(reply: SessionClosed) -> schemas.SessionClosed:
     return {"id": reply.id}
 
 
-def _view(front: Front, session: Session) -> shapes.Session:
-    view: shapes.Session = {
+def _view(front: AppContext, session: Session) -> schemas.Session:
+    view: schemas.Session = {
         "id": session.id,
         "ttl": seconds(session.ttl),
         "expires_in": left(front, front.machine.sessions.expires_in(session)),
@@ -169,9 +168,9 @@ def _view(front: Front, session: Session) -> shapes.Session:
 
 
 ROUTES = (
-    Route("POST", "/v1/sessions", open_session, shapes.SessionOpened, _OPEN),
-    Route("GET", "/v1/sessions", list_sessions, shapes.Sessions, query=("limit", "after", *READ)),
-    Route("GET", "/v1/sessions/{id}", get_session, shapes.Session, query=READ),
-    Route("DELETE", "/v1/sessions/{id}", close_session, shapes.SessionClosed),
-    Route("POST", "/v1/sessions/{id}/keepalive", keep_alive, shapes.KeptAlive, NOTHING),
+    Route("POST", "/v1/sessions", open_session, schemas.SessionOpened, _OPEN),
+    Route("GET", "/v1/sessions", list_sessions, schemas.Sessions, query=("limit", "after", *READ)),
+    Route("GET", "/v1/sessions/{id}", get_session, schemas.Session, query=READ),
+    Route("DELETE", "/v1/sessions/{id}", close_session, schemas.SessionClosed),
+    Route("POST", "/v1/sessions/{id}/keepalive", keep_alive, schemas.KeptAlive, NOTHING),
 )

@@ -19,15 +19,14 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
+from raftcoord.server.api import fields, schemas
 from raftcoord.server.api.media import media_type
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.request import Body, Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import Front, replayed, seconds, submit
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.context import AppContext, replayed, seconds, submit
+from raftcoord.server.gateway.outcomes import CommandResult
 
 ROLLBACK = "0"
 _FORM = "application/x-www-form-urlencoded"
@@ -48,7 +47,7 @@ _TRANSACTION = Body(
 )
 
 
-async def lock(front: Front, call: Call) -> Answer:
+async def lock(front: AppContext, call: Request) -> Response:
     """GET /lock?key=K&expire=E&value=V: E > 0 takes the lock, 0 with the same V frees it"""
     resource = "/v1/locks"
     try:
@@ -66,7 +65,7 @@ async def lock(front: Front, call: Call) -> Answer:
     return _lock_answer(key, ended, resource)
 
 
-def _lock_answer(key: str, ended: Settled, resource: str) -> Answer:
+def _lock_answer(key: str, ended: CommandResult, resource: str) -> Response:
     reply, headers = ended.reply, NO_STORE + replayed(ended)
     if isinstance(reply, RaftcoordError):
         return problem(reply, ended.revision, headers=headers, resource=resource)
@@ -75,10 +74,10 @@ def _lock_answer(key: str, ended: Settled, resource: str) -> Answer:
         answer["state"] = "locked"
         answer["token"] = reply.token
         answer["expires_in"] = seconds(reply.expires_in)
-    return Answer(answer, ended.revision, headers=headers)
+    return Response(answer, ended.revision, headers=headers)
 
 
-async def transaction(front: Front, call: Call) -> Answer:
+async def transaction(front: AppContext, call: Request) -> Response:
     """POST /transaction {key, expire, value, prepared?}: prepare, commit or roll back"""
     try:
         call.query()
@@ -97,7 +96,7 @@ async def transaction(front: Front, call: Call) -> Answer:
         "transaction": reply.transaction,
         "resource": _resource(reply.transaction),
     }
-    return Answer(answer, ended.revision, headers=headers)
+    return Response(answer, ended.revision, headers=headers)
 
 
 def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollback:
@@ -126,7 +125,7 @@ def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollbac
     return SimplePrepare(key, expire, value)
 
 
-async def _body(call: Call) -> _Transaction:
+async def _body(call: Request) -> _Transaction:
     if media_type(call.request.headers.get("Content-Type")) != _FORM:
         return await call.body(_TRANSACTION)
     data = await call.read()
@@ -173,6 +172,6 @@ def _resource(number: int | None) -> str:
 
 ROUTES = (
     # Not as a HEAD: this GET changes something.
-    Route("GET", "/lock", lock, shapes.SimpleLock, query=("key", "expire", "value"), head=False),
-    Route("POST", "/transaction", transaction, shapes.SimpleTransaction, _TRANSACTION),
+    Route("GET", "/lock", lock, schemas.SimpleLock, query=("key", "expire", "value"), head=False),
+    Route("POST", "/transaction", transaction, schemas.SimpleTransaction, _TRANSACTION),
 )

@@ -1,13 +1,13 @@
 """/v1/snapshot: a backup of everything."""
 
 from raftcoord.errors import NotReady
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 
 
-async def get_snapshot(front: Front, call: Call) -> Answer:
+async def get_snapshot(front: AppContext, call: Request) -> Response:
     """GET /v1/snapshot → the state as one checked file, with all that was acknowledged before"""
     call.query()
     if front.snapshot is None:
@@ -19,7 +19,7 @@ async def get_snapshot(front: Front, call: Call) -> Answer:
         b"Content-Length: %d\r\nContent-Disposition: attachment; filename=raftcoord-%d.snap\r\n"
         % (marker.size, file.revision)
     )
-    return Answer(None, file.revision, headers=NO_STORE + headers, file=file)
+    return Response(None, file.revision, headers=NO_STORE + headers, file=file)
 
 
 ROUTES = (Route("GET", "/v1/snapshot", get_snapshot),)

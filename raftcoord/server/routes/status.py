@@ -2,29 +2,29 @@
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api import schemas
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 from raftcoord.server.operations.health import is_cut_off
 
 
-async def get_status(front: Front, call: Call) -> Answer:
+async def get_status(front: AppContext, call: Request) -> Response:
     """GET /v1/status → node, role, leader, term, revision, peers with their lag, feature levels,
     alarms, clusters that this one was restored from"""
     call.query()
     status = front.status()
-    return Answer(_view(front, status), status.revision, headers=NO_STORE)
+    return Response(_view(front, status), status.revision, headers=NO_STORE)
 
 
-async def live(front: Front, call: Call) -> Answer:
+async def live(front: AppContext, call: Request) -> Response:
     """GET /livez → this process answers"""
     call.query()
-    return Answer({"status": "live"}, headers=NO_STORE)
+    return Response({"status": "live"}, headers=NO_STORE)
 
 
-async def ready(front: Front, call: Call) -> Answer:
+async def ready(front: AppContext, call: Request) -> Response:
     """GET /readyz → this node knows its leader and has what that had committed"""
     call.query()
     status = front.status()
@@ -33,10 +33,10 @@ async def ready(front: Front, call: Call) -> Answer:
             f"{status.id} is {status.role}, leader {status.leader or 'unknown'}",
             reason="no-leader" if status.leader is None else "catching-up",
         )
-    return Answer({"status": "ready"}, status.revision, headers=NO_STORE)
+    return Response({"status": "ready"}, status.revision, headers=NO_STORE)
 
 
-def _view(front: Front, status: NodeStatus) -> shapes.Status:
+def _view(front: AppContext, status: NodeStatus) -> schemas.Status:
     return {
         "node": status.id,
         "cluster": status.cluster,
@@ -66,12 +66,12 @@ def _view(front: Front, status: NodeStatus) -> shapes.Status:
     }
 
 
-def _open(front: Front, what: str) -> str:
+def _open(front: AppContext, what: str) -> str:
     """What failed; not which one it was, where not everybody may know: nobody is asked here."""
     return what.partition(" ")[0] if front.machine.access.begun else what
 
 
-def _peer(peer: PeerStatus) -> shapes.Peer:
+def _peer(peer: PeerStatus) -> schemas.Peer:
     return {
         "connected": peer.connected,
         "voter": peer.voter,
@@ -84,7 +84,7 @@ def _peer(peer: PeerStatus) -> shapes.Peer:
 
 
 ROUTES = (
-    Route("GET", "/v1/status", get_status, shapes.Status),
-    Route("GET", "/livez", live, shapes.Alive),
-    Route("GET", "/readyz", ready, shapes.Alive),
+    Route("GET", "/v1/status", get_status, schemas.Status),
+    Route("GET", "/livez", live, schemas.Alive),
+    Route("GET", "/readyz", ready, schemas.Alive),
 )

@@ -3,13 +3,13 @@
 from aiohttp.web import WebSocketResponse
 
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.api.request import Call
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import Front
+from raftcoord.server.context import AppContext
 
 
-async def stream(front: Front, call: Call) -> Answer:
+async def stream(front: AppContext, call: Request) -> Response:
     """GET /v1/stream → a WebSocket"""
     call.query()
     if "Upgrade" not in call.request.headers or not WebSocketResponse().can_prepare(call.request):
@@ -17,7 +17,7 @@ async def stream(front: Front, call: Call) -> Answer:
         raise Malformed(detail, field="Upgrade", allowed="websocket")
     if not front.gateway.is_open:
         raise NotReady("this node is stopping; ask another", reason="stopping")
-    return Answer(None, upgrade=True)
+    return Response(None, upgrade=True)
 
 
 ROUTES = (Route("GET", "/v1/stream", stream, head=False),)

@@ -28,16 +28,15 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.access.rights import Need
 from raftcoord.machine.transactions.records import ParticipantView, TransactionView
-from raftcoord.server.api import fields
-from raftcoord.server.api import schemas as shapes
-from raftcoord.server.api.request import Body, Call, whole_number
-from raftcoord.server.api.response import Answer
+from raftcoord.server.api import fields, schemas
+from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
     READ,
+    AppContext,
     Found,
-    Front,
     left,
     page_size,
     read,
@@ -45,7 +44,7 @@ from raftcoord.server.context import (
     settled,
     submit,
 )
-from raftcoord.server.gateway.outcomes import Settled
+from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.routes.sessions import NOTHING
 from raftcoord.server.routes.transaction_begin import BEGIN, command_of
 
@@ -75,14 +74,14 @@ _VOTES = Body(
 _ACK = Body(_Ack, {"participant": _PARTICIPANT, "decision": "commit, abort"})
 
 
-async def begin(front: Front, call: Call) -> Answer:
+async def begin(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions {participants, timeout, decide?, votes?, …} → {id, state, …}"""
     call.query()
     command = command_of(await call.body(BEGIN), front.callbacks)
     return settled(await submit(front, call, command), _answer)
 
 
-async def vote(front: Front, call: Call) -> Answer:
+async def vote(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/votes {participant, vote} or {votes: {participant: vote}}"""
     call.query()
     number = _number(call)
@@ -105,7 +104,7 @@ def _votes(body: _Votes) -> dict[str, Vote]:
     return {fields.name("participant", body.participant): body.vote}
 
 
-async def commit(front: Front, call: Call) -> Answer:
+async def commit(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/commit → {id, state, decision, reason?}"""
     ended = await _ask(front, call, CommitTransaction)
     if isinstance(ended.reply, TransactionAnswer) and ended.reply.decision == "abort":
@@ -116,32 +115,32 @@ async def commit(front: Front, call: Call) -> Answer:
     return _told(front, call, ended)
 
 
-async def rollback(front: Front, call: Call) -> Answer:
+async def rollback(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/rollback → {id, state, decision, reason?}"""
     return _told(front, call, await _ask(front, call, RollbackTransaction))
 
 
-async def retry(front: Front, call: Call) -> Answer:
+async def retry(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/retry → {id, state, decision, reason?}"""
     return _told(front, call, await _ask(front, call, RetryCallbacks))
 
 
-async def forget(front: Front, call: Call) -> Answer:
+async def forget(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/forget → {id, state, decision, reason?}"""
     return _told(front, call, await _ask(front, call, ForgetTransaction))
 
 
 async def _ask(
-    front: Front,
-    call: Call,
+    front: AppContext,
+    call: Request,
     make: Callable[[int], AnyCommand],
-) -> Settled:
+) -> CommandResult:
     call.query()
     await call.body(NOTHING)
     return await submit(front, call, make(_number(call)))
 
 
-async def acknowledge(front: Front, call: Call) -> Answer:
+async def acknowledge(front: AppContext, call: Request) -> Response:
     """POST /v1/transactions/{id}/acks {participant, decision?} → {id, state, decision, reason?}"""
     call.query()
     number = _number(call)
@@ -151,7 +150,7 @@ async def acknowledge(front: Front, call: Call) -> Answer:
     return _told(front, call, await submit(front, call, command))
 
 
-async def get_transaction(front: Front, call: Call) -> Answer:
+async def get_transaction(front: AppContext, call: Request) -> Response:
     """GET /v1/transactions/{id}?wait → the transaction, once it is decided or the wait over"""
     asked = call.query("wait", *READ)
     number = _number(call)
@@ -162,13 +161,13 @@ async def get_transaction(front: Front, call: Call) -> Answer:
         found = await _read(front, call, asked, number)
         undecided = found.value["decision"] is None
         if not undecided or (remaining := until - loop.time()) <= 0:
-            return Answer(found.value, found.revision, headers=found.headers)
+            return Response(found.value, found.revision, headers=found.headers)
         await front.gateway.decisions.wait(number, remaining)
         call.waited += remaining - (until - loop.time())
 
 
-async def _read(front: Front, call: Call, asked: dict[str, str], number: int) -> Found:
-    def query() -> shapes.Transaction:
+async def _read(front: AppContext, call: Request, asked: dict[str, str], number: int) -> Found:
+    def query() -> schemas.Transaction:
         return _view(front, call.caller, front.machine.transactions.get(number))
 
     try:
@@ -178,7 +177,7 @@ async def _read(front: Front, call: Call, asked: dict[str, str], number: int) ->
         return await read(front, {**asked, "consistency": "linearizable"}, query)
 
 
-async def list_transactions(front: Front, call: Call) -> Answer:
+async def list_transactions(front: AppContext, call: Request) -> Response:
     """GET /v1/transactions?state&key&limit&after → {transactions, next}"""
     asked = call.query("state", "key", "limit", "after", *READ)
     size = page_size(asked)
@@ -191,7 +190,7 @@ async def list_transactions(front: Front, call: Call) -> Answer:
             allowed=", ".join(_STATES),
         )
 
-    def query() -> shapes.Transactions:
+    def query() -> schemas.Transactions:
         if "key" in asked:
             return {"transactions": _of_key(front, call.caller, asked["key"]), "next": None}
         rows, following = front.machine.transactions.page(
@@ -200,17 +199,17 @@ async def list_transactions(front: Front, call: Call) -> Answer:
         return {"transactions": [_view(front, call.caller, row) for row in rows], "next": following}
 
     found = await read(front, asked, query)
-    return Answer(found.value, found.revision, headers=found.headers)
+    return Response(found.value, found.revision, headers=found.headers)
 
 
-def _of_key(front: Front, caller: Caller, key: str) -> list[shapes.Transaction]:
+def _of_key(front: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
     number = front.machine.transactions.named(key)
     if number is None:
         return []
     return [_view(front, caller, front.machine.transactions.get(number))]
 
 
-def _number(call: Call) -> int:
+def _number(call: Request) -> int:
     text = call.names[0]
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
         raise Malformed(
@@ -223,7 +222,7 @@ def _wait(asked: dict[str, str]) -> float:
     return fields.duration("wait", asked.get("wait", "0"), 0, bounds.WAIT) / 1000
 
 
-def _told(front: Front, call: Call, ended: Settled) -> Answer:
+def _told(front: AppContext, call: Request, ended: CommandResult) -> Response:
     """The answer to who need not have begun it, so that he may know nothing of its guards."""
     answer = settled(ended, _answer)
     guard = answer.value.get("guard")
@@ -232,7 +231,7 @@ def _told(front: Front, call: Call, ended: Settled) -> Answer:
     return answer
 
 
-def _may_read(front: Front, caller: Caller, guard: dict[str, Any]) -> bool:
+def _may_read(front: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
     """Whether he may read what a guard is on, as whoever begins with one has to."""
     access = front.machine.access
     if not access.begun:
@@ -246,8 +245,8 @@ def _may_read(front: Front, caller: Caller, guard: dict[str, Any]) -> bool:
     return his or access.allows(caller.identity, Need("read", "sessions"))
 
 
-def _answer(reply: TransactionAnswer) -> shapes.Decided:
-    answer: shapes.Decided = {"id": reply.id, "state": reply.state, "decision": reply.decision}
+def _answer(reply: TransactionAnswer) -> schemas.Decided:
+    answer: schemas.Decided = {"id": reply.id, "state": reply.state, "decision": reply.decision}
     if reply.reason is not None:
         answer["reason"] = reply.reason
     if reply.guard is not None:
@@ -255,8 +254,8 @@ def _answer(reply: TransactionAnswer) -> shapes.Decided:
     return answer
 
 
-def _participant(front: Front, participant: ParticipantView) -> shapes.Participant:
-    view: shapes.Participant = {"vote": participant.vote, "acked": participant.acked}
+def _participant(front: AppContext, participant: ParticipantView) -> schemas.Participant:
+    view: schemas.Participant = {"vote": participant.vote, "acked": participant.acked}
     callback = participant.callback
     if callback is not None:
         view["callback"] = {
@@ -268,9 +267,9 @@ def _participant(front: Front, participant: ParticipantView) -> shapes.Participa
     return view
 
 
-def _view(front: Front, caller: Caller, transaction: TransactionView) -> shapes.Transaction:
+def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> schemas.Transaction:
     """As this caller may see it."""
-    view: shapes.Transaction = {
+    view: schemas.Transaction = {
         "id": transaction.id,
         "state": transaction.state,
         "decision": transaction.decision,
@@ -299,21 +298,21 @@ def _view(front: Front, caller: Caller, transaction: TransactionView) -> shapes.
 
 
 ROUTES = (
-    Route("POST", "/v1/transactions", begin, shapes.Decided, BEGIN),
+    Route("POST", "/v1/transactions", begin, schemas.Decided, BEGIN),
     Route(
         "GET",
         "/v1/transactions",
         list_transactions,
-        shapes.Transactions,
+        schemas.Transactions,
         query=("state", "key", "limit", "after", *READ),
     ),
     Route(
-        "GET", "/v1/transactions/{id}", get_transaction, shapes.Transaction, query=("wait", *READ)
+        "GET", "/v1/transactions/{id}", get_transaction, schemas.Transaction, query=("wait", *READ)
     ),
-    Route("POST", "/v1/transactions/{id}/votes", vote, shapes.Decided, _VOTES),
-    Route("POST", "/v1/transactions/{id}/commit", commit, shapes.Decided, NOTHING),
-    Route("POST", "/v1/transactions/{id}/rollback", rollback, shapes.Decided, NOTHING),
-    Route("POST", "/v1/transactions/{id}/acks", acknowledge, shapes.Decided, _ACK),
-    Route("POST", "/v1/transactions/{id}/retry", retry, shapes.Decided, NOTHING),
-    Route("POST", "/v1/transactions/{id}/forget", forget, shapes.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/votes", vote, schemas.Decided, _VOTES),
+    Route("POST", "/v1/transactions/{id}/commit", commit, schemas.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/rollback", rollback, schemas.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/acks", acknowledge, schemas.Decided, _ACK),
+    Route("POST", "/v1/transactions/{id}/retry", retry, schemas.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/forget", forget, schemas.Decided, NOTHING),
 )

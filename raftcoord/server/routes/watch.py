@@ -9,10 +9,10 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import RevisionForgotten
 from raftcoord.server.api import fields
 from raftcoord.server.api.event_stream import Message
-from raftcoord.server.api.request import Call, whole_number
-from raftcoord.server.api.response import NO_STORE, Answer
+from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.context import MAX_REVISION, PAGE, Front
+from raftcoord.server.context import MAX_REVISION, PAGE, AppContext
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.watches import Watch
 from raftcoord.server.routes import elections, locks, once, rings, sessions, transactions
@@ -36,7 +36,7 @@ _NO_REQUEST = cast(BaseRequest, None)
 """Lists look at their query and their caller alone."""
 
 
-async def watch(front: Front, call: Call) -> Answer:
+async def watch(front: AppContext, call: Request) -> Response:
     """GET /v1/watch?prefix&since → server-sent events"""
     asked = call.query("prefix", "since")
     prefix = asked.get("prefix", "")
@@ -58,7 +58,7 @@ async def watch(front: Front, call: Call) -> Answer:
     await front.gateway.reading.reach(since, SUBMIT_TIMEOUT)
     place = front.gateway.watches.open(prefix, since)
     messages = _Messages(front, place, cluster, call.caller, is_lost=is_lost)
-    return Answer(None, since, headers=NO_STORE, messages=messages)
+    return Response(None, since, headers=NO_STORE, messages=messages)
 
 
 def _resumed(last: str, cluster: str) -> int | None:
@@ -82,7 +82,7 @@ class _Messages:
     every change."""
 
     def __init__(
-        self, front: Front, place: Watch, cluster: str, caller: Caller, *, is_lost: bool
+        self, front: AppContext, place: Watch, cluster: str, caller: Caller, *, is_lost: bool
     ) -> None:
         self._front = front
         self._place = place
@@ -123,7 +123,7 @@ class _Messages:
         self._place.close()
 
 
-async def present(front: Front, prefix: str, caller: Caller = NOBODY) -> dict[str, Any]:
+async def present(front: AppContext, prefix: str, caller: Caller = NOBODY) -> dict[str, Any]:
     """What there is under a prefix, as the lists show it to this caller.
 
     Reads of what is here do not wait, so all of it is of one revision. complete: False where a list
@@ -137,7 +137,7 @@ async def present(front: Front, prefix: str, caller: Caller = NOBODY) -> dict[st
         query = f"limit={PAGE}&consistency=stale"
         if collection in _BY_PREFIX:
             query += f"&prefix={quote(prefix.partition('/')[2], safe='')}"
-        call = Call(_NO_REQUEST, [], query)
+        call = Request(_NO_REQUEST, [], query)
         call.caller = caller
         answer = await handler(front, call)
         revision, complete = answer.revision, complete and answer.value["next"] is None
