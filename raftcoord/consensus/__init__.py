@@ -1,6 +1,14 @@
-"""Raft for any machine: PySyncObj's core, with every part around it replaced.
+"""Raft for any state machine, built on the core of PySyncObj. Start reading at `node.Node`.
 
-`node.Node` is the face. The rules are pure functions (`elections`, `replication`,
-`membership`); `core` binds them to PySyncObj; `journal`, `snapshots`, `transport` and `clock`
-stand where the library's own parts stood.
+- `node`, `settings`, `status`: the public interface and the asyncio driver.
+- `rules`: the rules of Raft as pure functions.
+- `raft`: the components that apply the rules, and the binding to PySyncObj.
+- `storage`: journal and snapshot files.
+- `transport`, `messages`, `addresses`: communication between members.
+- `bootstrap`: a node's initial data, backups and disaster recovery.
+- `environment`: clock, disk, randomness and threads, which the simulation replaces.
+- `slowness`, `stall_log`, `timing`: diagnostics.
+
+"Finding N" refers to the manual's numbered list of defects in PySyncObj 0.3.17. A section number
+without a source, such as §5.3, refers to the Raft paper.
 """

@@ -1,7 +1,7 @@
-"""Members' addresses: those of the configuration file against those recorded in the log.
+"""Comparison of the member addresses in the configuration file with those recorded in the log.
 
-Members find each other, and clients find the leader, by the addresses in the log. A node that was
-started under a new address announces it until the log has it (`Raft.on_moved`).
+Members find each other, and clients find the leader, by the addresses in the log. A node that
+starts with a new address announces it until the log has it (`Raft.on_moved`).
 """
 
 import ipaddress
@@ -23,7 +23,7 @@ PATIENCE = 5.0
 
 
 class Addresses:
-    """Differences between configured and recorded addresses: announces this node's, logs all.
+    """Monitor that announces this node's new address and logs mismatched addresses.
 
     Args:
         me: this node's id.
@@ -82,8 +82,10 @@ class Addresses:
                     _log.warning("%s", text)
 
     def _is_reachable(self) -> bool:
-        """Return False if this node names itself by a loopback address and others by a real one:
-        on other machines that address leads to themselves."""
+        """Return False if this node has a loopback address although other members have real ones.
+
+        Other machines would reach themselves at that address.
+        """
         return not _is_local(self._configured[self._me]) or all(
             _is_local(address) for address in self._configured.values()
         )
@@ -114,7 +116,7 @@ def _announce(raft: Raft, address: MemberAddress) -> None:
 
 
 def _recorded(raft: Raft) -> dict[str, MemberAddress]:
-    """Return the members' addresses in the log; not this node's if its data folder is no member."""
+    """Return the addresses in the log; omit this node if its incarnation is not a member."""
     return {
         name: MemberAddress(member.peer, member.http)
         for name, member in raft.history.current.members.items()

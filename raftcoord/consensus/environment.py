@@ -1,8 +1,7 @@
-"""The edges of a node: time, disk, randomness, blocking jobs, forks and the end of the process.
+"""A node's access to the operating system: time, disk, randomness, blocking jobs, fork and exit.
 
-Everything a node does to the outside world goes through one `Environment` object or through the
-running event loop (sockets, timers). The simulation hands in its own edges and its own loop
-and runs the rest of the code unchanged.
+All side effects go through one `Environment` or through the running event loop (sockets, timers).
+The simulation supplies its own environment and loop and runs the rest of the code unchanged.
 """
 
 import asyncio
@@ -23,7 +22,7 @@ from typing import Any, ClassVar, Final, NoReturn, Protocol
 
 from raftcoord.errors import NodeError
 
-with contextlib.suppress(ImportError):  # Windows has none: only the command line works there
+with contextlib.suppress(ImportError):  # missing on Windows, which runs only the CLI
     import fcntl
 
 _log = logging.getLogger("raftcoord.disk")
@@ -32,13 +31,13 @@ JobDone = Callable[[Any, BaseException | None], None]
 
 
 class File(Protocol):
-    """An open file. Every method raises OSError as the system does."""
+    """Open file. Every method may raise OSError."""
 
     def write(self, data: bytes) -> None:
-        """Write all of `data` at the current offset and move the offset behind it."""
+        """Write all of `data` at the current offset and advance the offset."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`; fewer only at the end of the file."""
+        """Read `size` bytes from `offset`, or fewer at the end of the file."""
 
     def seek(self, offset: int) -> None:
         """Move the offset of the next write."""
@@ -47,89 +46,93 @@ class File(Protocol):
         """Write all of `data` at `offset`, and return when it is durable."""
 
     def truncate(self, size: int) -> None:
-        """Cut or extend the file to `size` bytes."""
+        """Shrink or extend the file to `size` bytes."""
 
     def allocate(self, size: int) -> None:
-        """Reserve `size` bytes, zero filled, so that writes below it cannot meet a full disk."""
+        """Reserve `size` zero-filled bytes, so that writes to them cannot hit a full disk."""
 
     def sync(self) -> None:
         """Return when the file's data and size are durable (fdatasync)."""
 
     def size(self) -> int:
-        """The file's length in bytes."""
+        """Return the file's length in bytes."""
 
     def close(self) -> None:
-        """Close it; nothing is synced by this."""
+        """Close the file without syncing it."""
 
 
 class Disk(Protocol):
-    """A file system. Paths are absolute or relative strings; names in a folder are plain."""
+    """File system. Paths may be absolute or relative."""
 
     def open(self, path: str, *, create: bool = False) -> File:
         """Open for reading and writing; with `create` the file must not exist yet."""
 
     def rename(self, old: str, new: str) -> None:
-        """Rename; durable only after `sync_dir` of the folder."""
+        """Rename a file. The change is durable only after `sync_dir` on the folder."""
 
     def remove(self, path: str) -> None:
         """Remove a file."""
 
     def list(self, path: str) -> list[str]:
-        """The names in a folder, sorted."""
+        """Return the sorted names in a folder, without the folder's path."""
 
     def exists(self, path: str) -> bool:
-        """Whether the file or folder is there."""
+        """Return whether the file or folder exists."""
 
     def make_dir(self, path: str) -> None:
-        """Make the folder and its parents; no error where it is there already."""
+        """Create the folder and its parents, unless they exist."""
 
     def sync_dir(self, path: str) -> None:
         """Return when creations, renames and removals in the folder are durable."""
 
     def lock(self, path: str) -> bool:
-        """Take the file as a lock for this process's life; False when another process has it."""
+        """Lock the file until this process exits. Return False if another process holds it."""
 
 
 class Environment(Protocol):
-    """What a node may touch."""
+    """Operating system services that a node may use."""
 
     @property
     def disk(self) -> Disk:
         """The file system."""
 
     def monotonic(self) -> float:
-        """Seconds of a clock that never falls. Its zero means nothing."""
+        """Return the monotonic time in seconds, counted from an arbitrary point."""
 
     def random(self) -> float:
-        """A number in [0, 1)."""
+        """Return a random number in [0, 1)."""
 
     def random_bytes(self, count: int) -> bytes:
-        """Unpredictable bytes, for nonces and incarnations."""
+        """Return unpredictable bytes, for nonces and incarnations."""
 
     def run(self, job: Callable[[], Any], done: JobDone, *, lane: str = "journal") -> None:
-        """Run a blocking job off the loop; `done(result, error)` is called on the loop.
+        """Run a blocking job off the loop, then call `done(result, error)` on the loop.
 
-        Jobs of a lane run one at a time, in the order given. Lanes: "journal", "bulk".
+        Args:
+            lane: "journal" or "bulk". The jobs of a lane run one at a time, in submission order.
         """
 
     def fork(self, job: Callable[[], None], done: Callable[[int], None]) -> None:
-        """Run `job` in a forked child that shares nothing back; `done(status)` on the loop: 0, or
-        the errno of the OSError that ended it, else any other number."""
+        """Run `job` in a forked child, then call `done(status)` on the loop.
+
+        The status is the only result: 0 for success, the errno if the job raised OSError, and any
+        other number for other failures.
+        """
 
     def stop(self, reason: str, status: int = NodeError.exit_code) -> NoReturn:
-        """End the process at once with this exit status. A wrong answer is worse than none."""
+        """Exit immediately with `status`. A wrong response is worse than none."""
 
 
 FAILED = 255
-"""The status of a forked child that met something else than an OSError."""
+"""Exit status of a forked child that raised an exception other than OSError."""
 _NOT_SUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 """Errors by which kernels, file systems and sandboxes (gVisor, seccomp) reject a feature."""
 _ZEROS: Final = memoryview(bytes(1 << 20))
 
 
 def _sync_data(descriptor: int) -> None:
-    """Return when the data is on the disk itself, not in a cache that a power cut empties."""
-    if hasattr(fcntl, "F_FULLFSYNC"):  # macOS, where fsync(2) leaves it in that cache
+    """Flush the data to the disk itself, past any cache that a power failure would empty."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync(2) stops at the drive's cache
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
     elif hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
@@ -138,10 +141,11 @@ def _sync_data(descriptor: int) -> None:
 
 
 class RealFile:
-    """A file of the operating system.
+    """`File` backed by the operating system.
 
-    durable_write: flag of pwritev2(2) that makes a write as durable when it returns as with
-        O_DSYNC; 0 where the system has none, or rejected it in this process.
+    Attributes:
+        durable_write: the pwritev2(2) flag that makes one write as durable as O_DSYNC does; 0 if
+            the system lacks the flag or has rejected it in this process.
     """
 
     durable_write: ClassVar[int] = getattr(os, "RWF_DSYNC", 0)
@@ -175,7 +179,7 @@ class RealFile:
         if not RealFile.durable_write:
             self._write_and_sync(offset, data)
             return
-        # One call: each return to Python may have to wait for the interpreter's lock.
+        # Use one system call, because each return to Python may have to wait for the GIL.
         view, end = memoryview(data), offset + len(data)
         try:
             while view:
@@ -184,7 +188,7 @@ class RealFile:
         except OSError as error:
             if error.errno not in _NOT_SUPPORTED:
                 raise
-            self._write_and_sync(offset, data)  # raises where the flag was not the reason
+            self._write_and_sync(offset, data)  # raises if the flag was not the cause
             RealFile.durable_write = 0
             _log.warning(
                 "this system rejects RWF_DSYNC (%s): each write to the journal is followed by"
@@ -205,12 +209,12 @@ class RealFile:
         if hasattr(os, "posix_fallocate"):
             try:
                 os.posix_fallocate(self._fd, 0, size)
-            except OSError as error:  # musl has no substitute for file systems without it
+            except OSError as error:  # musl does not emulate it if the file system lacks it
                 if error.errno not in _NOT_SUPPORTED:
                     raise
             else:
                 return
-        # A hole would not be room: only what is written is there when it is needed.
+        # A sparse file would reserve no space, so write real zeros.
         offset = self.size()
         while offset < size:
             offset += os.pwrite(self._fd, _ZEROS[: size - offset], offset)
@@ -226,7 +230,7 @@ class RealFile:
 
 
 class RealDisk:
-    """The file system of the operating system."""
+    """`Disk` backed by the operating system."""
 
     def __init__(self) -> None:
         self._locks: list[int] = []
@@ -249,7 +253,7 @@ class RealDisk:
     def make_dir(self, path: str) -> None:
         try:
             os.makedirs(path, mode=0o700, exist_ok=True)
-        except FileExistsError:  # misleading: the path is there, and no folder
+        except FileExistsError:  # misleading: the path exists but is not a folder
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path) from None
 
     def sync_dir(self, path: str) -> None:
@@ -273,7 +277,7 @@ class RealDisk:
 
 
 class _Lane:
-    """One thread that runs jobs in order and reports on the loop."""
+    """Thread that runs jobs in order and reports their results on the loop."""
 
     def __init__(self, name: str) -> None:
         self._jobs: SimpleQueue[tuple[asyncio.AbstractEventLoop, Callable[[], Any], JobDone]]
@@ -294,25 +298,25 @@ class _Lane:
             try:
                 loop.call_soon_threadsafe(done, result, failure)
             except RuntimeError:
-                continue  # the loop was closed: nobody is left to be told
+                continue  # the loop is closed, so the result has no receiver
 
 
 def _descriptors() -> Iterable[int]:
-    """Those that are open, not all that there may be: some containers allow a thousand million."""
+    """Return the open descriptors. Trying all is too slow: some containers allow a billion."""
     try:
         return [int(name) for name in os.listdir("/dev/fd")]
-    except OSError:  # a machine that does not show them
+    except OSError:  # this system does not list them
         return range(3, 1 << 16)
 
 
 def _leave_alone(parent: int, sign: int) -> None:
-    """Make a forked child hold nothing of its parent's but its `sign` of life, and die with it.
+    """Close a forked child's inherited descriptors except `sign`, and make it die with its parent.
 
-    Sockets that stayed open here would keep a killed parent's connections alive, and its lock.
+    Descriptors left open would keep a killed parent's connections and its folder lock alive.
     """
     for descriptor in _descriptors():
         if descriptor > 2 and descriptor != sign:
-            with contextlib.suppress(OSError):  # the list's own is closed already
+            with contextlib.suppress(OSError):  # the listing's own descriptor is already closed
                 os.close(descriptor)
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG, prctl(2)
@@ -321,14 +325,14 @@ def _leave_alone(parent: int, sign: int) -> None:
 
 
 class RealEnvironment:
-    """The edges of a real process."""
+    """`Environment` of a real process."""
 
     monotonic = staticmethod(time.monotonic)
 
     def __init__(self) -> None:
         self.disk: Disk = RealDisk()
         self._lanes: dict[str, _Lane] = {}
-        # It spreads election timeouts; what must not be guessed comes from `random_bytes`.
+        # Only for spreading timeouts. Unpredictable values come from `random_bytes`.
         self._random = random.Random(os.urandom(16))
 
     def random(self) -> float:
@@ -345,11 +349,12 @@ class RealEnvironment:
     def fork(self, job: Callable[[], None], done: Callable[[int], None]) -> None:
         loop = asyncio.get_running_loop()
         parent = os.getpid()
-        # The child alone holds the end that is written to: however it ends, the other one says so.
+        # Only the child keeps the write end, so the read end sees EOF however the child exits.
         watched, sign = os.pipe()
         try:
             with warnings.catch_warnings():
-                # The threads of the lanes hold nothing that the child uses: it packs and writes.
+                # Forking with threads is safe here: the child only serializes and writes, and needs
+                # nothing that the lane threads hold.
                 warnings.simplefilter("ignore", DeprecationWarning)
                 child = os.fork()
         except OSError:
@@ -365,7 +370,7 @@ class RealEnvironment:
             except OSError as error:
                 status = error.errno or FAILED
             finally:
-                # Nothing of the parent's (loop, buffers, atexit) may run in the child.
+                # The parent's loop, buffer flushes and atexit handlers must not run in the child.
                 os._exit(status)
         os.close(sign)
 

@@ -1,8 +1,9 @@
-"""What members say to each other. One frozen struct each; a frame with anything else in it
-breaks the connection before the core sees it.
+"""Messages between members.
 
-Every message carries the sender's term; a higher one is adopted first (Raft paper, §5.1),
-except from a pre-vote request, whose sender has not entered its next term yet.
+Each message is a frozen struct. A malformed one closes the connection before Raft sees it.
+
+Every message carries the sender's term, and the receiver first adopts a higher term (§5.1). A
+pre-vote request is an exception, because its sender has not entered the next term yet.
 """
 
 from typing import Annotated
@@ -10,23 +11,23 @@ from typing import Annotated
 import msgspec
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-"""Terms, indices, rounds, offsets: what lies outside breaks the connection."""
+"""Term, index, round or offset. A value out of range closes the connection."""
 
 MAX_MARK = 16_384
-"""Characters. Builds that know feature level 1 alone take 256, which is enough for one command."""
+"""Maximum characters in a mark. Builds of feature level 1 accept 256, enough for one command."""
 
 Id = tuple[Annotated[int, msgspec.Meta(ge=0)], Number]
-"""A request's: (the run of the sender that asked, its counter)."""
+"""Request id: (number of the sender's process run, counter)."""
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", gc=False):
-    """term: the sender's present term."""
+    """Base class of all messages. `term` is the sender's current term."""
 
     term: Number
 
 
 class PreVoteRequest(Message, frozen=True, tag="pre-vote-request"):
-    """Would you vote for me in `next_term`, given that my log ends there? (dissertation §9.6)"""
+    """Query whether the receiver would vote for the sender in `next_term` (dissertation §9.6)."""
 
     next_term: Number
     last_term: Number
@@ -34,28 +35,31 @@ class PreVoteRequest(Message, frozen=True, tag="pre-vote-request"):
 
 
 class PreVote(Message, frozen=True, tag="pre-vote"):
-    """The answer, also where it is no: the asker adopts a higher term from it."""
+    """Response to `PreVoteRequest`. Rejections are sent too, to spread a higher term."""
 
     next_term: Number
     granted: bool
 
 
 class VoteRequest(Message, frozen=True, tag="vote-request"):
-    """Vote for me in `term`. Sent after the candidate's own vote is durable. (§5.2)"""
+    """Request for a vote in `term`, sent once the candidate's own vote is durable (§5.2)."""
 
     last_term: Number
     last_index: Number
 
 
 class Vote(Message, frozen=True, tag="vote"):
-    """The sender voted for the receiver in `term`, durably."""
+    """Durable vote for the receiver in `term`."""
 
 
 class Append(Message, frozen=True, tag="append"):
-    """Entries behind (prev_index, prev_term); also the heartbeat. (§5.3)
+    """Entries that follow (prev_index, prev_term). An empty append is a heartbeat (§5.3).
 
-    entries: (term, command) in log order. round: echoed in the answer, for reads. time: the
-        leader's cluster time in ms, which the next leader may go on from; 0: it has none yet.
+    Attributes:
+        entries: (term, command) pairs in log order.
+        round: echoed in the response, to confirm leadership for reads.
+        time: the leader's cluster time in ms, from which the next leader may continue; 0 if its
+            clock has not started.
     """
 
     round: Number
@@ -67,28 +71,32 @@ class Append(Message, frozen=True, tag="append"):
 
 
 class Heartbeat(Message, frozen=True, tag="heartbeat"):
-    """To a follower that waits for a snapshot: the leader lives; says nothing of the log."""
+    """Heartbeat without log information, for a follower that is waiting for a snapshot."""
 
     round: Number
     time: Number = 0
 
 
 class Committed(Message, frozen=True, tag="committed"):
-    """The leader's commit index, for a follower where a caller waits; it is not answered.
+    """The leader's commit index, pushed to a follower with a waiting client. Has no response.
 
-    It counts as far as the follower's log was found to match in this term.
+    The follower applies it only as far as its log is known to match in this term.
     """
 
     commit: Number
 
 
 class AppendAnswer(Message, frozen=True, tag="append-answer"):
-    """The log matches up to `index`, durably (ok), or: try again from `index`.
+    """Response to `Append` or `Heartbeat`.
 
-    counts: whether the sender's copies may be counted (not after it lost the end of its log).
-    full: its disk is. digest: (applied index, state digest) at the last checkpoint.
-    matched is False where the answer says nothing of the log (to a heartbeat); carried: the
-    append had entries. idle: no client waits at the sender, so its entries may be deferred.
+    Attributes:
+        ok: if True, the log durably matches up to `index`; otherwise retry from `index`.
+        counts: whether the sender counts towards a quorum; False after it lost its log's tail.
+        full: whether the sender's disk is full.
+        digest: (applied index, state digest) at the last checkpoint.
+        matched: False if the response carries no log information, as after a `Heartbeat`.
+        carried: whether the append contained entries.
+        idle: no client is waiting at the sender, so its appends may be deferred.
     """
 
     round: Number
@@ -103,9 +111,9 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
 
 
 class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):
-    """A piece of the snapshot that ends at (index, index_term). (§7)
+    """Chunk of the snapshot that ends at (index, index_term) (§7).
 
-    size, crc: of the whole file, which is sent as it lies on the leader's disk.
+    The file is sent unmodified. `size` and `crc` describe the whole file.
     """
 
     round: Number
@@ -119,7 +127,7 @@ class SnapshotChunk(Message, frozen=True, tag="snapshot-chunk"):
 
 
 class SnapshotAnswer(Message, frozen=True, tag="snapshot-answer"):
-    """Send on from `offset`; `done`: installed and durable."""
+    """Request to continue from `offset`, or with `done`, confirmation of a durable install."""
 
     round: Number
     index: Number
@@ -128,12 +136,11 @@ class SnapshotAnswer(Message, frozen=True, tag="snapshot-answer"):
 
 
 class TimeoutNow(Message, frozen=True, tag="timeout-now"):
-    """Campaign at once, without a pre-vote: leadership is handed to you. (dissertation §3.10)"""
+    """Leadership transfer: the receiver campaigns now, without a pre-vote (dissertation §3.10)."""
 
 
 class Forward(Message, frozen=True, tag="forward", omit_defaults=True):
-    """Propose this for me. `id`: (this run of the sender, its counter); gather: it may wait for
-    others, to be one entry with them; mark: what its caller knows it by, if by anything."""
+    """Proposal that a follower forwards to the leader. See `Node.propose` for the fields."""
 
     id: Id
     payload: bytes
@@ -143,9 +150,11 @@ class Forward(Message, frozen=True, tag="forward", omit_defaults=True):
 
 
 class ForwardAnswer(Message, frozen=True, tag="forward-answer", omit_defaults=True):
-    """It was appended at (index, entry_term), or it was not taken: `refused` says why.
+    """Response to `Forward`: the proposal's (index, entry_term), or a rejection.
 
-    level: the log's feature level, where that is the reason.
+    Attributes:
+        refused: reason for the rejection; None if the proposal was appended.
+        level: the log's feature level, if that caused the rejection.
     """
 
     id: Id
@@ -156,24 +165,26 @@ class ForwardAnswer(Message, frozen=True, tag="forward-answer", omit_defaults=Tr
 
 
 class ReadRequest(Message, frozen=True, tag="read-request"):
-    """Which index must I have applied to answer what reached me before this? (§8)"""
+    """Request for the index that a follower must apply before it serves its pending reads (§8)."""
 
     id: Id
 
 
 class ReadAnswer(Message, frozen=True, tag="read-answer"):
-    """That index; None: the leader cannot tell."""
+    """Response to `ReadRequest`. `index` is None if the sender cannot confirm that it leads."""
 
     id: Id
     index: Number | None
 
 
 class Join(Message, frozen=True, tag="join"):
-    """A node with an empty log asks to be taken in as a learner, and promoted when caught up.
+    """Request of an empty node to be added as a learner and promoted once it has caught up.
 
-    index, entry_term: an entry of its log whose configuration it is in; 0 where there is none.
-    node: who asks, where a follower sends it on to the leader; else empty.
-    level: the highest feature level that it knows.
+    Attributes:
+        index: index of a configuration entry in the node's log that includes it; 0 if none does.
+        entry_term: term of that entry.
+        node: the joining node if a follower forwarded the request; otherwise empty.
+        level: highest feature level that the node supports.
     """
 
     incarnation: Number
@@ -186,20 +197,20 @@ class Join(Message, frozen=True, tag="join"):
 
 
 class Moved(Message, frozen=True, tag="moved"):
-    """The sender listens at these addresses, and the log has others. An older build ignores it."""
+    """Announcement of addresses that differ from those in the log. Older builds ignore it."""
 
     peer: str
     http: str
 
 
 class TooOld(Message, frozen=True, tag="too-old"):
-    """The log has this feature level, and the receiver does not know it: it must stop."""
+    """Order to stop, because the receiver does not support the log's feature level."""
 
     level: Number
 
 
 class Diverged(Message, frozen=True, tag="diverged"):
-    """The majority's state differs from the receiver's at `index`: it must stop."""
+    """Order to stop, because the receiver's state differs from the majority's at `index`."""
 
     index: Number
 

@@ -1,19 +1,19 @@
-"""The asyncio face of one member, and the driver of its Raft.
+"""Public interface of one member, and the asyncio driver of its `Raft`.
 
-What the driver owes the core, in this order, once per turn of the loop in which anything came:
+In every loop iteration with new input, the driver runs one "turn":
 
-1. `tick`: elections, commits, applied entries, proposals, appends.
-2. Flush the peers' frames: one frame per peer and turn. Before the disk's thread is woken, or
-   the two would contend for the interpreter while followers wait.
-3. Hand the journal's buffer to the disk, one job at a time; what arrives meanwhile shares the
-   next one. A failed write or sync is never retried: the process ends with the reason.
-4. Arm one timer for what is due without any message.
+1. Call `Raft.tick`: elections, commits, applying, proposals, appends.
+2. Flush one frame per peer. This precedes the sync; otherwise the loop and the disk thread would
+   contend for the GIL while followers wait.
+3. Pass the journal's buffer to the disk thread, one job at a time. Records that arrive meanwhile
+   share the next job. A failed write or sync is never retried: the process exits with the reason.
+4. Set one timer for the next deadline.
 
-When a job of the disk ends: `synced`, which lets out the votes and acknowledgements that waited
-for it, and a turn.
+When a sync ends, the driver sends the votes and acknowledgements that waited for it and runs a
+turn.
 
-A follower applies what is committed behind the acknowledgement that its leader waits for: the
-disk's thread would have to wait for the interpreter meanwhile.
+A follower sends its acknowledgement before it applies committed entries. Applying first would make
+the disk thread wait for the GIL, and the leader for the follower.
 """
 
 import asyncio
@@ -67,12 +67,12 @@ class Node:
     """One member of the cluster.
 
     Args:
-        on_applied: called with (index, what the machine returned) for every entry, in log order,
-            after its caller was told.
-        on_installed: a snapshot replaced the state; entries were passed over.
-        on_leader: the leader, this node's role or its readiness changed.
-        has_waiters: returns whether a client of this node waits for a change of the state.
-        tls: this node's certificate; None where members speak plain text.
+        on_applied: called with (revision, the machine's result) for every entry, in log order,
+            after the proposer's callback.
+        on_installed: called when a snapshot has replaced the state, skipping entries.
+        on_leader: called when the leader, this node's role or its readiness changes.
+        tls: this node's TLS contexts; None for plain text between members.
+        has_waiters: returns whether a client of this node is waiting for a state change.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class Node:
         self._raft: Raft | None = None
         self._late = StalledCommitLog(settings.core.slow)
         self.before_turn: Callable[[], None] = lambda: None
-        """Called at the start of each turn: what it proposes goes out in that turn."""
+        """Called at the start of each turn. Its proposals are sent in the same turn."""
         self._after_turn: list[Callable[[], None]] = []
         self._in_turn = False
         self._leaderless = Leaderless()
@@ -117,19 +117,19 @@ class Node:
     # Starting and stopping.
 
     async def start(self) -> None:
-        """Open the data, listen, and take part.
+        """Open the data folder, listen for peers and start taking part in the cluster.
 
         Raises:
-            DataLocked: another process has the folder.
+            DataLocked: another process is using the folder.
             DataMissing: the folder is empty and `start` is "normal".
             DataDamaged, UnknownFormat: the data cannot be trusted.
-            NodeTooOld: the log has what this build cannot apply.
-            ConfigInvalid: the folder is another node's or cluster's.
-            CannotListen: the port is taken, or the address is not there yet.
+            NodeTooOld: the log contains entries that this build cannot apply.
+            ConfigInvalid: the folder belongs to another node or cluster.
+            CannotListen: the port is in use, or the address is not available yet.
         """
         self._loop = asyncio.get_running_loop()
         settings, disk = self.settings, self._edges.disk
-        # Before a folder is made, so that the old one can be put there.
+        # Check before creating the folder, so that the operator can move the old one back.
         require_data(settings, self._edges)
         make_folder(disk, settings.data)
         if not disk.lock(f"{settings.data}/lock"):
@@ -164,7 +164,7 @@ class Node:
             host=self,
             settings=settings.core,
         )
-        # Only now that the marked one was read: where it is damaged, nothing is removed.
+        # Sweep only after the marked snapshot has loaded: if it is damaged, all files must stay.
         marked = [journal.snapshot.name] if journal.snapshot is not None else []
         snapshots.sweep(marked, newer=True)
         self._net.introduce(self.raft.history.current.origin)
@@ -191,7 +191,7 @@ class Node:
                 self._net.add_peer(name, PeerAddress.read(address.peer))
 
     async def stop(self) -> None:
-        """Leave at once: connections are closed, nothing is written any more."""
+        """Close all connections and stop writing. Waits only for a sync in progress."""
         self._stopped = True
         for timer in (self._timer, self._chores):
             if timer is not None:
@@ -207,11 +207,11 @@ class Node:
         features = self.settings.core.features
         return 1 if features is None else features.known
 
-    # The face.
+    # Public interface.
 
     @property
     def raft(self) -> Raft:
-        """The core, once started."""
+        """The Raft instance. Available after `start`."""
         assert self._raft is not None, "the node was not started"
         return self._raft
 
@@ -227,12 +227,12 @@ class Node:
 
     @property
     def has_leader(self) -> bool:
-        """Whether a proposal has somewhere to go."""
+        """Whether a leader is known."""
         return self.raft.leader is not None
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, and its state has all that was committed before."""
+        """Whether this node is the leader and has applied all entries of earlier terms."""
         return self._raft is not None and self.raft.role == LEADER and self.raft.is_ready()
 
     def propose(
@@ -244,26 +244,35 @@ class Node:
         gather: bool = False,
         mark: str = "",
     ) -> None:
-        """Put a command into the log; `done` is called once, on the loop, with the outcome.
+        """Submit a command to the log.
 
-        priority: for what keeps the living alive or lets go of something; it has room of its own.
-        gather: it may wait a moment at the leader, to become one entry with others (`merge`).
-        mark: what its caller knows it by, at most `messages.MAX_MARK` characters.
+        Args:
+            done: called exactly once, on the loop, with the outcome.
+            priority: for commands that renew a lease or release a resource. They have their own
+                queue.
+            gather: the leader may delay the command briefly to merge it with others into one entry
+                (`CoreSettings.merge`).
+            mark: label for logs and traces, at most `messages.MAX_MARK` characters.
         """
         self.raft.propose(payload, done, priority=priority, gather=gather, mark=mark)
         self.wake()
 
     def read_barrier(self, done: ReadDone) -> None:
-        """Call `done` with a revision, applied here, at which a linearizable read of now may be
-        answered; with None where no leader can tell."""
+        """Call `done` once the local state can serve a linearizable read that starts now.
+
+        `done` receives the read index, or None if no leader could confirm one.
+        """
         self.raft.read(done)
         self.wake()
 
     async def snapshot(self, revision: int) -> Download:
-        """A snapshot that holds this revision, which was reached here, to be read and closed.
+        """Open a snapshot that includes `revision`, which this node must have applied.
+
+        The caller must close the result.
 
         Raises:
-            StorageFull: none can be written here now. DataMissing: it is not where it was put.
+            StorageFull: no snapshot can be written at the moment.
+            DataMissing: the snapshot file has disappeared.
         """
         files = self.raft.snapshots
         for _ in range(3):
@@ -274,7 +283,7 @@ class Node:
                 text = "no snapshot can be written here now, the log says why; ask another node"
                 raise StorageFull(text, reason="snapshot")
             path = f"{self.settings.data}/snapshots/{marker.name}"
-            with suppress(FileNotFoundError):  # a newer one took its place just now
+            with suppress(FileNotFoundError):  # a newer snapshot has just replaced it
                 return await Download.open(self._edges, files, path, marker, revision_there)
         text = f"{path} is gone: somebody removed it; let this node rejoin empty, and ask another"
         raise DataMissing(text, file=path)
@@ -291,16 +300,16 @@ class Node:
         return await found
 
     def add_learner(self, name: str, member: Member, done: Done) -> None:
-        """Let a node copy the log without a vote."""
+        """Add a member that replicates the log but does not vote."""
         learner = msgspec.structs.replace(member, voter=False)
         self._change(lambda known: known.with_member(name, learner), done)
 
     def promote(self, name: str, done: Done) -> None:
-        """Give a learner its vote."""
+        """Make a learner a voter."""
         self._change(lambda known: known.promoted(name), done, name)
 
     def remove(self, name: str, done: Done) -> None:
-        """Take a member out; a leader that removes itself steps down when that is committed."""
+        """Remove a member. A leader that removes itself steps down once the change commits."""
         self._change(lambda known: known.without(name), done, name)
 
     def _change(
@@ -318,15 +327,15 @@ class Node:
         self.raft.change_configuration(change(self.raft.history.current), done)
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
-        """Hand leadership over; writes wait meanwhile, at most a second."""
+        """Transfer leadership. Writes pause meanwhile, for at most a second."""
         self.raft.transfer(target, done)
 
     def held_up(self, since: float) -> dict[str, float]:
-        """What took long here after `since`, by the edges' clock: as `Slowness.since`."""
+        """Return the slow operations after the monotonic time `since`; see `Slowness.since`."""
         return self.raft.slowness.since(since)
 
     def status(self) -> NodeStatus:
-        """What this node knows."""
+        """Return this node's view of itself and the cluster."""
         raft = self.raft
         members = raft.history.current.members
         leader = raft.leader.id if raft.leader is not None else None
@@ -379,21 +388,21 @@ class Node:
             return "learner"
         return "candidate" if self.raft.role == CANDIDATE else "follower"
 
-    # What the core tells (its Host).
+    # Callbacks from Raft (the `Host` protocol).
 
     def applied_entry(self, revision: int, applied: Any) -> None:
-        """An entry was applied, after which the machine is at this revision."""
+        """Report an applied entry and the resulting revision to `on_applied`."""
         if self.on_applied is not None:
             self.on_applied(revision, applied)
 
     def installed(self) -> None:
-        """The state was replaced by the leader's snapshot."""
+        """Report that the leader's snapshot has replaced the state."""
         _log.info("%s: installed a snapshot up to entry %d", self.settings.id, self.raft.applied)
         if self.on_installed is not None:
             self.on_installed()
 
     def leader_changed(self) -> None:
-        """The leader, the role or the readiness changed."""
+        """Report a change of leader, role or readiness."""
         if self._raft is None:
             return
         leader = self.raft.leader.id if self.raft.leader is not None else None
@@ -404,14 +413,13 @@ class Node:
             self.on_leader()
 
     def wake(self) -> None:
-        """Have a turn before the loop goes back to sleep."""
+        """Schedule a turn before the loop goes back to sleep."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
             self._loop.call_soon(self._turn)
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it after the present turn, when its messages to other members have left; in the next
-        callback of the loop if there is no turn now."""
+        """Run `callback` after this turn has sent its peer messages; outside a turn, soon."""
         if self._in_turn:
             self._after_turn.append(callback)
         else:
@@ -420,12 +428,12 @@ class Node:
     # The driver.
 
     def _heard(self) -> None:
-        """Messages of a member were read, or its connection came or went."""
+        """Continue after the transport has delivered messages or a connection has changed."""
         if self._raft is not None and not self._stopped:
             self._go_on(self._raft)
 
     def _go_on(self, raft: Raft) -> None:
-        """Let out what others wait for, and have a turn if there is more to do."""
+        """Send pending messages, start a sync, and schedule a turn if work remains."""
         try:
             self._net.flush()
             self._start_sync(raft.log)
@@ -434,7 +442,7 @@ class Node:
                 self._arm(raft)
         except Exception:  # noqa: BLE001  # as in `_turn`
             self._edges.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
-        # A follower applies entries when its answer, which waits for the sync, has left.
+        # A follower applies entries only after the sync has released its acknowledgement.
         if not idle and (raft.role == LEADER or not self._syncing):
             self.wake()
 
@@ -445,7 +453,7 @@ class Node:
             return
         self._in_turn = True
         try:
-            self._scheduled = True  # what is proposed now has this turn
+            self._scheduled = True  # proposals made now need no further turn
             self.before_turn()
             self._scheduled = False
             raft.tick()
@@ -507,13 +515,14 @@ class Node:
         self._turn()
 
     def _do_chores(self) -> None:
-        """What is done a few times a second, whatever happens."""
+        """Run the periodic checks, five times a second."""
         self._chores = self._loop.call_later(0.2, self._do_chores)
         self.raft.log.retry_space()
         self._late.look(self.raft)
         self._leaderless.look(self.raft)
         self._addresses.look(self.raft)
-        # What is not committed can be cut again, and then nobody knows this node.
+        # Repeat the join request until it commits: an uncommitted configuration can be truncated,
+        # and the cluster would forget this node.
         raft = self.raft
         self._net.introduce(raft.history.current.origin)
         self._joined = self._joined or self._is_in(raft.history.at(raft.commit))

@@ -1,4 +1,4 @@
-"""How a member is started, and what it says of itself."""
+"""Settings of one member."""
 
 from dataclasses import dataclass, field
 from typing import Literal
@@ -11,7 +11,7 @@ Role = Literal["leader", "follower", "candidate", "learner"]
 
 @dataclass(frozen=True)
 class MemberAddress:
-    """Where a member listens, "host:port" each."""
+    """A member's addresses for peers and for clients, each as "host:port"."""
 
     peer: str
     http: str
@@ -19,12 +19,14 @@ class MemberAddress:
 
 @dataclass(frozen=True)
 class NodeSettings:
-    """How to start one member.
+    """Settings for starting one member.
 
-    start: "normal" takes up the data folder; "init" makes the first data of a new cluster;
-        "join" starts empty and asks the members to be taken in. Where there is data already,
-        all three take it up.
-    host, port: where to listen for peers. secret: known to all members.
+    Attributes:
+        host: address on which to listen for peers.
+        port: port on which to listen for peers.
+        secret: key shared by all members.
+        start: "normal" requires existing data, "init" creates the data of a new cluster, and "join"
+            starts empty and requests membership. All three use existing data if there is any.
     """
 
     id: str
@@ -41,13 +43,15 @@ class NodeSettings:
 
 @dataclass(frozen=True)
 class PeerStatus:
-    """A member as this node sees it.
+    """A member as this node sees it. In general only the leader knows match, lag, full and answers.
 
-    match: the last entry that it is known to have had. lag: entries that it is behind then. full:
-        whether its disk takes no more. answers: whether it said anything within the longest
-        election timeout; of a node that finds no leader, within three. All None otherwise, unless
-        this node leads; match and lag also if this leader never heard how far the member is.
-    level: the highest feature level it knows; None where it is not connected.
+    Attributes:
+        match: last index that the member is known to have had; None if unknown.
+        lag: entries between `match` and the end of the leader's log; None if unknown.
+        level: highest feature level that it supports; None if it is not connected.
+        full: whether its disk is full.
+        answers: whether it responded within `election_max`. A node without a leader reports this
+            too, over three such timeouts.
     """
 
     connected: bool
@@ -63,15 +67,17 @@ class PeerStatus:
 
 @dataclass(frozen=True)
 class NodeStatus:
-    """What this node knows of itself and the cluster.
+    """A node's view of itself and the cluster.
 
-    revision: how many commands were applied. ready: it knows the leader and has what that had
-        committed.
-    level: the log's feature level; known: the highest that this node knows.
-    timings: "sync", of the journal, and "apply", of entries in one turn.
-    own: this node as a member; None where it is none, as far as it knows.
-    configured: members' addresses in this node's configuration that differ from the recorded ones,
-        and have for a while.
+    Attributes:
+        revision: number of commands applied.
+        ready: whether it knows the leader and has caught up with its commit index.
+        level: the log's feature level.
+        known: highest feature level that this node supports.
+        timings: durations of journal syncs ("sync") and of applying in one turn ("apply").
+        own: this node as a member; None if it is not in its own current configuration.
+        configured: addresses in the configuration file that have differed from the log's for a
+            while.
     """
 
     id: str

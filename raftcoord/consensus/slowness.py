@@ -1,7 +1,6 @@
-"""What takes long at a node: said in its log, sparingly, and remembered for a while, so that a
-request that was held up by it can name it.
+"""Rate-limited logging of slow operations, with a short history to explain slow requests.
 
-A line has its facts beside the text, as `about` of the log record: the server's formats show them.
+Structured fields are attached to the log record as `about`, which the server's formatters print.
 """
 
 import logging
@@ -11,16 +10,17 @@ from typing import Any, Final, NamedTuple
 _log = logging.getLogger("raftcoord.slow")
 
 LINES: Final = 20
-"""Lines of one kind that may come at once, and then in a minute."""
+"""Log lines of one kind allowed in a burst, and per minute after it."""
 NOTED: Final = 0.02
-"""Seconds from which on something is remembered."""
+"""Seconds above which an operation is recorded."""
 _REMEMBERED: Final = 64
 
 
 class RateLimitedLogger:
-    """Lets a few lines through, and counts the others: an hour in which all is slow fills no disk.
+    """Token bucket for log lines, so that a long slowdown cannot fill the disk.
 
-    unsaid: lines left out since the last one.
+    Attributes:
+        unsaid: lines suppressed since the last one written.
     """
 
     def __init__(self) -> None:
@@ -29,7 +29,7 @@ class RateLimitedLogger:
         self.unsaid = 0
 
     def passes(self, now: float) -> bool:
-        """Whether one more may be written. now: seconds of a clock that never falls."""
+        """Return whether a line may be written at the monotonic time `now`, in seconds."""
         self._room = min(self._room + (now - self._looked) * LINES / 60, LINES)
         self._looked = now
         if self._room < 1:
@@ -39,7 +39,7 @@ class RateLimitedLogger:
         return True
 
     def say(self, level: int, text: str, about: dict[str, Any]) -> None:
-        """Write the line that passed."""
+        """Write a line that `passes` has allowed."""
         unsaid, self.unsaid = self.unsaid, 0
         _log.log(level, text, extra={"about": about | ({"unsaid": unsaid} if unsaid else {})})
 
@@ -51,10 +51,10 @@ class _Noted(NamedTuple):
 
 
 class Slowness:
-    """Syncs of the journal ("sync") and entries applied in one go ("apply").
+    """Recent slow journal syncs ("sync") and slow batches of applied entries ("apply").
 
     Args:
-        slow: seconds from which on one of them is worth a line; 0: none is.
+        slow: seconds at which an operation is logged; 0 disables logging.
     """
 
     def __init__(self, slow: float) -> None:
@@ -63,14 +63,14 @@ class Slowness:
         self._lines = {"sync": RateLimitedLogger(), "apply": RateLimitedLogger()}
 
     def took(self, what: str, began: float, ended: float, **about: Any) -> None:
-        """Something took longer than `NOTED`."""
+        """Record an operation that took longer than `NOTED`."""
         self._noted.append(_Noted(what, began, ended))
         line = self._lines[what]
         if ended - began >= self._slow and line.passes(ended):
             line.say(logging.WARNING, f"slow {what}", {"seconds": round(ended - began, 3)} | about)
 
     def since(self, began: float) -> dict[str, float]:
-        """The longest of each kind that went on after `began`, in seconds."""
+        """Return the seconds of the longest operation of each kind that ended after `began`."""
         longest: dict[str, float] = {}
         for noted in self._noted:
             if noted.ended > began:

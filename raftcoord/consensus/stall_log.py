@@ -1,8 +1,4 @@
-"""Log lines about slow commits and missing leaders, checked a few times a second.
-
-`StalledCommitLog` reports entries that wait too long for a majority, with their requests and the members that
-have not acknowledged them. `Leaderless` reports a node that finds no leader.
-"""
+"""Log lines about slow commits and missing leaders, checked a few times a second."""
 
 import logging
 from typing import Final
@@ -14,21 +10,21 @@ from raftcoord.consensus.slowness import RateLimitedLogger
 _log = logging.getLogger("raftcoord.node")
 
 NAMED: Final = 5
-"""Requests that a line names."""
+"""Maximum requests named in one line."""
 
 
 AGAIN: Final = 60.0
-"""Seconds between two lines of a node that finds no leader."""
+"""Seconds between warnings about a missing leader."""
 
 
 class Leaderless:
-    """Warns if the node has found no leader for `patience` seconds, and then every minute."""
+    """Warning that the node has had no leader for `patience` seconds, repeated every minute."""
 
     def __init__(self, patience: float = 5.0) -> None:
         self._patience = self._due = patience
 
     def look(self, raft: Raft) -> None:
-        """Compare how long the search for a leader has lasted."""
+        """Log the warning if it is due."""
         lasted = raft.leaderless()
         if lasted < self._patience:
             self._due = self._patience
@@ -40,7 +36,11 @@ class Leaderless:
 
 
 class StalledCommitLog:
-    """Says it once for each entry that holds up the others. slow: seconds; 0: never."""
+    """Warning, once per entry, about a stalled commit, with its requests and the lagging voters.
+
+    Args:
+        slow: seconds at which an entry counts as stalled; 0 disables the warning.
+    """
 
     def __init__(self, slow: float) -> None:
         self._slow = slow or float("inf")
@@ -48,14 +48,14 @@ class StalledCommitLog:
         self._lines = RateLimitedLogger()
 
     def look(self, raft: Raft) -> None:
-        """Look at the first entry that is not committed."""
+        """Log the warning if the first uncommitted entry has waited too long."""
         first = raft.commit + 1
         if raft.role != LEADER or first == self._said or first > raft.last_index():
             return
         entry = raft.entry_at(first)
         written = 0 if entry is None else time_of(entry[0])
         waited = (raft.cluster_time() - written) / 1000
-        if not written or waited < self._slow:  # a leader's own first entry carries no time
+        if not written or waited < self._slow:  # a leader's no-op carries no time
             return
         self._said = first
         if self._lines.passes(raft.now()):
@@ -70,14 +70,14 @@ class StalledCommitLog:
 
 
 def _without(raft: Raft, index: int) -> list[str]:
-    """The voters that have not said that they hold an entry."""
+    """Return the voters that have not acknowledged the entry at `index`."""
     held = {node.id: match for node, match in raft.match_index.items()}
     held[raft.me] = raft.log.synced_index
     return sorted(name for name in raft.voters if held.get(name, 0) < index)
 
 
 def _requests(raft: Raft, first: int) -> list[str]:
-    """What the requests of the first entries are called."""
+    """Return the request names of the first few entries from `first` on."""
     found = []
     for index in range(first, min(first + NAMED, raft.last_index() + 1)):
         entry = raft.entry_at(index)

@@ -1,14 +1,14 @@
-"""How long things take, counted by length: cheap enough for every request and every sync."""
+"""Latency histogram, cheap enough for every request and every sync."""
 
 from bisect import bisect_left
 from itertools import accumulate
 
 BOUNDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
-"""Seconds up to which each count goes; one more count has all that took longer."""
+"""Upper bounds of the buckets, in seconds. One more bucket counts longer durations."""
 
 
 class Timing:
-    """Durations of one kind. seconds: all of them together."""
+    """Histogram of durations. `seconds` is their sum."""
 
     __slots__ = ("_counts", "seconds")
 
@@ -17,10 +17,10 @@ class Timing:
         self.seconds = 0.0
 
     def add(self, seconds: float) -> None:
-        """It happened once more, and took so long."""
+        """Record one duration."""
         self._counts[bisect_left(BOUNDS, seconds)] += 1
         self.seconds += seconds
 
     def up_to(self) -> list[int]:
-        """How many took no longer than each of the bounds; at last, how many there were."""
+        """Return the cumulative count for each bound, followed by the total count."""
         return list(accumulate(self._counts))

@@ -1,8 +1,8 @@
-"""Backups: a snapshot that leaves its cluster, and the data that another one begins with.
+"""Downloading backups, and creating a new cluster from one.
 
-A backup is a snapshot file as it lies on a member's disk, so it is checked to the last byte where
-it is read. A new cluster is made by making the data of each of its members from one backup: all
-begin with the same state at the same index, and none can be taken for a member of the old one.
+A backup is an unmodified snapshot file, so reading it verifies every byte. To restore it, each
+member's data is created from the same backup. All members then start with the same state at the
+same index, and none can be mistaken for a member of the old cluster.
 """
 
 import asyncio
@@ -25,9 +25,10 @@ _T = TypeVar("_T")
 
 
 class Download:
-    """Snapshot file that is read while the node goes on, and not removed meanwhile.
+    """Open snapshot file, protected from removal while a client downloads it.
 
-    revision: the machine's in it.
+    Attributes:
+        revision: the state machine's revision in the snapshot.
     """
 
     def __init__(
@@ -63,11 +64,11 @@ class Download:
         return cls(edges, snapshots, file, marker, revision)
 
     async def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`. Raises OSError."""
+        """Read up to `size` bytes from `offset`. Raises OSError."""
         return await _job(self._edges, lambda: self._file.read(offset, size))
 
     def close(self) -> None:
-        """Close the file after reads that are under way."""
+        """Close the file after pending reads have finished."""
         self._edges.run(self._file.close, lambda _, __: None, lane="bulk")
         self._snapshots.end_download(self.marker.name)
 
@@ -75,7 +76,7 @@ class Download:
 async def _job(
     edges: Environment, job: Callable[[], _T], unwanted: Callable[[_T], object] = lambda _: None
 ) -> _T:
-    """What the job gives. unwanted: is given that where nobody waits for it any more."""
+    """Run `job` off the loop and return its result, or pass that to `unwanted` if cancelled."""
     future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
 
     def done(result: Any, error: BaseException | None) -> None:
@@ -97,7 +98,7 @@ async def _job(
 
 
 class Backup(NamedTuple):
-    """What a backup says of itself. size: bytes. crc: of all of them."""
+    """Metadata of a backup, with the size in bytes and the CRC-32 of the file."""
 
     meta: SnapshotMeta
     size: int
@@ -105,21 +106,21 @@ class Backup(NamedTuple):
 
 
 def read(path: str, take: Callable[[Iterable[bytes]], object]) -> Backup:
-    """Read a backup, and verify all of it; blocking.
+    """Read and verify a whole backup. Blocks.
 
     Args:
-        take: is given the state's chunks, and reads them to the end. What it makes of them is
-            worth nothing where this raises.
+        take: consumes the chunks of the state; its exceptions propagate. Discard its work if this
+            function raises.
 
     Raises:
-        DataMissing, DataDamaged, UnknownFormat: as `Snapshots.load`. What `take` raises.
+        DataMissing, DataDamaged, UnknownFormat: see `Snapshots.load`.
     """
     reader = Reader(partial(RealFile, create=False, read_only=True), path)
     try:
         meta = reader.meta(None)
         chunks = reader.chunks()
         take(chunks)
-        for _ in chunks:  # whoever knows the state's end need not read to the file's
+        for _ in chunks:  # `take` may stop before the end of the file
             pass
         return Backup(meta, reader.offset, reader.crc)
     finally:
@@ -135,15 +136,18 @@ def make_data(
     clock: int,
     birth: int,
 ) -> None:
-    """Make a member's first data: nothing of it is there, or all; blocking.
+    """Create a member's initial data atomically. Blocks.
 
     Args:
-        chunks: the state that all members begin with.
-        index, clock: of the last entry in it.
-        birth: a number that the members of this cluster share, and no other's have: 1 to 2^48.
+        chunks: the state that all members start with.
+        index: index of the last entry in that state.
+        clock: cluster time of that entry.
+        birth: a number from 1 to 2^48 that only the members of this cluster share.
 
     Raises:
-        ConfigInvalid: there is data already. DataLocked. OSError.
+        ConfigInvalid: the folder already contains data.
+        DataLocked: another process is using the folder.
+        OSError: the disk is full or has failed.
     """
     disk, data = edges.disk, settings.data
     make_folder(disk, data)
@@ -166,9 +170,10 @@ def begin(
     birth: int,
     number: int = 1,
 ) -> None:
-    """Make a member's first data in a folder that is locked; as `make_data`.
+    """Write a member's initial data into a folder that is already locked; see `make_data`.
 
-    number: of the journal's first file, see `Journal.create`.
+    Args:
+        number: number of the journal's first file; see `Journal.create`.
     """
     members = {
         name: Member(address.peer, address.http, incarnation=birth)

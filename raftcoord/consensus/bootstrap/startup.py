@@ -1,6 +1,6 @@
-"""The data that a node starts with: what is there, or its first.
+"""Opening or creating the journal when a node starts.
 
-The rule: a member that may have promised something never begins anew by itself.
+A member that may have voted or acknowledged entries never starts empty on its own.
 """
 
 from raftcoord.consensus.environment import Environment
@@ -13,7 +13,7 @@ from raftcoord.errors import DataMissing
 
 
 def require_data(settings: NodeSettings, edges: Environment) -> None:
-    """Raise DataMissing where the node is to go on with data that is not there."""
+    """Raise DataMissing if a normal start finds no journal."""
     if settings.start == "normal" and not Journal.exists(edges, _path(settings)):
         raise DataMissing(
             f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
@@ -24,15 +24,15 @@ def require_data(settings: NodeSettings, edges: Environment) -> None:
 
 
 def open_journal(settings: NodeSettings, edges: Environment) -> Journal:
-    """The node's journal; its first, where it begins. The folder is this process's.
+    """Open the journal, or create it on the first start. The caller must hold the folder's lock.
 
-    Raises DataMissing, and what `Journal.open` and `Journal.create` raise.
+    Raises DataMissing and the errors of `Journal.open` and `Journal.create`.
     """
     path = _path(settings)
-    require_data(settings, edges)  # once more: only now is the folder nobody else's
+    require_data(settings, edges)  # check again now that the folder is locked
     if not Journal.exists(edges, path):
         if settings.start == "init" and edges.disk.exists(f"{settings.data}/snapshots"):
-            # That folder is made after the journal.
+            # The snapshot folder is created after the journal, so a journal once existed.
             raise DataMissing(
                 f"{settings.data} had data, and its journal is gone: put it back; or move the"
                 f" folder away, and then bring {settings.id} back as a learner (serve --join),"

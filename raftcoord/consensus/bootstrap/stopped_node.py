@@ -1,11 +1,11 @@
-"""What a member that was stopped has on its disk, and a new cluster that begins with it.
+"""Recovery from the last member of a cluster that has lost its majority.
 
-It is for the last one of a cluster whose majority is lost. Nobody can tell any more which of the
-entries behind its commit index were committed: they are kept apart, and whoever reads them decides.
+It is impossible to tell which entries after the member's commit index were committed. They are
+applied in a separate step, so the caller decides whether to keep them.
 
-The new cluster's first data takes the place of the old one's with the rename of one file: a journal
-that begins anew, with a higher number than all that are there (`recovery`). Ended before that, the
-old data is as it was; ended after it, the next start removes what is left of it.
+The new cluster's data replaces the old with one rename: of a new journal's first file, which has a
+higher number than all existing files (see `storage.recovery`). A crash before the rename leaves the
+old data intact. After the rename, the next start removes the old files.
 """
 
 from collections.abc import Iterable, Iterator
@@ -32,20 +32,27 @@ from raftcoord.errors import CannotApply, ConfigInvalid, DataLocked, DataMissing
 
 
 class StoppedNodeData:
-    """A stopped member's data, read and not changed; its folder stays locked.
+    """Data of a stopped member. Reading changes nothing, and the folder stays locked.
 
-    cluster: whose it is. members: as this member knows them. votes: whether it is one of the
-    voters, and not a learner, removed, or there under another data folder. commit: up to where the
-    log is known to be committed. last, term: of the log's last entry. cut: whether the log's end
-    was damaged, and something of it may be missing.
+    Attributes:
+        cluster: name of the cluster that the data belongs to.
+        members: the latest configuration in the data.
+        votes: whether this member is a voter. False for a learner, a removed member and a replaced
+            incarnation.
+        commit: highest index known to be committed.
+        last: index of the last log entry.
+        term: term of the last log entry.
+        cut: whether the end of the log was damaged, so that entries may be missing.
     """
 
     def __init__(self, edges: Environment, settings: NodeSettings) -> None:
-        """Read it; blocking.
+        """Lock and read the data folder. Blocks.
 
         Raises:
-            DataMissing, DataDamaged, UnknownFormat: it is not there, or cannot be trusted.
-            DataLocked: the node runs. ConfigInvalid: it is another node's. OSError.
+            DataMissing, DataDamaged, UnknownFormat: the data is missing or cannot be trusted.
+            DataLocked: the node is running.
+            ConfigInvalid: the data belongs to another node.
+            OSError: the disk has failed.
         """
         disk, data = edges.disk, settings.data
         folder = f"{data}/journal"
@@ -80,14 +87,14 @@ class StoppedNodeData:
         self.cut = found.cut == "damaged" or contents.tail_cut
 
     def _follows(self, index: int) -> bool:
-        """Whether the log goes on where the snapshot ends; as `Journal.open` has it."""
+        """Return whether the log starts right after the snapshot, as `Journal.open` checks."""
         entries = self._found.contents.entries
         return bool(entries) and entries[0][1] == index + 1
 
     def restore(self, machine: StateMachine) -> None:
-        """Give a machine the state up to the commit index.
+        """Load the state up to the commit index into `machine`.
 
-        Raises DataDamaged, and NodeTooOld and others of CannotApply.
+        Raises DataDamaged, or CannotApply and its subclasses such as NodeTooOld.
         """
         if self._marker is not None:
             _, chunks = self._snapshots.load(self._marker)
@@ -96,17 +103,20 @@ class StoppedNodeData:
         _apply(machine, (entry for entry in self._entries if entry[1] <= self.commit))
 
     def go_on(self, machine: StateMachine) -> None:
-        """Give it what stands behind the commit index. Raises CannotApply."""
+        """Apply the entries after the commit index. Raises CannotApply."""
         _apply(machine, (entry for entry in self._entries if entry[1] > self.commit))
 
     def fork_cluster(self, chunks: Iterator[bytes], *, index: int, clock: int) -> None:
-        """Let the new cluster that the settings name begin here, with this member alone; blocking.
+        """Replace the data with that of a new one-member cluster, named by the settings. Blocks.
 
         Args:
-            chunks: its first state. index, clock: of the last entry in it.
+            chunks: the initial state.
+            index: index of the last entry in that state.
+            clock: cluster time of that entry.
 
         Raises:
-            ConfigInvalid: it has the old one's name. OSError: nothing was changed.
+            ConfigInvalid: the new cluster has the same name as the old one.
+            OSError: writing failed, and nothing was changed.
         """
         settings = self._settings
         if self.cluster == settings.cluster:
@@ -129,7 +139,7 @@ class StoppedNodeData:
 
 
 def others(members: Configuration, me: str) -> dict[str, tuple[str, str]]:
-    """The other members, and where they were: for members and for callers."""
+    """Return the (peer, HTTP) addresses of the other members, by id."""
     found = members.members.items()
     return {name: (member.peer, member.http) for name, member in found if name != me}
 

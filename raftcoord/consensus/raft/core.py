@@ -1,14 +1,11 @@
-"""The binding to PySyncObj 0.3.17: the only file that touches its private parts.
+"""State shared by the Raft components, and the binding to PySyncObj 0.3.17.
 
-The library keeps the fields that decide (term, vote, role, log, commit and applied index, next
-and match index); the rules that decide are in `elections`, `replication` and `membership`, and
-`electing`, `replicating`, `serving` and `raft` build on this class without a private name.
-Each method named `_SyncObj__…` replaces the library's own at the seam where it is called and
-says which finding it closes (docs/consensus.md lists them).
+This is the only module that touches the library's private members. The library holds Raft's
+variables: term, vote, role, log, and the commit, applied, next and match indices. Each method named
+`_SyncObj__…` overrides one of the library's and names the findings that it fixes.
 
-Messages go out in two ways: at once, or behind the journal's sync when they promise what must
-be durable (a vote, an acknowledgement). Nothing here blocks: disk work is handed to the driver
-(`node`).
+A message is sent either immediately or, if it promises durability (a vote, an acknowledgement),
+after the journal's next sync. Nothing here blocks: the driver (`node`) runs the disk work.
 """
 
 from collections import deque
@@ -44,18 +41,20 @@ HEADER = 9  # a type byte and 8 bytes of cluster time
 
 
 def stamp(kind: bytes, time: int, payload: bytes) -> bytes:
-    """An entry's command: its type, cluster time in ms, and what it carries."""
+    """Encode the command of a log entry: type, cluster time in ms, payload."""
     return kind + time.to_bytes(8, "big") + payload
 
 
 def time_of(command: bytes) -> int:
-    """The cluster time an entry carries; 0 for a leader's first entry, which carries none and
-    so stands for the time of the entry before it."""
+    """Return the cluster time of an entry.
+
+    A leader's no-op carries none. It yields 0, which stands for the time of the previous entry.
+    """
     return int.from_bytes(command[1:HEADER], "big") if len(command) >= HEADER else 0
 
 
 class StateMachine(Protocol):
-    """What consensus asks of the machine it drives."""
+    """The replicated state machine, as Raft sees it."""
 
     @property
     def clock(self) -> int:
@@ -67,45 +66,44 @@ class StateMachine(Protocol):
 
     @property
     def revision(self) -> int:
-        """How many commands were applied; an entry without one counts as well."""
+        """Number of commands applied. An entry without a command counts as one."""
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Any:
         """Apply one entry; raises only CannotApply and MemoryError."""
 
     def next_deadline(self) -> int | None:
-        """Cluster time in ms at which something is due."""
+        """Return the cluster time in ms of the next timer, or None."""
 
     def pack(self) -> Iterator[bytes]:
-        """The whole state."""
+        """Serialize the whole state."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Take a packed state, all or nothing."""
+        """Replace the state with a serialized one, atomically."""
 
     def prepare(self, chunks: Iterable[bytes]) -> Iterator[Any]:
-        """Make another machine of a packed state, by short steps: the last one gives it, those
-        before give None."""
+        """Build a second machine in short steps. Yield None after each, and finally the machine."""
 
     def become(self, prepared: Any) -> Iterator[None]:
-        """Have that machine's state from now on; the steps that follow give memory back."""
+        """Adopt the state of a prepared machine. Return steps that free the old state."""
 
     def digest(self) -> int:
-        """A digest of all that was applied."""
+        """Return a digest of everything applied so far."""
 
 
 class Host(Protocol):
-    """Who drives the core and hears of what it did."""
+    """The driver, as Raft sees it."""
 
     def applied_entry(self, revision: int, applied: Any) -> None:
-        """An entry was applied, after which the machine is at this revision."""
+        """Handle an applied entry, which brought the machine to `revision`."""
 
     def installed(self) -> None:
-        """A snapshot of the leader's replaced the state: entries were passed over."""
+        """Handle the installation of the leader's snapshot, which skips entries."""
 
     def leader_changed(self) -> None:
-        """The leader, the role or the readiness changed."""
+        """Handle a change of leader, role or readiness."""
 
     def wake(self) -> None:
-        """Call `tick` in this turn of the loop."""
+        """Schedule a call of `Raft.tick` before the loop sleeps."""
 
     def has_waiters(self) -> bool:
         """Return whether a client of this node waits for a change of the state."""
@@ -113,22 +111,33 @@ class Host(Protocol):
 
 @dataclass(frozen=True)
 class CoreSettings:
-    """Times in seconds, sizes in bytes.
+    """Raft's tuning parameters and callbacks. Times are in seconds.
 
-    election_min, election_max: a follower that heard no leader for a random time between them
-        campaigns. A leader that a quorum did not answer for `election_max` steps down.
-    batch, window: the size of one append, and how many may be unanswered per follower.
-    backlog, backlog_bytes: uncommitted entries, and their size, from which on proposals are
-        rejected. Priority proposals may use twice the bytes.
-    deferral: how long appends to followers beyond the quorum may wait (`deferral`); 0: not at all.
-    promote_within: entries a learner may be behind when it becomes a voter.
-    advance: makes the command that only moves the clock, given the leader's term.
-    features: which commands the log may contain; without it nobody asks.
-    merge: makes one command of several that were proposed to be gathered.
-    slow: seconds from which on it is worth a line in the log that something took so long; 0: never.
-    name: what the log calls the request behind a payload.
-    carried: is told of each marked proposal that this node, as the leader, took into the log and
-        applied: its mark, seconds until it was appended, and until it was applied; its revision.
+    Attributes:
+        heartbeat: interval between heartbeats.
+        election_min: shortest election timeout. A follower campaigns after a random timeout without
+            contact from a leader.
+        election_max: longest election timeout. A leader steps down if no quorum responds for this
+            long.
+        stagger: delay between followers' campaigns after the leader's connection closes.
+        batch: bytes per append.
+        window: unacknowledged appends allowed per follower.
+        backlog: uncommitted entries at which proposals are rejected.
+        backlog_bytes: the same limit in bytes. Priority proposals may use twice as much.
+        deferral: how long appends to followers outside the quorum may wait (`raft.deferral`); 0
+            disables deferral.
+        trailing_entries: entries kept before the last snapshot, for lagging followers.
+        snapshot_bytes: log growth that triggers a snapshot, unless the last one is larger.
+        promote_within: entries by which a learner may lag when it is promoted.
+        transfer_timeout: how long a leadership transfer may pause writes.
+        forward_timeout: how long a follower waits for the response to a forwarded proposal.
+        advance: builds the command that only advances the clock, given the leader's term.
+        features: the feature levels of commands; None disables level checks.
+        merge: combines several commands proposed with `gather` into one.
+        slow: duration at which an operation is logged as slow; 0 disables this.
+        name: returns the request name of a payload, for log lines.
+        carried: called for each marked proposal that this leader appended and applied, with its
+            mark, seconds until appended, seconds until applied, and revision.
     """
 
     heartbeat: float = 0.05
@@ -175,9 +184,9 @@ slot (see the end of this file): properties would slow down every step of Raft."
 
 
 class Core(SyncObj):
-    """One member's Raft, less what `electing`, `replicating`, `serving` and `raft` add.
+    """One member's term, role, log, configuration and connections.
 
-    Times are seconds of the edges' monotonic clock.
+    Times are seconds on the environment's monotonic clock.
     """
 
     __slots__ = tuple(_LIBRARY_FIELDS)
@@ -199,7 +208,7 @@ class Core(SyncObj):
     noop_index: int | None
 
     now: Callable[[], float]
-    """Seconds of the monotonic clock: the edges' own function, a turn asks it often."""
+    """The environment's monotonic clock, bound directly because each turn reads it often."""
 
     def __init__(
         self,
@@ -213,10 +222,11 @@ class Core(SyncObj):
         host: Host,
         settings: CoreSettings,
     ) -> None:
-        """Load the newest marked snapshot and take up the journal's term, vote and log.
+        """Load the newest marked snapshot, and the journal's term, vote and log.
 
-        Raises DataDamaged where the snapshot cannot be read, NodeTooOld where this build cannot
-        apply what is in it or in the log behind it.
+        Raises:
+            DataDamaged: the snapshot cannot be read.
+            NodeTooOld: this build cannot apply the snapshot or the entries after it.
         """
         self.me = me
         self.machine = machine
@@ -230,10 +240,10 @@ class Core(SyncObj):
         self.needs = 0
         self.behind_snapshot = 0
         self.packed = (0, 0)
-        """The index of the last snapshot, and the machine's revision there."""
+        """(index, revision) of the last snapshot."""
         self.deferred = False
         self._peers: list[PeerNode] | None = None
-        # The constructor reads every attribute there is before it sets this one.
+        # The library's constructor reads all attributes before it sets this one.
         self.next_heartbeat_at = 0.0
         conf = SyncObjConf(
             autoTick=False,
@@ -242,10 +252,10 @@ class Core(SyncObj):
             appendEntriesPeriod=settings.heartbeat,
             leaderFallbackTimeout=settings.election_max,
             connectionTimeout=max(3.5, settings.election_max),
-            pollerType="select",  # the only one that opens no descriptor; it is never polled
+            pollerType="select",  # the only poller that opens no descriptor; never polled
         )
         super().__init__(peer_node(me), [], conf, transport=transport)
-        # The constructor worked on an empty log in memory; here the durable one takes its place.
+        # Replace the library's empty in-memory log with the journal.
         self.log, self._entries = journal, journal.entries
         self.term, self.voted_for = journal.getCurrentTerm(), journal.getVotedForNodeId()
         self.commit = journal.getRaftCommitIndex()
@@ -278,28 +288,28 @@ class Core(SyncObj):
     # The log.
 
     def last(self) -> LogEnd:
-        """Where this node's log ends."""
+        """Return the term and index of the last entry."""
         _, index, term = self._entries[-1]
         return LogEnd(term, index)
 
     def last_index(self) -> int:
-        """The index of this node's last entry."""
+        """Return the index of the last entry."""
         return self._entries[-1][1]
 
     def entry_at(self, index: int) -> Entry | None:
-        """The entry at a log index, where the log holds it."""
+        """Return the entry at `index`, or None if it is outside the log."""
         entries = self._entries
         at = index - entries[0][1]
         return entries[at] if 0 <= at < len(entries) else None
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at a log index."""
+        """Return the term of the entry at `index`, or None if it is outside the log."""
         entries = self._entries
         at = index - entries[0][1]
         return entries[at][2] if 0 <= at < len(entries) else None
 
     def add_entry(self, command: bytes, index: int, term: int) -> None:
-        """Append; a configuration is in force from here on (finding 13)."""
+        """Append an entry. A configuration takes effect immediately (finding 13)."""
         self.log.add(command, index, term)
         self.behind_snapshot += len(command)
         self.needs = self.log.position
@@ -308,7 +318,7 @@ class Core(SyncObj):
             self.reconfigure()
 
     def cut_entries(self, index: int) -> None:
-        """Delete the entries from `index` on; configurations among them are undone."""
+        """Delete the entries from `index` on and undo their configuration changes."""
         if index <= self.commit:
             self.broken(f"entry {index} is committed and would be cut")
         self.log.deleteEntriesFrom(index - self.log[0][1])
@@ -317,7 +327,7 @@ class Core(SyncObj):
         self.reconfigure()
 
     def set_commit(self, index: int) -> None:
-        """The commit index never falls and never passes the log's end (findings 4, 10)."""
+        """Set the commit index, which never decreases or passes the log's end (findings 4, 10)."""
         if not self.commit <= index <= self.last_index():
             end = self.last_index()
             self.broken(f"commit index from {self.commit} to {index}, log ends at {end}")
@@ -325,18 +335,18 @@ class Core(SyncObj):
         self.log.setRaftCommitIndex(index)
 
     def set_term(self, term: int, voted_for: str | None) -> None:
-        """Finding 9: term and vote are records of the journal, durable before they are told."""
+        """Journal the term and vote. `send_durable` waits for this record (finding 9)."""
         if term < self.term:
             self.broken(f"term from {self.term} to {term}")
         self._SyncObj__setCurrentTerm(term, voted_for)
         self.needs = self.log.position
 
     def set_role(self, role: int) -> None:
-        """FOLLOWER, CANDIDATE or LEADER."""
+        """Set the role to FOLLOWER, CANDIDATE or LEADER."""
         self._SyncObj__setState(role)
 
     def lead_from_here(self) -> None:
-        """The library's own: this node leads its term and appends its first entry."""
+        """Enter the leader role and append the term's no-op, using the library's code."""
         super()._SyncObj__onBecomeLeader()
         self.needs = self.log.position
         now = self.now()
@@ -346,38 +356,40 @@ class Core(SyncObj):
     # The configuration.
 
     def is_voter(self) -> bool:
-        """Whether this data folder votes and counts by the configuration in force."""
+        """Return whether this incarnation is a voter in the current configuration."""
         member = self.history.current.members.get(self.me)
         return member is not None and member.voter and member.incarnation == self.log.incarnation
 
     def may_stand(self) -> bool:
-        """Whether this data folder may campaign: a voter, or one whose removal is not committed
-        and which may hold what the others need (dissertation, §4.2.2). That one's own vote does
-        not count."""
+        """Return whether this node may campaign.
+
+        A voter may. So may a removed voter until its removal commits, because it may hold entries
+        that the others need (dissertation §4.2.2). Its own vote does not count.
+        """
         if self.is_voter() or self.history.index <= self.commit:
             return self.is_voter()
         before = self.history.at(self.history.index - 1).members.get(self.me)
         return before is not None and before.voter and before.incarnation == self.log.incarnation
 
     def same_folder(self, node: PeerNode) -> bool:
-        """Whether the connected node is the data folder that the configuration names."""
+        """Return whether the node is connected with the incarnation in the configuration."""
         member = self.history.current.members.get(node.id)
         link = self.net.connection(node.id)
         return member is not None and link is not None and link.incarnation == member.incarnation
 
     def votes_as(self, node: PeerNode) -> bool:
-        """Whether a vote of this connected node counts (finding 14)."""
+        """Return whether a vote from this connected node counts (finding 14)."""
         return node.id in self.voters and self.same_folder(node)
 
     def restore_history(self, index: int, configuration: bytes, *, keep: bool) -> None:
-        """A snapshot that ends at `index` replaced the log, or the log's front (`keep`)."""
+        """Adopt the configuration of a snapshot at `index`; with `keep`, retain later ones."""
         if not keep:
             self.history.cut(0)
         self.history.reset(index, decode_configuration(configuration))
         self.reconfigure()
 
     def reconfigure(self) -> None:
-        """Make the last configuration of the log the one in force."""
+        """Update voters, peers and connections from the log's last configuration."""
         members = self.history.current.members
         self._peers = None
         self.voters = self.history.current.voters
@@ -402,60 +414,59 @@ class Core(SyncObj):
     def member_left(self, node: PeerNode) -> None:
         """A node is no longer in the configuration."""
 
-    # What the others build on.
+    # Services for the components.
 
     def broken(self, text: str) -> NoReturn:
-        """Stop the process where an invariant does not hold: a wrong answer is worse than none."""
+        """Stop the process on a violated invariant: a wrong response is worse than none."""
         self.stop_process(f"invariant broken: {text}")
 
     def stop_process(self, reason: str | Exception) -> NoReturn:
-        """End at once with a reason. An error also says the exit status: whether it helps to start
-        this node again."""
+        """Exit immediately. A NodeError sets the exit status, which shows if a restart helps."""
         text = reason.detail if isinstance(reason, NodeError) else str(reason)
         status = reason.exit_code if isinstance(reason, NodeError) else NodeError.exit_code
         self.edges.stop(f"{self.me} stops: {text}", status)
 
     def rearm(self) -> None:
-        """Put the election deadline off by a random time."""
+        """Set the election deadline to a random timeout from now."""
         self.deferred = False
         self.deadline = self.now() + self._SyncObj__generateRaftTimeout()
 
     def peers(self) -> list[PeerNode]:
-        """The connected members, by id."""
+        """Return the connected members, sorted by id."""
         if self._peers is None:
             self._peers = sorted(self.others & self.linked, key=lambda node: node.id)
         return self._peers
 
     def send(self, node: PeerNode, message: msg.Message) -> None:
-        """Send at the end of this turn."""
+        """Send a message at the end of this turn."""
         self.net.send(node, message)
 
     def send_durable(self, node: PeerNode, message: msg.Message) -> None:
-        """Send once everything that is in the journal now is synced (finding 11)."""
+        """Send a message once all current journal records are synced (finding 11)."""
         if self.needs <= self.log.synced:
             self.send(node, message)
         else:
             self.held.append((self.needs, node, message))
 
     def release(self) -> None:
-        """The journal's sync moved on: let out what waited for it."""
+        """Send the held messages that the latest sync has made safe."""
         durable = self.log.synced
         while self.held and self.held[0][0] <= durable:
             _, node, message = self.held.popleft()
             self.send(node, message)
 
-    # The library's seams. What it calls lands in methods of ours.
+    # Overrides of the library's methods.
 
     def _SyncObj__generateRaftTimeout(self) -> float:
         spread = self.settings.election_max - self.settings.election_min
         return self.settings.election_min + spread * self.edges.random()
 
     def _onTick(self, timeToWait: float = 0.0) -> None:
-        """Findings 10, 11, 13, 14: commit counting and quorum stand inline in the library's."""
+        """Replace the tick, which inlines commit and quorum rules (findings 10, 11, 13, 14)."""
         self.tick()
 
     def _SyncObj__onMessageReceived(self, node: PeerNode, message: msg.Message) -> None:
-        """Findings 1-6, 14, 15, 17, 21: every message has a term, a type and a shape."""
+        """Dispatch a typed, validated message with a term (findings 1-6, 14, 15, 17, 21)."""
         self.receive(node, message)
 
     def _SyncObj__onNodeConnected(self, node: PeerNode) -> None:
@@ -464,41 +475,41 @@ class Core(SyncObj):
         self.connected(node)
 
     def _SyncObj__onNodeDisconnected(self, node: PeerNode) -> None:
-        """Finding 16: what was forwarded over a lost connection has an unknown outcome."""
+        """Report the loss: proposals forwarded over it have an unknown outcome (finding 16)."""
         super()._SyncObj__onNodeDisconnected(node)
         self._peers = None
         self.disconnected(node)
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """Findings 2, 5, 20, 21: windows of whole entries, never back before what is matched."""
+        """Send windows of whole entries, never from before the match (findings 2, 5, 20, 21)."""
         self.send_appends(beat=True)
 
     def _SyncObj__onLeaderChanged(self) -> None:
-        """Finding 16: what was asked of the old leader gets its answer, once."""
+        """Complete each request to the old leader exactly once (finding 16)."""
         self.leader_lost()
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        """Finding 12: the applied index moves with every entry, whatever a caller does."""
+        """Advance the applied index with every entry, even if a callback raises (finding 12)."""
         self.apply_committed()
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Findings 7, 8: a snapshot never takes the log behind it along."""
+        """Disable the library's compaction, which can lose later entries (findings 7, 8)."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> NoReturn:
-        """Findings 6, 25."""
+        """Disable the library's dump file (findings 6, 25)."""
         self.stop_process("the library's dump file is not in use")
 
     def _applyCommand(self, command: bytes, callback: Any, commandType: int | None = None) -> None:
-        """Finding 19: its other command types are pickled; nothing of ours comes this way."""
+        """Disable the library's commands, which use pickle (finding 19)."""
         self.stop_process("commands come in by `propose`")
 
     def _SyncObj__changeCluster(self, request: Any) -> NoReturn:
-        """Findings 13, 22: membership is changed by `change_configuration`."""
+        """Disable the library's membership changes (findings 13, 22)."""
         self.stop_process("the library's membership change is not in use")
 
     def setCodeVersion(self, newVersion: int, callback: Any = None) -> NoReturn:
-        """Finding 23: versions are the commands' own."""
+        """Disable the library's code versions: commands carry their own (finding 23)."""
         self.stop_process("the library's code versions are not in use")
 
     def tick(self) -> None:

@@ -1,9 +1,9 @@
-"""Campaigns and votes: `elections` bound to the core.
+"""Leader election: applies `rules.elections` to the core's state.
 
-A campaign has two steps. The pre-vote asks whether a campaign could be won, without a new
-term, so that a node that was cut off disturbs nobody (finding 17). The votes of the second
-step are a set of voters, each from the data folder that the configuration names (14), and no
-vote, the candidate's own included, is told before it is durable (9).
+A campaign has two phases. The pre-vote checks whether the node could win without raising the term,
+so a partitioned node cannot disrupt the cluster (finding 17). The second phase collects votes in a
+set and accepts only the incarnations in the configuration (finding 14). No vote, including the
+candidate's own, is sent or counted before it is durable (finding 9).
 """
 
 from raftcoord.consensus import messages as msg
@@ -19,14 +19,14 @@ from raftcoord.consensus.transport.peers import PeerNode
 
 _NEVER = float("-inf")
 SILENT = 3
-"""Longest election timeouts without a pre-vote, after which a member counts as silent."""
+"""Multiples of `election_max` without a pre-vote message after which a member counts as silent."""
 
 
 class Electing(Core):
-    """How this node becomes a leader, stops being one, and helps others to it."""
+    """Campaigning, voting and tracking of the current leader."""
 
     leader_heard_at: float = _NEVER
-    """When this node heard a leader last, on its monotonic clock."""
+    """Monotonic time of the last contact from a leader."""
     _leaderless_since: float | None = None
     """When this node lost its leader, or began to look for its first one."""
     _pre_vote_term: int | None = None
@@ -58,14 +58,14 @@ class Electing(Core):
         return 0.0 if self.leader is not None or since is None else self.now() - since
 
     def elect(self) -> None:
-        """Campaign where the deadline is over."""
+        """Start a campaign if the election deadline has passed."""
         if self.role == LEADER or self.deadline > self.now():
             return
         late = self.now() - self.deadline > self.settings.heartbeat
         if late and not self._forced and not self.deferred:
             self.deferred = True
-            # This process was not run for a while (stopped, or starved): the leader's messages
-            # may wait in its sockets, so it reads those first.
+            # The process was suspended or starved of CPU. The leader's messages may be waiting in
+            # the sockets, so read them first.
             self.deadline = self.now() + 2 * self.settings.heartbeat
             return
         self.rearm()
@@ -108,7 +108,7 @@ class Electing(Core):
         self.count_votes()
 
     def count_votes(self) -> None:
-        """Lead once a quorum voted; the own vote counts when it is durable."""
+        """Become leader if a quorum has voted and this node's own vote is durable."""
         durable = self._stood_at <= self.log.synced
         if self.role == CANDIDATE and durable and is_quorum(self._votes, self.voters):
             self.become_leader()
@@ -122,14 +122,14 @@ class Electing(Core):
         raise AssertionError
 
     def set_leader(self, node: PeerNode | None) -> None:
-        """Know this leader from now on."""
+        """Record the current leader. A change ends the requests pending at the old one."""
         if node != self.leader:
             self.leader = node
             self._leaderless_since = self.now()
             self.leader_lost()
 
     def follow(self, term: int, leader: PeerNode | None) -> None:
-        """Be a follower in `term`, of `leader` where one is known (Raft paper, §5.1)."""
+        """Become a follower in `term`; `leader` is None if unknown (§5.1)."""
         was = self.role
         if term > self.term:
             self._forced = False
@@ -142,7 +142,7 @@ class Electing(Core):
         self.set_leader(leader)
 
     def heed_leader(self, node: PeerNode, term: int) -> bool:
-        """Whether `node` leads the present term; then this node follows it."""
+        """Follow `node` and return True, unless its term is stale."""
         if term < self.term:
             return False
         if self.role == LEADER:
@@ -156,15 +156,18 @@ class Electing(Core):
         return True
 
     def leader_vanished(self, node: PeerNode) -> None:
-        """The leader's connection closed: campaign at once, one follower after the other."""
+        """Schedule a prompt, staggered campaign after the leader's connection has closed."""
         self.set_leader(None)
         self.leader_heard_at = _NEVER
         wait = stagger(self.me, self.voters, node.id, self.settings.stagger)
         self.deadline = self._staggered = self.now() + wait
 
     def on_pre_vote_request(self, node: PeerNode, m: msg.PreVoteRequest) -> None:
-        """The answer carries this node's term also where it is no: a node whose log is longer
-        and whose term is lower could otherwise never be elected."""
+        """Grant or reject a pre-vote.
+
+        A rejection carries this node's term too. Otherwise a node with a longer log and a lower
+        term could never be elected.
+        """
         self._spoke[node.id] = self.now()
         quiet = self.now() - self.leader_heard_at
         granted = not self.log.tail_cut and grants_pre_vote(
@@ -175,13 +178,13 @@ class Electing(Core):
             leader_heard=self.role == LEADER or quiet < self.settings.election_min,
         )
         if not granted and self.deadline == self._staggered:
-            # The follower in front has the shorter log and cannot win: do not wait for it.
+            # The follower ranked earlier has a shorter log and cannot win: do not wait for it.
             self.deadline = self.now()
         answer = msg.PreVote(term=self.term, next_term=m.next_term, granted=granted)
         self.send_durable(node, answer)
 
     def on_pre_vote(self, node: PeerNode, m: msg.PreVote) -> None:
-        """Votes of a campaign that is over do not count."""
+        """Count a pre-vote if it belongs to the current campaign."""
         self._spoke[node.id] = self.now()
         asked = self._pre_vote_term == m.next_term == self.term + 1
         if m.granted and asked and self.role != LEADER and self.votes_as(node):
@@ -189,7 +192,7 @@ class Electing(Core):
             self._count_pre_votes()
 
     def on_vote_request(self, node: PeerNode, m: msg.VoteRequest) -> None:
-        """Any node of this cluster may ask; who counts is for the candidate to say."""
+        """Consider a vote for any node of the cluster. The candidate decides which votes count."""
         grants = not self.log.tail_cut and grants_vote(
             asked_term=m.term,
             term=self.term,
@@ -206,13 +209,13 @@ class Electing(Core):
         self.send_durable(node, msg.Vote(term=self.term))
 
     def on_vote(self, node: PeerNode, m: msg.Vote) -> None:
-        """A set, so that a repeated vote is one vote."""
+        """Count a vote. A duplicate counts once."""
         if m.term == self.term and self.role == CANDIDATE and self.votes_as(node):
             self._votes |= {node.id}
             self.count_votes()
 
     def on_timeout_now(self, node: PeerNode, m: msg.TimeoutNow) -> None:
-        """The leader hands over: campaign without a pre-vote, which its followers would refuse."""
+        """Accept a leadership transfer. Skip the pre-vote, which other followers would reject."""
         if m.term == self.term and node == self.leader and self.is_voter():
             self._forced = True
             self.deadline = _NEVER

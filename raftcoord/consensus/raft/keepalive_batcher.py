@@ -1,8 +1,9 @@
-"""Proposals that the leader lets wait a moment for others of their kind, to be one entry with them.
+"""Merging of keepalive proposals at the leader.
 
-Each node gathers the keepalives of its callers; with many nodes the leader would still append, and
-a majority sync, an entry for each of them every time. Here they wait for `PATIENCE` at most, and
-not at all where something is due: nobody who asked in time may end to save a sync.
+Each node batches the keepalives of its own clients, but the leader would still append, and a
+majority sync, one entry per node. So the leader holds these proposals for up to `PATIENCE` and
+merges them. They are appended at once if a timer is due: saving a sync must not expire a session
+that was renewed in time.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -10,18 +11,18 @@ from collections.abc import Callable, Iterable, Iterator
 from raftcoord.consensus.raft.pending import Proposal
 
 PATIENCE = 0.05
-"""Seconds."""
+"""Seconds that a proposal may wait."""
 LIMIT = 10_000
-"""Proposals that wait at once."""
+"""Maximum number of waiting proposals."""
 BUNDLE = 8_192
-"""Bytes of the payloads of one entry, so that applying it holds nobody up for long."""
+"""Maximum payload bytes merged into one entry, which keeps applying it short."""
 
 Merge = Callable[[list[bytes]], bytes | None]
-"""Makes one command of several, whose answer is each one's answer; None where that cannot be."""
+"""Merges commands into one with a reply that suits them all. Returns None if that is impossible."""
 
 
 class KeepaliveBatcher:
-    """The proposals that wait. merge: None where every one is to be an entry of its own."""
+    """Proposals waiting to be merged. If `merge` is None, each becomes its own entry."""
 
     def __init__(self, merge: Merge | None) -> None:
         self._merge = merge
@@ -32,7 +33,7 @@ class KeepaliveBatcher:
         return len(self._waiting)
 
     def put(self, proposal: Proposal, now: float) -> bool:
-        """Let it wait from `now` on, seconds; False where there is no room."""
+        """Add a proposal at the monotonic time `now`. Return False if the batcher is full."""
         if len(self._waiting) >= LIMIT:
             return False
         if self.ripe_at is None:
@@ -41,16 +42,16 @@ class KeepaliveBatcher:
         return True
 
     def is_ripe(self, now: float) -> bool:
-        """Whether one has waited long enough."""
+        """Return whether the oldest proposal has waited long enough."""
         return self.ripe_at is not None and self.ripe_at <= now
 
     def take(self) -> list[Proposal]:
-        """All of them, each as it came."""
+        """Remove and return all proposals, unmerged."""
         taken, self._waiting, self.ripe_at = self._waiting, [], None
         return taken
 
     def bundles(self) -> Iterator[Proposal]:
-        """All of them, those that fit together as one."""
+        """Remove and yield all proposals, merged as far as possible."""
         bundle: list[Proposal] = []
         size = 0
         for proposal in self.take():

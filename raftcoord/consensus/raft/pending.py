@@ -1,7 +1,7 @@
-"""What was asked of this node and has no answer yet: bounded, and every caller gets one.
+"""Bounded collections of unfinished proposals, and their outcomes.
 
-A caller is told one of three things: `applied` with the machine's reply, `refused` (it was not
-executed and never will be by this proposal), or `unknown` (it may or may not be executed).
+Every proposal ends in one of three ways: `applied`, with the machine's reply; `refused`, if it was
+not and never will be executed; or `unknown`, if it may or may not be executed.
 """
 
 from collections import deque
@@ -24,11 +24,13 @@ from raftcoord.errors import (
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
-    """How a proposal ended.
+    """Result of a proposal.
 
-    index, reply: where "applied", the entry's index and what the machine answered. revision: the
-        machine's after the entry.
-    error: where "refused" or "unknown".
+    Attributes:
+        index: the entry's log index, if applied.
+        reply: the machine's reply, if applied.
+        error: the reason, if refused or unknown.
+        revision: the machine's revision after the entry.
     """
 
     kind: Literal["applied", "refused", "unknown"]
@@ -67,9 +69,11 @@ _REFUSALS: dict[str, Callable[[], RaftcoordError]] = {
 
 
 def refused(reason: str, level: int = 0) -> Outcome:
-    """Not executed, for one of the reasons above; an unknown word counts as no leader.
+    """Return the outcome of a rejected proposal.
 
-    level: the log's, where the command needs a higher one.
+    Args:
+        reason: one of the constants above. An unknown reason is treated as NO_LEADER.
+        level: the log's feature level, for TOO_NEW.
     """
     if reason == TOO_NEW:
         text = (
@@ -81,29 +85,33 @@ def refused(reason: str, level: int = 0) -> Outcome:
 
 
 def unknown(why: str) -> Outcome:
-    """It may or may not be executed."""
+    """Return the outcome of a proposal that may or may not be executed."""
     return Outcome("unknown", error=OutcomeUnknown(why))
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """Who forwarded a proposal: the node and its request id."""
+    """The node that forwarded a proposal, and its request id."""
 
     node: str
     id: tuple[int, int]
 
 
 class Mark(NamedTuple):
-    """What a caller knows its proposal by, for logs and traces; and when it came here."""
+    """A proposal's label for logs and traces, and its arrival time at this node."""
 
     text: str
     came: float
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """One command on its way into the log: of a caller here (`done`) or elsewhere (`origin`).
+    """Command that has not been appended yet.
 
-    gather: it may wait for others, to be one entry with them. parts: those that it was made of.
-    mark: where its caller has a name for it.
+    Attributes:
+        done: callback of a local proposer.
+        origin: sender of a forwarded proposal.
+        gather: whether it may wait to be merged with others.
+        parts: the proposals that were merged into this one.
+        mark: the proposer's label, if any.
     """
 
     payload: bytes
@@ -116,10 +124,13 @@ class Proposal(msgspec.Struct, frozen=True):
 
 
 class ProposalQueue:
-    """Two bounded queues. The small one is for what keeps the living alive and lets go of
-    things (keepalives, releases, cancels), so that load never expires anybody.
+    """Pair of bounded queues: one for priority proposals, one for all others.
 
-    limit: proposals; limit_bytes: their payloads together; each queue has both to itself.
+    Keepalives, releases and cancellations have priority, so that load never expires a session.
+
+    Args:
+        limit: maximum proposals per queue.
+        limit_bytes: maximum payload bytes per queue.
     """
 
     def __init__(self, limit: int = 20_000, limit_bytes: int = 64 << 20) -> None:
@@ -137,7 +148,7 @@ class ProposalQueue:
         return sum(self._bytes)
 
     def put(self, proposal: Proposal) -> bool:
-        """Queue it; False where there is no room."""
+        """Add a proposal. Return False if its queue is full."""
         lane = 0 if proposal.priority else 1
         queue = self._queues[lane]
         size = self._bytes[lane] + len(proposal.payload)
@@ -148,9 +159,11 @@ class ProposalQueue:
         return True
 
     def take(self, count: int, fits: Callable[[int], bool] | None = None) -> Iterator[Proposal]:
-        """Up to `count`, one by one, the small queue first, each in the order of its arrival.
+        """Remove and yield up to `count` proposals: priority first, then by arrival.
 
-        fits: told the size of the next payload in bytes; where it says no, all that is left stays.
+        Args:
+            fits: receives the next payload's size in bytes. If it returns False, the remaining
+                proposals stay queued.
         """
         for lane, queue in enumerate(self._queues):
             while queue and count > 0:
@@ -187,14 +200,14 @@ class Backlog:
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """A caller whose entry was appended in `term` and is not applied yet."""
+    """Callback for an entry that was appended in `term` and is not applied yet."""
 
     term: int
     done: Done
 
 
 class WaitingCallers:
-    """Callers by the log index of their entries."""
+    """Proposers' callbacks by log index. Resolving them returns (callback, outcome) pairs."""
 
     def __init__(self) -> None:
         self._by_index: dict[int, list[Waiting]] = {}
@@ -203,14 +216,16 @@ class WaitingCallers:
         return len(self._by_index)
 
     def add(self, index: int, term: int, done: Done) -> None:
-        """`done` waits for the entry (index, term)."""
+        """Register `done` for the entry (index, term)."""
         self._by_index.setdefault(index, []).append(Waiting(term, done))
 
     def applied(
         self, index: int, term: int, reply: Any, revision: int
     ) -> list[tuple[Done, Outcome]]:
-        """The entry (index, term) was applied. Another term's entry at this index can never be
-        committed any more, so its callers' commands were not executed."""
+        """Resolve the callers at `index` after the entry (index, term) was applied.
+
+        Callers from another term are refused: their entry at this index can never commit.
+        """
         callers = self._by_index.pop(index, None)
         if callers is None:
             return []
@@ -221,8 +236,10 @@ class WaitingCallers:
         ]
 
     def superseded(self, index: int, term: int) -> list[tuple[Done, Outcome]]:
-        """The first entry of `term` was applied, at `index`. Terms never fall along a log, so no
-        entry of an older term can be committed behind it."""
+        """Refuse callers from older terms after the first entry of `term` was applied at `index`.
+
+        Terms never decrease along a log, so no older entry can commit at a later index.
+        """
         behind = sorted(
             known
             for known, callers in self._by_index.items()
@@ -240,13 +257,13 @@ class WaitingCallers:
         return told
 
     def covered(self, index: int) -> list[tuple[Done, Outcome]]:
-        """A snapshot up to `index` was installed: what became of these entries is not in it."""
+        """Resolve callers up to `index` as unknown: an installed snapshot contains no replies."""
         outcome = unknown("a snapshot was installed over the entry")
         covered = sorted(known for known in self._by_index if known <= index)
         return [(caller.done, outcome) for known in covered for caller in self._by_index.pop(known)]
 
     def cut(self, index: int) -> list[tuple[Done, Outcome]]:
-        """The entries from `index` on were deleted here; another node may still commit them."""
+        """Resolve callers from `index` on as unknown: another node may commit the lost entries."""
         outcome = unknown("another leader's log replaced the entry here")
         cut = sorted(known for known in self._by_index if known >= index)
         return [(caller.done, outcome) for known in cut for caller in self._by_index.pop(known)]
@@ -258,9 +275,11 @@ class _Asked(msgspec.Struct, frozen=True):
 
 
 class AskedLeader:
-    """Proposals forwarded to the leader, by request id, in the order they were sent.
+    """Proposals forwarded to the leader, by request id, in sending order.
 
-    run: a number that no other run of this node, on whatever data folder, has.
+    Args:
+        run: a number unique to this process among all runs and incarnations of the node.
+        timeout: seconds to wait for the leader's response.
     """
 
     def __init__(self, run: int, patience: float) -> None:
@@ -273,19 +292,19 @@ class AskedLeader:
         return len(self._asked)
 
     def add(self, done: Done, now: float) -> tuple[int, int]:
-        """The id to send with it. Ids of an earlier run of this node never come again."""
+        """Register a callback and return a request id that is unique across restarts."""
         self._counter += 1
         request = (self._run, self._counter)
         self._asked[request] = _Asked(done, now + self._patience)
         return request
 
     def pop(self, request: tuple[int, int]) -> Done | None:
-        """The caller of that request, if it still waits."""
+        """Remove and return the callback of a request, or None if it is not pending."""
         asked = self._asked.pop(request, None)
         return asked.done if asked is not None else None
 
     def expired(self, now: float) -> list[Done]:
-        """Those whose answer is overdue."""
+        """Remove and return the callbacks of requests that have timed out."""
         late: list[Done] = []
         while self._asked:
             request, asked = next(iter(self._asked.items()))
@@ -295,7 +314,7 @@ class AskedLeader:
         return late
 
     def drop_all(self) -> list[Done]:
-        """The leader is gone: all that were asked of it."""
+        """Remove and return all callbacks."""
         dropped = [asked.done for asked in self._asked.values()]
         self._asked.clear()
         return dropped

@@ -1,8 +1,8 @@
-"""Proposals, reads and the machine: what the core does for its callers.
+"""The path of a proposal: queue, forward or append, apply, report the outcome.
 
-Every caller is answered once (finding 16). Entries are stamped with cluster time by the leader
-when it appends them; nothing of a client is appended before the leader's own first entry is
-applied, from where its clock starts.
+Every proposer gets exactly one outcome (finding 16). The leader stamps entries with cluster time
+when it appends them. Its clock starts when its no-op is applied; until then it appends no client
+commands.
 """
 
 import logging
@@ -55,14 +55,14 @@ APPLY_SLICE, APPLY_SECONDS = 512, 0.02
 """Commands, and seconds, after which a turn stops applying so that the node responds."""
 
 MAX_PAYLOAD = 2 << 20
-"""Bytes of a command; a longer one would not fit into a frame with what stands around it."""
+"""Maximum bytes of a command. A larger one would not fit into a frame with its envelope."""
 
 APPEND_SLICE = 4096
-"""Proposals appended in one turn."""
+"""Maximum proposals appended in one turn."""
 
 
 class Serving(Replicating):
-    """Proposals in, outcomes out."""
+    """Pending proposals, the leader's clock, and the application of committed entries."""
 
     def __init__(self, *args: object, **options: object) -> None:
         self._queue = ProposalQueue()
@@ -74,26 +74,26 @@ class Serving(Replicating):
         self._tail_time = 0
         self._advance_index = 0
         self.raise_to = 0
-        """The feature level that every member knows, where the log's is to rise to it."""
+        """Feature level to raise the log to, because all members support it; otherwise 0."""
         self.raised = (0, 0)
-        """The index of the entry that raises it last, and to what; of this reign."""
+        """(index, level) of the last entry by which this leader raised the feature level."""
         self._applied_term = 0
         self._applied_time = 0
         self._inherited = 0
         journal: Any = options["journal"]
         settings: Any = options["settings"]
         self._gathering = KeepaliveBatcher(settings.merge)
-        # A wiped folder counts its boots anew: its incarnation tells its requests from the old's.
+        # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
         run = journal.incarnation << 16 | journal.boot & 0xFFFF
         self._asked = AskedLeader(run, settings.forward_patience)
         self._asked_reads = AskedReads(run)
         self._read_waits: list[tuple[int, ReadDone]] = []
         self.marked: dict[int, tuple[Mark, float]] = {}
-        """Entries of this reign whose callers know them by a mark, and when each was appended."""
+        """Mark and append time of this leader's marked entries, by index."""
         self._refusals = RateLimitedLogger()
         super().__init__(*args, **options)
 
-    # What callers use.
+    # Interface for the driver.
 
     def propose(
         self,
@@ -104,7 +104,7 @@ class Serving(Replicating):
         gather: bool = False,
         mark: str = "",
     ) -> None:
-        """Put a command into the log, here or at the leader."""
+        """Queue a command to be appended or forwarded; see `Node.propose`."""
         marked = Mark(mark, self.now()) if mark else None
         if len(payload) > MAX_PAYLOAD:
             self._tell(done, refused(TOO_LARGE))
@@ -112,7 +112,7 @@ class Serving(Replicating):
             self._tell(done, refused(OVERLOADED))
 
     def _is_known(self, payload: bytes) -> bool:
-        """Whether the log may contain it: what needs more, an older build cannot read."""
+        """Return whether the log's feature level allows the payload: all members can read it."""
         features = self.settings.features
         if features is None:
             return True
@@ -120,8 +120,11 @@ class Serving(Replicating):
         return needed <= self.machine.level or needed <= self._committed_level()
 
     def _committed_level(self) -> int:
-        """To what this leader has raised the log. The machine may be behind, and a follower, which
-        is not, sends what the new level allows."""
+        """Return the feature level that this leader has committed, or 0.
+
+        A follower may apply that entry before the leader does, and forward commands of the new
+        level.
+        """
         index, level = self.raised
         return level if index <= self.commit else 0
 
@@ -131,8 +134,7 @@ class Serving(Replicating):
         return self._queue.put(proposal)
 
     def read(self, done: ReadDone) -> None:
-        """Call `done` with the index that a linearizable read may be answered at, once it is
-        applied here; with None where nobody can tell."""
+        """Call `done` with the read index once it is applied, or with None if there is none."""
         if self.role == LEADER:
             self.reads.add(self._when_applied(done))
         elif self.leader is None:
@@ -150,8 +152,10 @@ class Serving(Replicating):
         return reached
 
     def cluster_time(self) -> int:
-        """Milliseconds: the leader's clock; elsewhere what the leader told last, and what has gone
-        by since. For showing how much is left; nothing is decided by it."""
+        """Return the cluster time in ms. For display only: no decision depends on it.
+
+        A follower extrapolates from the last time that the leader sent.
+        """
         if self.role == LEADER and self._writable:
             return max(self.machine.clock, self._clock.read(self.now()))
         term, time = self.heard_time
@@ -161,11 +165,11 @@ class Serving(Replicating):
         return max(known, time + int((self.now() - self.leader_heard_at) * 1000))
 
     def leader_time(self) -> int:
-        """What followers are told, to go on from when this leader is gone."""
+        """Return the cluster time to send to followers, so that a successor can continue it."""
         return self._clock.read(self.now()) if self._writable else 0
 
     def backlog(self) -> dict[str, int]:
-        """How much waits, by kind."""
+        """Return the number of pending items by stage."""
         return {
             "queued": len(self._queue) + len(self._gathering),
             "appended": len(self._waiting),
@@ -174,27 +178,27 @@ class Serving(Replicating):
         }
 
     def is_ready(self) -> bool:
-        """Whether this node knows its leader and has applied what that had committed."""
+        """Return whether this node knows the leader and has caught up with its commit index."""
         if self.role == LEADER:
             return self._writable
         return self.leader is not None and self.ready_term == self.term
 
-    # Proposals.
+    # Appending and forwarding.
 
     def become_leader(self) -> None:
-        """Nothing of a client is appended before the first entry is applied."""
+        """Prepare for a new term as leader. Proposals wait until the no-op is applied."""
         self._writable = False
         self._advance_index = 0
         self.raise_to, self.raised = 0, (0, 0)
-        # Time that went by under the last leader without an entry counts too. Only where the log
-        # ends in that leader's term: else another one, whose clock this node never heard, may
-        # have granted something since.
+        # Inherit the time that passed under the previous leader after its last entry, but only if
+        # the log ends in that leader's term. Otherwise a later leader may have granted leases by a
+        # clock that this node never saw.
         term, time = self.heard_time
         self._inherited = time if term == self.last().term else 0
         super().become_leader()
 
     def stepped_down(self) -> None:
-        """Reads cannot be answered any more; proposals may still be committed by another."""
+        """Fail pending reads. Appended proposals keep waiting: a successor may commit them."""
         self._writable = False
         self._uncommitted = Backlog()
         self.marked.clear()
@@ -202,7 +206,7 @@ class Serving(Replicating):
             read(None)
 
     def leader_lost(self) -> None:
-        """Finding 16: nobody waits for the old leader's word."""
+        """End all requests that are waiting for the old leader (finding 16)."""
         for done in self._asked.drop_all():
             self._tell(done, unknown("the leader changed before it answered"))
         for read in self._asked_reads.drop_all():
@@ -210,12 +214,12 @@ class Serving(Replicating):
         self.host.leader_changed()
 
     def take_proposals(self) -> None:
-        """Append what is queued (leader), or send it on, or refuse it."""
+        """Append queued proposals on the leader; on other nodes, forward or reject them."""
         if self.role == LEADER:
             if self._writable and not self._paused:
                 self._append_queued()
             elif not self._writable and not self.has_room():
-                # Its first entry cannot be committed until there is room.
+                # The no-op cannot commit until disk space is available.
                 for proposal in (*self._gathering.take(), *self._queue.take(APPEND_SLICE)):
                     self._refuse(proposal, STORAGE_FULL)
             return
@@ -241,8 +245,10 @@ class Serving(Replicating):
             self.send(self.leader, msg.ReadRequest(term=self.term, id=request_id))
 
     def _may_forward(self, size: int) -> bool:
-        """Whether the next goes to the leader now, or is refused; else it waits for what is on its
-        way: all at once would be more than may wait for one peer, and end the connection."""
+        """Return whether the next proposal can be forwarded or rejected now.
+
+        Forwarding all at once could exceed the write limit and close the connection.
+        """
         return self.leader is None or self.net.takes_more(self.leader)
 
     def _append_queued(self) -> None:
@@ -258,13 +264,14 @@ class Serving(Replicating):
             self._advance_clock(now)
 
     def _append_asked(self, now: int, due: int | None) -> bool:
-        """Append what callers ask for; False where all has to wait for the next file.
+        """Append client proposals. Return False if all must wait for the next journal file.
 
-        due: when the machine has something to do, cluster time.
+        Args:
+            due: cluster time of the machine's next timer.
         """
         index = self.last_index()
         room = self.has_room()
-        # All that is queued may fit by far, which saves asking for each.
+        # If the whole queue fits easily, skip the check for each proposal.
         is_tight = room and self.log.room < self._queue.size + 2 * MAX_PAYLOAD
         if is_tight and not self._fits(0):
             return False
@@ -292,18 +299,18 @@ class Serving(Replicating):
         return True
 
     def _fits(self, size: int) -> bool:
-        """Whether a payload of `size` bytes can be written at once: see `_room_for`."""
+        """Return whether `size` payload bytes can be written now; see `Journal.fitting`."""
         return self.log.fitting((size + HEADER,)) == 1
 
     def _append_own(self, now: int, command: bytes) -> int:
-        """Append a command of the leader's own, behind what callers sent in time. Its index."""
+        """Append a command of the leader, after the clients' timely ones. Return its index."""
         index = self.last_index() + 1
         self._tail_time = max(self._tail_time, now)
         self.add_entry(stamp(REGULAR, self._tail_time, command), index, self.term)
         return index
 
     def _gathered(self, now: int, due: int | None, *, is_tight: bool) -> Iterator[Proposal]:
-        """What need not, or must not, wait for others any longer: what is due would end them."""
+        """Yield the batched keepalives if their delay is over or a due timer could expire them."""
         if self._gathering.is_ripe(self.now()) or (due is not None and due <= now):
             for bundle in self._gathering.bundles():
                 if is_tight and not self._fits(len(bundle.payload)):
@@ -322,7 +329,7 @@ class Serving(Replicating):
             self._answer_forward(proposal.origin, index=index)
 
     def _advance_clock(self, now: int) -> None:
-        """Append an empty entry, for something is due: others may not come to carry the time."""
+        """Append an entry that only advances the clock, so that due timers fire when idle."""
         if self.settings.advance is None or self._advance_index > self.applied:
             return
         if not self.has_room() or not self._fits(0):
@@ -330,7 +337,7 @@ class Serving(Replicating):
         self._advance_index = self._append_own(now, self.settings.advance(self.term))
 
     def wake_for_deadline(self) -> float | None:
-        """Seconds until something is due, or waits no longer for others; None where nothing is."""
+        """Return the seconds until the next timer or keepalive batch is due, or None."""
         ripe, due = self._gathering.ripe_at, self._seconds_to_deadline()
         if ripe is None or not self._writable or self._paused:
             return due
@@ -344,7 +351,7 @@ class Serving(Replicating):
             return None
         left = due - self._clock.read(self.now())
         if left <= 0 and not (self.has_room() and self._fits(0)):
-            return None  # room comes with a turn
+            return None  # new disk space triggers a turn anyway
         return max(left, 1) / 1000
 
     def _refuse(self, proposal: Proposal, reason: str) -> None:
@@ -373,7 +380,7 @@ class Serving(Replicating):
         self.send(peer_node(origin.node), answer)
 
     def on_forward(self, node: PeerNode, m: msg.Forward) -> None:
-        """Finding 15: the id carries the sender's boot, so that no answer is taken twice."""
+        """Queue a follower's proposal. Its id is unique across restarts (finding 15)."""
         origin = Origin(node.id, m.id)
         if self.role != LEADER:
             self._answer_forward(origin, reason=NO_LEADER)
@@ -386,7 +393,7 @@ class Serving(Replicating):
                 self._refuse(proposal, OVERLOADED)
 
     def on_forward_answer(self, node: PeerNode, m: msg.ForwardAnswer) -> None:
-        """The caller goes on to wait for the entry to be applied here."""
+        """Report a rejection, or wait for the forwarded entry to be applied on this node."""
         done = self._asked.pop(m.id)
         if done is None:
             return
@@ -398,7 +405,7 @@ class Serving(Replicating):
             self._waiting.add(m.index, m.entry_term, done)
 
     def entries_cut(self, index: int) -> None:
-        """Another node may still commit them."""
+        """Report truncated entries as unknown: another node may still commit them."""
         for done, outcome in self._waiting.cut(index):
             self._tell(done, outcome)
 
@@ -412,10 +419,8 @@ class Serving(Replicating):
             self.counters["caller_errors"] += 1
             _log.exception("a caller failed on its outcome")
 
-    # Reads through the leader.
-
     def on_read_request(self, node: PeerNode, m: msg.ReadRequest) -> None:
-        """One question may stand for many reads."""
+        """Respond with a read index. One request may stand for many reads."""
 
         def done(index: int | None) -> None:
             self.send(node, msg.ReadAnswer(term=self.term, id=m.id, index=index))
@@ -429,14 +434,14 @@ class Serving(Replicating):
             done(None)
 
     def on_read_answer(self, node: PeerNode, m: msg.ReadAnswer) -> None:
-        """The leader's commit index of the time the question reached it."""
+        """Pass the leader's read index to the reads that are waiting for it."""
         for done in self._asked_reads.answered(m.id):
             done(m.index)
 
-    # The machine.
+    # Applying.
 
     def apply_committed(self) -> None:
-        """Hand committed entries to the machine, in log order, a slice at a time."""
+        """Apply committed entries in log order, at most one slice per turn."""
         revision, until = self.machine.revision, self.now() + APPLY_SECONDS
         stop = revision + APPLY_SLICE
         while self.applied < self.commit and revision < stop and self.now() < until:
@@ -459,7 +464,7 @@ class Serving(Replicating):
                 self.stop_process(f"entry {index} cannot be applied: {error}")
             self.applied = index
             before, revision = revision, self.machine.revision
-            # The machine's clock need not have followed all the way.
+            # The machine's clock may lag behind the entry's time.
             self._applied_time = max(self._applied_time, time)
             if before // CHECKPOINT < revision // CHECKPOINT:
                 comparable = self.machine.level >= COMPARED
@@ -486,7 +491,7 @@ class Serving(Replicating):
             self._call(partial(self.settings.carried, mark.text, *spent), revision)
 
     def name_of(self, payload: bytes, mark: Mark | None) -> str:
-        """What logs call the request that a payload is of: as its caller does, if by anything."""
+        """Return the name of a request for log lines, preferring the proposer's mark."""
         if mark is not None:
             return mark.text.partition(" ")[0]
         return self.settings.name(payload) if self.settings.name is not None else ""
@@ -502,7 +507,7 @@ class Serving(Replicating):
             self.host.wake()
 
     def serve_read_waits(self) -> None:
-        """Answer the reads whose index is applied here."""
+        """Complete the reads that were waiting for an index that is now applied."""
         if self._read_waits:
             ready = [wait for wait in self._read_waits if wait[0] <= self.applied]
             self._read_waits = [wait for wait in self._read_waits if wait[0] > self.applied]
@@ -510,11 +515,11 @@ class Serving(Replicating):
                 self._call(done, index)
 
     def passed_over(self, index: int) -> None:
-        """A snapshot took the place of the entries up to `index`."""
+        """Resolve the proposals and reads up to `index` after a snapshot was installed."""
         for done, outcome in self._waiting.covered(index):
             self._tell(done, outcome)
         self.serve_read_waits()
 
     def configuration_command(self, payload: bytes) -> bytes:
-        """An entry that holds a configuration."""
+        """Return the command of a configuration entry."""
         return stamp(CONFIGURATION, self._tail_time, payload)

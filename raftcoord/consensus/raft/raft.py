@@ -1,4 +1,7 @@
-"""One member's Raft, whole: the turn, the messages, membership and hand-over."""
+"""One member's Raft: wires the components together, runs the tick and dispatches messages.
+
+The leader's administrative tasks are here too: feature levels, membership and leadership transfer.
+"""
 
 import logging
 import traceback
@@ -26,7 +29,7 @@ from raftcoord.errors import NodeTooOld
 _log = logging.getLogger("raftcoord.consensus")
 
 YIELD = 4
-"""Election timeouts in which a leader that was stuck does not want to lead again."""
+"""Election timeouts for which a leader that was stuck on full disks does not campaign."""
 
 
 RETURN = 60.0
@@ -34,7 +37,7 @@ RETURN = 60.0
 
 
 class _Transfer:
-    """Leadership on its way to another member (dissertation, §3.10)."""
+    """Leadership transfer in progress (dissertation §3.10)."""
 
     def __init__(self, target: str, until: float, done: Callable[[bool], None]) -> None:
         self.target = target
@@ -43,7 +46,11 @@ class _Transfer:
 
 
 class Raft(Packing):
-    """What the driver holds. Call `tick` in every turn of the loop in which something came."""
+    """One member's Raft. The driver calls `tick` in every loop iteration with new input.
+
+    Each component holds references only to those created before it. Calls in the other direction go
+    through `Core.hooks`, which is this object.
+    """
 
     def __init__(self, *args: object, **options: object) -> None:
         self._transfer: _Transfer | None = None
@@ -56,7 +63,7 @@ class Raft(Packing):
         self.slowness = Slowness(self.settings.slow)
 
     def tick(self) -> None:
-        """Do everything that is due."""
+        """Run one turn: elect, commit, apply, append, replicate, snapshot."""
         self.elect()
         if self.role == LEADER:
             self._lead()
@@ -76,7 +83,7 @@ class Raft(Packing):
         self.care_for_snapshots()
 
     def is_idle(self) -> bool:
-        """Whether `tick` would do nothing before something new comes or a time is over."""
+        """Return whether `tick` has nothing to do until new input arrives or a timer fires."""
         if self.role == LEADER:
             self.count_copies()
             if self._transfer is not None or self.reads.fresh or self.has_unsent(self.last_index()):
@@ -86,7 +93,7 @@ class Raft(Packing):
         return not len(self._queue) and not len(self._gathering)
 
     def wake_at(self) -> float:
-        """When `tick` is due though nothing comes in, on the monotonic clock."""
+        """Return the monotonic time at which `tick` is due even without input."""
         if self.role != LEADER:
             return self.deadline
         due, deadline = self.next_heartbeat_at, self.wake_for_deadline()
@@ -95,8 +102,8 @@ class Raft(Packing):
         return due if deadline is None else min(due, self.now() + deadline)
 
     def receive(self, node: PeerNode, message: msg.Message) -> None:
-        """Adopt a higher term (§5.1), then do what the message's type asks."""
-        # As `or_stop`, which costs more than many a message.
+        """Adopt a higher term (§5.1), then dispatch the message by type."""
+        # Inlines `or_stop`, which costs more than handling many of the messages.
         try:
             if message.term > self.term and not isinstance(message, _ASKS_ONLY):
                 self.follow(message.term, None)
@@ -105,7 +112,7 @@ class Raft(Packing):
             self.stop_process(traceback.format_exc())
 
     def connected(self, node: PeerNode) -> None:
-        """Both sides start afresh."""
+        """Restart replication to a newly connected peer and check its feature level."""
         with self.or_stop():
             if self.role == LEADER:
                 self.restart_peer(node)
@@ -115,7 +122,7 @@ class Raft(Packing):
             self.host.wake()
 
     def disconnected(self, node: PeerNode) -> None:
-        """A dead leader's connections close at once; a silent one is left to the timeout."""
+        """Handle a closed connection. This detects a crashed leader faster than the timeout."""
         with self.or_stop():
             self._sender.stop(node.id)
             if self.role == LEADER:
@@ -136,7 +143,7 @@ class Raft(Packing):
             _log.warning("%s: no quorum answers, stepping down in term %d", self.me, self.term)
             self.follow(self.term, None)
         elif self.me not in self.voters and self.history.index <= self.commit:
-            self.follow(self.term, None)  # it removed itself, and that is committed (§4.2.2)
+            self.follow(self.term, None)  # its own removal has committed (dissertation §4.2.2)
         elif self._is_stuck(now):
             _log.warning("%s: others have no room for what it has, leaving it to them", self.me)
             self.follow(self.term, None)
@@ -148,23 +155,25 @@ class Raft(Packing):
             self._raise_level()
 
     def _is_stuck(self, now: float) -> bool:
-        """Whether a new leader waits for full disks to take what its log has from before: then one
-        with a shorter log is to lead."""
+        """Return whether full disks keep this new leader from replicating its older entries.
+
+        If so, a member with a shorter log should lead.
+        """
         if self._writable or self.has_room():
             self._stuck_since = now
         return now - self._stuck_since > 2 * self.settings.election_max
 
     def member_left(self, node: PeerNode) -> None:
-        """Nothing is shipped to it any more; added again, it begins anew."""
+        """Cancel the snapshot transfer to a removed member. If added again, it starts over."""
         self._sender.stop(node.id)
 
     def become_leader(self) -> None:
-        """From now on it is seen whether its first entry gets through."""
+        """Start a term as leader, and watch whether its no-op commits."""
         self._stuck_since = self.now()
         super().become_leader()
 
     def stepped_down(self) -> None:
-        """Whoever asked for a transfer hears that leadership has gone."""
+        """Cancel snapshot transfers and reads, and complete a pending leadership transfer."""
         self._sender.stop_all()
         if self._transfer is not None:
             self._end_transfer(self._transfer, True)
@@ -173,12 +182,12 @@ class Raft(Packing):
     # Feature levels.
 
     def _raise_level(self) -> None:
-        """Find out whether the log's level can rise to what every member says that it knows."""
+        """Request a higher feature level if every member supports it."""
         features, under_way = self.settings.features, self.raised[0] > self.applied
         self.raise_to = 0
         if features is None or under_way or not self._writable or self.log.full:
             return
-        # Who does not answer may have been exchanged behind a connection that looks alive.
+        # A silent member may have been replaced although its connection still looks alive.
         since = self.now() - self.settings.election_max
         there = [n for n in self.others if self.same_folder(n) and self.heard.get(n, 0.0) > since]
         links = [self.net.connection(node.id) for node in there]
@@ -190,7 +199,7 @@ class Raft(Packing):
             self.raise_to = level
 
     def _is_new_enough(self, node: PeerNode, level: int) -> bool:
-        """Whether a node that knows this level can apply the log; else it is told to stop."""
+        """Return whether a node of this feature level can apply the log. If not, stop that node."""
         needed = max(self.machine.level, self.raised[1])
         if self.settings.features is None or level >= needed:
             return True
@@ -198,7 +207,7 @@ class Raft(Packing):
         return False
 
     def on_too_old(self, node: PeerNode, m: msg.TooOld) -> None:
-        """The log has, or is about to have, what this build cannot apply."""
+        """Stop if the log has, or is about to have, a feature level that this build lacks."""
         if self.settings.features is not None and m.level > self.settings.features.known:
             known = self.settings.features.known
             self.stop_process(NodeTooOld.at("the cluster", m.level, known))
@@ -206,7 +215,7 @@ class Raft(Packing):
     # Membership.
 
     def change_configuration(self, new: Configuration, done: Done) -> None:
-        """Append `new`; refused unless this leader may change it now, by a single step."""
+        """Append `new`, or reject it unless it is a single change that is safe to make now."""
         if self.role != LEADER:
             self._tell(done, refused(NO_LEADER))
             return
@@ -245,10 +254,10 @@ class Raft(Packing):
                 return
 
     def on_join(self, node: PeerNode, m: msg.Join) -> None:
-        """A node with an empty log asks in: as a learner under a new incarnation, whoever had
-        its name before. It is promoted when it has caught up.
+        """Add an empty node as a learner, replacing any earlier incarnation with its name.
 
-        It knows those that were members when it was started: the leader may be none of them.
+        It is promoted once it has caught up. Followers forward the request, because the node knows
+        only the members in its configuration file, and the leader may not be among them.
         """
         if not self._is_new_enough(node, m.level):
             return
@@ -259,9 +268,9 @@ class Raft(Packing):
             return
         name = m.node or node.id
         if self.history.had(name, m.incarnation):
-            return  # it is in; or it was, and has not heard that it was taken out
+            return  # already a member, or removed and unaware of it
         if 0 < m.index <= self.commit and self.term_at(m.index) == m.entry_term:
-            return  # it was, longer ago than the history goes back
+            return  # was a member before the retained history begins
         learner = Member(m.peer, m.http, incarnation=m.incarnation, voter=False, promote=True)
         new = self.history.current.with_member(name, learner)
         if new.voters:
@@ -269,8 +278,7 @@ class Raft(Packing):
             self.change_configuration(new, lambda _: None)
 
     def on_moved(self, node: PeerNode, m: msg.Moved) -> None:
-        """A member announces its new addresses. Only the data folder that the configuration names
-        may: a removed member, or another folder under its name, changes nothing."""
+        """Record a member's new addresses. Ignore removed members and other incarnations."""
         if self.role == LEADER and self.same_folder(node):
             self.record_addresses(node.id, m.peer, m.http)
 
@@ -303,12 +311,12 @@ class Raft(Packing):
         if moved != known:
             self.change_configuration(self.history.current.with_member(name, moved), done)
 
-    # Hand-over.
+    # Leadership transfer.
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
-        """Hand leadership to `target`, or to the voter that is furthest.
+        """Transfer leadership to `target`, or if None, to the most up-to-date voter.
 
-        Writes wait meanwhile, at most `transfer_patience`; `done(False)` where it came to nothing.
+        Writes pause for at most `transfer_patience`. Calls `done(False)` if the transfer fails.
         """
         candidates = [node for node in self.peers() if self.votes_as(node)]
         if target is not None:
@@ -345,7 +353,7 @@ class Raft(Packing):
 
 
 _ASKS_ONLY = (msg.PreVoteRequest, msg.Join, msg.TooOld)
-"""Of no term yet, whatever they carry."""
+"""Messages that do not make the receiver adopt their term."""
 _HANDLERS: dict[type[msg.Message], Callable[..., None]] = {
     msg.PreVoteRequest: Raft.on_pre_vote_request,
     msg.PreVote: Raft.on_pre_vote,

@@ -1,9 +1,9 @@
-"""Linearizable reads without the log (Raft paper, §8; dissertation, §6.4, "ReadIndex").
+"""Linearizable reads without log entries (§8; dissertation §6.4, "ReadIndex").
 
-Each append carries a round number that its answer echoes. A read that reached the leader is
-answered at the commit index of its arrival, once a quorum echoed a round that began after it:
-then no newer leader can have committed anything before the read arrived. No leases: no clock
-decides.
+Each append carries a round number, which the response echoes. The leader serves a read at the
+commit index of its arrival, once a quorum has echoed a round that began after the arrival. No newer
+leader can then have committed anything before the read arrived. There are no leader leases, so
+correctness does not depend on clocks.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from collections.abc import Callable
 import msgspec
 
 ReadDone = Callable[[int | None], None]
-"""Called with the index to answer at, or None where the leader cannot tell any more."""
+"""Called with the read index, or with None if no leader could confirm one."""
 
 
 class _Round(msgspec.Struct, frozen=True):
@@ -21,14 +21,14 @@ class _Round(msgspec.Struct, frozen=True):
 
 
 class ReadRounds:
-    """The leader's reads; all that arrive in one loop turn share a round."""
+    """Reads awaiting confirmation at the leader. Reads of the same turn share a round."""
 
     def __init__(self) -> None:
         self._fresh: list[ReadDone] = []
         self._begun: list[_Round] = []
 
     def add(self, done: ReadDone) -> None:
-        """A read arrived."""
+        """Add a read to the next round."""
         self._fresh.append(done)
 
     @property
@@ -42,14 +42,18 @@ class ReadRounds:
         return bool(self._begun)
 
     def begin(self, number: int, commit: int) -> None:
-        """Round `number` begins now, at this commit index, for all that arrived before."""
+        """Start round `number` for all reads added so far, with `commit` as their read index."""
         self._begun.append(_Round(number, commit, self._fresh))
         self._fresh = []
 
     def serve(
         self, echoed: dict[str, int], has_quorum: Callable[[list[str]], bool], me: str
     ) -> list[tuple[ReadDone, int]]:
-        """The reads whose round a quorum echoed. `echoed`: the highest round by member."""
+        """Remove and return the reads of all rounds that a quorum has echoed.
+
+        Args:
+            echoed: highest echoed round by member.
+        """
         served: list[tuple[ReadDone, int]] = []
         while self._begun:
             begun = self._begun[0]
@@ -61,16 +65,17 @@ class ReadRounds:
         return served
 
     def drop_all(self) -> list[ReadDone]:
-        """Leadership is over: all that wait."""
+        """Remove and return all pending reads."""
         dropped = [done for begun in self._begun for done in begun.reads] + self._fresh
         self._begun, self._fresh = [], []
         return dropped
 
 
 class AskedReads:
-    """A follower's reads: all of one loop turn travel as one question to the leader.
+    """A follower's reads. Reads of the same turn share one request to the leader.
 
-    run: a number that no other run of this node, on whatever data folder, has.
+    Args:
+        run: a number unique to this process among all runs and incarnations of the node.
     """
 
     def __init__(self, run: int) -> None:
@@ -80,11 +85,11 @@ class AskedReads:
         self._asked: dict[tuple[int, int], list[ReadDone]] = {}
 
     def add(self, done: ReadDone) -> None:
-        """A read arrived here."""
+        """Add a read to the next request."""
         self._fresh.append(done)
 
     def ask(self) -> tuple[int, int] | None:
-        """The id of the question to send now; None where nobody asks."""
+        """Group the new reads into a request and return its id, or None if there are none."""
         if not self._fresh:
             return None
         self._counter += 1
@@ -94,11 +99,11 @@ class AskedReads:
         return request
 
     def answered(self, request: tuple[int, int]) -> list[ReadDone]:
-        """The leader answered this question: whose reads it stood for."""
+        """Remove and return the reads of a request."""
         return self._asked.pop(request, [])
 
     def drop_all(self) -> list[ReadDone]:
-        """The leader is gone: all that wait for its word."""
+        """Remove and return all pending reads."""
         dropped = [done for reads in self._asked.values() for done in reads] + self._fresh
         self._asked, self._fresh = {}, []
         return dropped

@@ -1,8 +1,8 @@
-"""The log from leader to followers: `replication` bound to the core.
+"""Log replication: applies `rules.replication` to the core's state.
 
-The leader sends before its own sync and counts itself only after it; a follower answers after
-the sync that covers what it acknowledges (finding 11). Several appends are under way at once;
-an answer never takes back what an earlier one acknowledged (1, 2).
+The leader sends entries before its own sync, but counts its copy only after it. A follower
+acknowledges entries only after syncing them (finding 11). Appends are pipelined, and a response
+never retracts an earlier acknowledgement (findings 1, 2).
 """
 
 import logging
@@ -23,10 +23,10 @@ _log = logging.getLogger("raftcoord.consensus")
 
 
 class Replicating(Electing):
-    """Appends, acknowledgements, commits."""
+    """Appends, acknowledgements and commits, on both leader and follower."""
 
     ready_term: int = -1
-    """The last term in which this node had what its leader had committed when they met."""
+    """Last term in which this node caught up with the leader's commit index."""
 
     def __init__(self, *args: object, **options: object) -> None:
         self.reads = ReadRounds()
@@ -47,7 +47,7 @@ class Replicating(Electing):
         super().__init__(*args, **options)
 
     def become_leader(self) -> None:
-        """Start with nothing known of the followers (Raft paper, §5.3)."""
+        """Reset the followers' progress and enter the leader role (§5.3)."""
         for node in self.others:
             self._note_position(node, self.match_index[node])
         _, index, leader = self._matched
@@ -61,8 +61,8 @@ class Replicating(Electing):
         self.host.leader_changed()
 
     def synced(self) -> None:
-        """The journal's sync moved on."""
-        # The own copy commits nothing before a follower has one, unless this is the only voter.
+        """Handle a completed journal sync: recount copies or votes, and send held messages."""
+        # The leader's copy alone commits nothing, unless the leader is the only voter.
         if self.role == LEADER:
             acknowledged = max(self.match_index.values(), default=0) > self.commit
             self._recount = self._recount or acknowledged or len(self.voters) == 1
@@ -70,10 +70,10 @@ class Replicating(Electing):
             self.count_votes()
         self.release()
 
-    # As a leader.
+    # Leader.
 
     def count_copies(self) -> None:
-        """Commit what a majority of the voters holds durably (§5.3, §5.4.2)."""
+        """Commit the entries that a majority of voters has synced (§5.3, §5.4.2)."""
         if not self._recount:
             return
         self._recount = False
@@ -93,40 +93,42 @@ class Replicating(Electing):
             return
         self.set_commit(commit)
         self.deferred_appends.committed(commit, self.match_index, self.next_index, self.now())
-        # A follower where a caller waits hears of it at once, not with the next beat (24).
+        # Followers with a waiting client need not wait for the next heartbeat (finding 24).
         for member, index in list(self.owed.items()):
             if index <= commit:
                 del self.owed[member]
                 self.push_commit(peer_node(member), index)
 
     def has_room(self) -> bool:
-        """Whether this node's disk, and those of a majority, take more entries."""
+        """Return whether this node and a majority of voters have disk space."""
         if True not in self.peer_full.values():
             return not self.log.full
         full = {member for member, is_full in self.peer_full.items() if is_full}
         return not self.log.full and is_quorum(self.voters - full, self.voters)
 
     def push_commit(self, node: PeerNode, index: int) -> None:
-        """Tell a follower that `index` is committed, unless it was told."""
+        """Send the commit index to a follower, unless it knows that `index` is committed."""
         if self._told.get(node.id, 0) < index and node in self.linked and node in self.next_index:
             self._told[node.id] = self.commit
             self.send(node, msg.Committed(term=self.term, commit=self.commit))
 
     def hears_quorum(self) -> bool:
-        """Whether a majority answered within the longest election timeout (finding 18)."""
+        """Return whether a majority has responded within `election_max` (finding 18)."""
         return is_quorum([*self.answering(), self.me], self.voters)
 
     def answering(self) -> list[str]:
-        """The others who answered this leader within the longest election timeout."""
+        """Return the peers that have responded to this leader within `election_max`."""
         since = self.now() - self.settings.election_max
         return [node.id for node, at in self.heard.items() if at > since]
 
     def send_appends(self, *, beat: bool) -> None:
-        """Send each follower what it misses, as far as its window goes.
+        """Send each follower its missing entries, as far as its window allows.
 
-        beat: a heartbeat is due. A read that waits for a round makes every follower one as well.
-        The next is due when all of them have heard nothing for so long: in busy times the entries
-        say that there is a leader, and up to where they are committed (Raft paper, §5.2).
+        A pending read forces a message to every follower. If all followers get an append, the next
+        heartbeat is postponed: appends also assert leadership and carry the commit index (§5.2).
+
+        Args:
+            beat: whether a heartbeat is due.
         """
         reads = self.reads.fresh and self.noop_index is not None and self.commit >= self.noop_index
         everybody = beat or reads
@@ -157,7 +159,7 @@ class Replicating(Electing):
         return False
 
     def _send_what_is_due(self, node: PeerNode, last: int, *, beat: bool, everybody: bool) -> bool:
-        """Whether the follower was sent an append. everybody: it is to hear something."""
+        """Return whether an append was sent. With `everybody`, send even without new entries."""
         following = self.next_index[node]
         if following <= self._entries[0][1]:
             if everybody:
@@ -169,8 +171,8 @@ class Replicating(Electing):
             return False
         full = self.peer_full.get(node.id, False)
         if following <= last and (beat or not full):
-            # A follower whose disk is full is tried with each beat, not with each entry; one
-            # that refused, with one append until the logs match again.
+            # A follower with a full disk is retried once per heartbeat. After a rejection, a
+            # follower gets one append at a time until the logs match.
             careful = full or node.id in self._probing
             self._send_entries(node, last, 1 if careful else self.settings.window)
         if self.next_index[node] > following:
@@ -226,7 +228,7 @@ class Replicating(Electing):
         raise AssertionError
 
     def restart_peer(self, node: PeerNode) -> None:
-        """What was under way to this follower is lost; begin behind what it acknowledged."""
+        """Treat the appends in flight as lost and resume after the follower's match index."""
         self._in_flight[node.id] = 0
         self.deferred_appends.exempt(node)
         self._probing.discard(node.id)
@@ -242,7 +244,7 @@ class Replicating(Electing):
         self.next_index[node] = match + 1 if match else self.last_index() + 1
 
     def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
-        """Findings 1, 2, 5, 6: of this term, from this folder, never backwards."""
+        """Update a follower's progress, checking term and incarnation (findings 1, 2, 5, 6)."""
         if m.term != self.term or self.role != LEADER or node not in self.next_index:
             return
         known = self.same_folder(node)
@@ -282,15 +284,15 @@ class Replicating(Electing):
         self.match_index[node] = match
 
     def _note_position(self, node: PeerNode, index: int) -> None:
-        """Remember a member's position if it is the highest of its data folder so far."""
+        """Remember the highest position that the member's current incarnation has reached."""
         folder = self._folder_of(node)
         known, before = self._seen.get(node.id, (folder, 0))
         self._seen[node.id] = folder, max(index, before if known == folder else 0)
 
     def position(self, node: PeerNode) -> int | None:
-        """Return the last entry that a member is known to have had, None if nothing is known.
+        """Return the last index that a member is known to have had, or None.
 
-        For people only: a member that does not answer may have lost that entry since.
+        For display only: a silent member may have lost that entry since.
         """
         if match := self.match_index.get(node, 0):
             return match
@@ -304,9 +306,12 @@ class Replicating(Electing):
         return 0 if member is None else member.incarnation
 
     def _look_back(self, node: PeerNode, missing: int) -> None:
-        """Complain of a follower that came back without what it had made durable: an older copy of
-        its folder was put back, or its disk forgets. It gets all of it again; had others elected a
-        leader with it before that, what only it and this one held would be lost."""
+        """Log an error if a follower has reconnected without entries that it had acknowledged.
+
+        Either an old copy of its folder was restored or its disk loses writes. The leader resends
+        the entries. Had the follower helped to elect another leader first, entries held only by
+        these two nodes would be lost.
+        """
         folder, kept = self._kept.pop(node.id, (0, 0))
         if missing <= kept and folder == self._folder_of(node):
             _log.error(
@@ -338,7 +343,7 @@ class Replicating(Electing):
             self.send(peer_node(differs), msg.Diverged(term=self.term, index=at))
             self.digests.forget(differs)
 
-    # As a follower.
+    # Follower.
 
     def answer(
         self,
@@ -350,7 +355,7 @@ class Replicating(Electing):
         matched: bool = True,
         carried: bool = False,
     ) -> None:
-        """Tell the leader where the log stands, once that is durable."""
+        """Send an `AppendAnswer` for round `number` once the log is durable."""
         self.send_durable(
             node,
             msg.AppendAnswer(
@@ -368,7 +373,7 @@ class Replicating(Electing):
         )
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
-        """Nothing is committed by it: it does not say that the logs match (finding 4)."""
+        """Respond without committing: a heartbeat does not prove a log match (finding 4)."""
         if self.heed_leader(node, m.term):
             self.heard_time = (m.term, m.time)
             self.answer(node, m.round, ok=True, index=0, matched=False)
@@ -376,7 +381,7 @@ class Replicating(Electing):
             self.answer(node, 0, ok=False, index=0, matched=False)
 
     def on_append(self, node: PeerNode, m: msg.Append) -> None:
-        """Findings 1-4, 21: only a conflict cuts; only what matches is committed and told."""
+        """Append entries. Truncate only on conflict, commit only matches (findings 1-4, 21)."""
         if not self.heed_leader(node, m.term):
             self.answer(node, 0, ok=False, index=0, matched=False)
             return
@@ -384,10 +389,10 @@ class Replicating(Electing):
         room = self._room_for(m)
         if room == 0 and m.entries:
             if self.log.full:
-                # Acknowledge nothing more, but say where the log ends.
+                # Acknowledge nothing more, but report the end of the log.
                 self.answer(node, m.round, ok=False, index=self.last_index() + 1)
             else:
-                # The next file is being made: they come again with a later beat.
+                # The next file is being allocated. A later heartbeat brings the entries again.
                 self.answer(node, m.round, ok=True, index=0, matched=False)
             return
         if m.prev_index <= self.commit:
@@ -421,11 +426,11 @@ class Replicating(Electing):
         self.answer(node, m.round, ok=plan.ok, index=plan.index, carried=bool(m.entries))
 
     def _room_for(self, m: msg.Append) -> int:
-        """How many of its entries can be made durable. What waited in memory for a file would
-        stand before every vote and answer.
+        """Return how many of the entries can be made durable now.
 
-        A full disk takes a new leader's first entry, without which nobody could be told anything,
-        what that leader has from before, and members; nothing that a client asked for since.
+        Entries waiting in memory for a file would block every later vote and response. With a full
+        disk, new client commands are rejected. The node still accepts configurations, entries of
+        earlier terms, and the no-op that a new leader needs to serve any request.
         """
         entries: Iterable[tuple[int, bytes]] = m.entries
         if self.log.full:
@@ -433,7 +438,7 @@ class Replicating(Electing):
         return self.log.fitting([len(command) for _, command in entries])
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
-        """Finding 4: a commit index counts only where the logs are known to match."""
+        """Advance the commit index as far as the logs are known to match (finding 4)."""
         if self.heed_leader(node, m.term) and self._matched[0] == m.term:
             self._learn_commit(min(m.commit, self._matched[1]))
 
@@ -448,8 +453,8 @@ class Replicating(Electing):
     def _holds_commit(self, m: msg.Append) -> None:
         if self.term_at(m.commit) != m.term:
             return
-        # The leader committed in its own term: its commit index covers all that was ever
-        # acknowledged to anybody, also what damage took from this log.
+        # The leader has committed in its own term, so its commit index covers every write ever
+        # acknowledged, including any that this log lost through damage.
         if self.log.tail_cut:
             self.log.heal()
             self.needs = self.log.position
@@ -458,6 +463,6 @@ class Replicating(Electing):
             self.host.leader_changed()
 
     def on_diverged(self, node: PeerNode, m: msg.Diverged) -> None:
-        """Another state than the majority's: every answer from here may be wrong."""
+        """Stop: the state differs from the majority's, so any response could be wrong."""
         if m.term == self.term and node == self.leader:
             self.stop_process(f"its state differs from the majority's at entry {m.index}")

@@ -15,18 +15,23 @@ from raftcoord.consensus.storage.records import SnapshotMarker
 from raftcoord.consensus.storage.snapshots import Snapshots
 
 SLICE: Final = 0.005
-"""Seconds of a turn."""
+"""Maximum seconds of installation work per turn."""
 STEPS: Final = 32
-"""Steps in a turn; where time stands still within one, it ends all the same."""
+"""Maximum installation steps per turn. Ends the turn even if the clock stands still."""
 
 
 class Installation:
-    """One snapshot, verified and durable, that is to become the machine's state.
+    """Incremental loading of a verified, durable snapshot from the leader.
+
+    Loading 100,000 locks in one go blocks the loop for 0.4 s, longer than others wait for a leader.
+    So the new state is built on the side, one slice per turn. Meanwhile the node follows its
+    leader, votes, applies entries and responds from the old state. Nothing durable records the
+    installation: a node that is killed during it receives the snapshot again.
+
+    Raises the errors of `Snapshots.load`.
 
     Args:
-        done: called when it has, or when there was no more need for it.
-
-    Raises what `Snapshots.load` raises.
+        done: called when the snapshot is installed or has become unnecessary.
     """
 
     def __init__(
@@ -42,7 +47,7 @@ class Installation:
         self._steps = machine.prepare(self._chunks)
 
     def go_on(self, now: Callable[[], float]) -> Any:
-        """Do a slice. Gives what `StateMachine.become` takes once it is ready, else None."""
+        """Run one slice. Return the argument for `StateMachine.become`, or None if unfinished."""
         return next((made for made in slice_of(self._steps, now) if made is not None), None)
 
     def close(self) -> None:
@@ -51,7 +56,7 @@ class Installation:
 
 
 def slice_of(steps: Iterator[Any], now: Callable[[], float]) -> Iterator[Any]:
-    """What the next steps give, as many as are done in one turn."""
+    """Yield the results of as many steps as fit into one turn."""
     until = now() + SLICE
     for step in islice(steps, STEPS):
         yield step

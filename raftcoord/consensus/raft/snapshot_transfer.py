@@ -1,8 +1,8 @@
-"""Snapshots on their way from the leader's disk to a follower's (Raft paper, §7).
+"""Transfer of snapshot files from the leader to a follower (§7).
 
-The file travels as it lies on disk, in bounded chunks, a few under way at once. Reading and
-writing are jobs of the bulk lane. The receiver verifies the whole file before it says a word;
-what cannot be verified is thrown away and acknowledged to nobody (finding 6).
+The file is sent unmodified, in bounded chunks with a few in flight. Reads and writes run in the
+bulk lane. The receiver verifies the whole file before it confirms the snapshot, and discards a file
+that fails verification (finding 6).
 """
 
 from collections.abc import Callable
@@ -17,11 +17,11 @@ from raftcoord.errors import UnknownFormat
 CHUNK = 128 << 10
 WINDOW = 4
 PAUSE = 0.5
-"""Seconds before a file that came to nothing is sent again."""
+"""Seconds before a failed transfer is retried."""
 
 
 class Send(Protocol):
-    """Sends one chunk to a member."""
+    """Callback that sends one chunk to a member."""
 
     def __call__(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None: ...
 
@@ -35,7 +35,7 @@ class _Shipment:
 
 
 class SnapshotSender:
-    """The leader's side: at most one shipment per member."""
+    """The leader's side: at most one transfer per member."""
 
     def __init__(self, edges: Environment, snapshots: Snapshots, send: Send) -> None:
         self._edges = edges
@@ -45,15 +45,15 @@ class SnapshotSender:
         self._not_before: dict[str, float] = {}
 
     def in_use(self) -> set[str]:
-        """Names of the files that are being sent."""
+        """Return the names of the files being sent."""
         return {shipment.marker.name for shipment in self._shipments.values()}
 
     def sends_to(self, member: str) -> bool:
-        """Whether a shipment to the member is under way."""
+        """Return whether a transfer to the member is in progress."""
         return member in self._shipments
 
     def start(self, member: str, marker: SnapshotMarker) -> None:
-        """Begin from the front of the file, unless that failed a moment ago."""
+        """Start a transfer, unless one to this member has just failed."""
         if self._edges.monotonic() < self._not_before.get(member, 0.0):
             return
         self._not_before.pop(member, None)
@@ -62,23 +62,23 @@ class SnapshotSender:
         self._go_on(member, shipment)
 
     def stop(self, member: str) -> None:
-        """Forget the shipment to this member."""
+        """Cancel the transfer to a member."""
         self._shipments.pop(member, None)
         self._not_before.pop(member, None)
 
     def stop_all(self) -> None:
-        """Forget them all."""
+        """Cancel all transfers."""
         self._shipments.clear()
 
     def answered(self, member: str, index: int, offset: int, *, done: bool) -> None:
-        """The member has everything before `offset`, or wants the file from there."""
+        """Handle a member's response, which requests the file from `offset` on."""
         shipment = self._shipments.get(member)
         if shipment is None or shipment.marker.index != index:
             return
         if done:
             del self._shipments[member]
         elif offset <= shipment.acknowledged:
-            # It lost the file, or has no room for it: not again at once.
+            # The follower lost the file or has no space for it: pause before retrying.
             del self._shipments[member]
             self._not_before[member] = self._edges.monotonic() + PAUSE
         else:
@@ -127,19 +127,23 @@ class SnapshotReceiver:
         whole: Callable[[SnapshotMarker], None],
         unknown: Callable[[UnknownFormat], None],
     ) -> None:
-        """Take a chunk. `answer(offset)` asks for what follows; `whole(marker)` is called when
-        the file is verified and durable; `unknown(error)` when it is of a format that this build
-        does not read, however often it is sent."""
+        """Store a chunk.
+
+        Args:
+            answer: called with the offset to request next.
+            whole: called when the file is verified and durable.
+            unknown: called if this build cannot read the file's format, so a retry would not help.
+        """
         if offset == 0:
-            # Also where the same file was on its way: its sender starts over after it lost the
-            # connection, and another leader may hold the same file.
+            # Restart even for the same file: the sender starts over after a lost connection, and
+            # another leader may hold an identical file.
             self._marker, self._expected = marker, 0
             self._session += 1
         elif marker != self._marker:
             answer(0)
             return
         if offset != self._expected:
-            return  # a repeated or early chunk; the answer to the right one is under way
+            return  # duplicate or early chunk; the response to the right one is on its way
         self._expected += len(data)
         session = self._session
         last = self._expected >= marker.size
@@ -168,6 +172,6 @@ class SnapshotReceiver:
         self._edges.run(work, done, lane="bulk")
 
     def abandon(self) -> None:
-        """Whatever came so far is worth nothing."""
+        """Discard the transfer in progress."""
         self._marker, self._expected = None, 0
         self._session += 1

@@ -1,4 +1,4 @@
-"""Snapshots of one member: made, kept, sent to who is behind, and taken over from the leader."""
+"""Taking snapshots, compacting the log, and sending and installing the leader's snapshot."""
 
 import logging
 import traceback
@@ -23,8 +23,9 @@ from raftcoord.errors import NodeTooOld, UnknownFormat
 _log = logging.getLogger("raftcoord.consensus")
 
 REPLAYED = 200_000
-"""Commands behind the last snapshot from which on the next is due, however large the state is: who
-starts applies them anew, in 5 to 10 seconds."""
+"""Commands after which a snapshot is due, however large the state is. A restart replays this many
+in 5 to 10 seconds.
+"""
 REPLAY_SECONDS = 1.0
 """Seconds spent applying entries after which the next snapshot is due: a restart applies them
 again. Bytes do not show it: an entry that takes 64 locks has 900 bytes and costs as much as 16."""
@@ -32,11 +33,11 @@ LOADED_PER_SECOND = 50_000_000
 """Bytes of a snapshot that a restart loads per second. Replay may take as long as loading, so that
 large snapshots are written less often: with a million locks after 2 seconds of applying."""
 KEPT_BYTES = 64 << 20
-"""Of entries before the last snapshot that are kept for members that are behind."""
+"""Maximum bytes of entries kept before the last snapshot, for lagging members."""
 
 
 class Packing(Serving):
-    """The state as a file."""
+    """Scheduler of one member's snapshot work."""
 
     def __init__(self, *args: object, **options: object) -> None:
         self._packing = False
@@ -52,7 +53,7 @@ class Packing(Serving):
 
     @contextmanager
     def or_stop(self) -> Iterator[None]:
-        """A consensus that lost its way in the middle of a message must not go on."""
+        """Stop the process if the block raises: Raft's state may be half updated."""
         try:
             yield
         except (NodeTooOld, UnknownFormat) as error:
@@ -61,7 +62,7 @@ class Packing(Serving):
             self.stop_process(traceback.format_exc())
 
     def care_for_snapshots(self) -> None:
-        """Forget what the last one made needless, and make the next where one is due."""
+        """Compact the log, continue an installation, and take a snapshot if one is due."""
         if self._marked is not None and self._marked[0] <= self.log.synced:
             marker = self._marked[1]
             self._marked = None
@@ -81,12 +82,12 @@ class Packing(Serving):
         long = self.behind_snapshot >= max(self.settings.snapshot_bytes, size)
         behind = self.machine.revision - self.packed[1]
         slow = self.apply_time >= max(REPLAY_SECONDS, size / LOADED_PER_SECOND)
-        caught_up = self.applied == self.commit  # a restart is not interrupted for it
+        caught_up = self.applied == self.commit  # do not interrupt the replay after a restart
         if long or (slow and caught_up) or behind >= REPLAYED:
             self.take_snapshot()
 
     def _kept_from(self, index: int) -> int:
-        """The first entry before the snapshot at `index` that is kept."""
+        """Return the first index to keep when compacting for a snapshot at `index`."""
         first, size = max(index - self.settings.keep_behind, self.log[0][1]), 0
         for at in range(index, first, -1):
             entry = self.entry_at(at)
@@ -96,8 +97,7 @@ class Packing(Serving):
         return first
 
     def snapshot_with(self, index: int, done: Callable[[SnapshotMarker | None], None]) -> None:
-        """Call `done` with a snapshot on this disk that holds the applied entry `index`; with None
-        where none can be written now."""
+        """Call `done` with a snapshot that includes the applied `index`; None if writing fails."""
         self._wanted.append((index, done))
         self.host.wake()
 
@@ -118,7 +118,7 @@ class Packing(Serving):
             _log.warning("%s: old snapshots could not be removed: %s", self.me, error)
 
     def take_snapshot(self) -> None:
-        """Pack the applied state in a forked child; the loop goes on meanwhile."""
+        """Write a snapshot in a forked child, so that the loop keeps running."""
         marker = self.log.snapshot
         fresh = marker is None or marker.index < self.applied
         if self._packing or not fresh or self.now() < self._next_pack or self.applied == 0:
@@ -173,7 +173,7 @@ class Packing(Serving):
     def _mark(self, marker: SnapshotMarker, revision: int) -> None:
         known = self.log.snapshot
         if known is not None and known.index >= marker.index:
-            return  # a snapshot of the leader's came meanwhile
+            return  # the leader's snapshot was installed meanwhile
         self.packed = (marker.index, revision)
         self.log.mark_snapshot(marker)
         self.needs = self.log.position
@@ -181,7 +181,7 @@ class Packing(Serving):
         self.host.wake()
 
     def send_snapshot(self, node: PeerNode) -> None:
-        """Finding 4, 5: one shipment per follower; its log is told of nothing meanwhile."""
+        """Start a transfer unless one is running. Appends pause meanwhile (findings 4, 5)."""
         if self.log.snapshot is not None and not self._sender.sends_to(node.id):
             self._sender.start(node.id, self.log.snapshot)
 
@@ -201,7 +201,7 @@ class Packing(Serving):
         self.host.wake()
 
     def on_snapshot_chunk(self, node: PeerNode, m: msg.SnapshotChunk) -> None:
-        """Finding 5: what is committed here already is not installed again."""
+        """Receive a chunk. Skip a snapshot of entries already committed here (finding 5)."""
         if not self.heed_leader(node, m.term):
             return
         if m.index <= self.commit:
@@ -235,12 +235,11 @@ class Packing(Serving):
         self.send_durable(node, answer)
 
     def _go_on_installing(self, coming: Installation) -> None:
-        """Prepare a slice of the leader's state. Until all of it is there, this node is as it was:
-        it votes, answers and applies, and a kill finds nothing begun."""
+        """Load one slice of the leader's snapshot, and install it after the last slice."""
         self.host.wake()
-        # A node that cannot take the leader's state must not stay as if it had all there is.
+        # A node that cannot load the leader's state must not keep running as if it were current.
         with self.or_stop():
-            # Else the entries themselves came meanwhile.
+            # The snapshot is unnecessary if its entries have arrived meanwhile.
             if coming.marker.index > self.commit and self.role != LEADER:
                 prepared = coming.go_on(self.now)
                 if prepared is None:
@@ -250,7 +249,7 @@ class Packing(Serving):
             coming.done()
 
     def _give_memory_back(self, leaving: Iterator[None]) -> None:
-        """Forget a slice of the state that a snapshot replaced."""
+        """Free one slice of the state that a snapshot has replaced."""
         if sum(1 for _ in slice_of(leaving, self.now)):
             self.host.wake()
         else:
@@ -262,7 +261,7 @@ class Packing(Serving):
             self._coming = None
 
     def _install(self, marker: SnapshotMarker, meta: SnapshotMeta, prepared: Any) -> None:
-        """Findings 4-6: verified and durable before; entries that match behind it stay."""
+        """Switch to a verified, durable snapshot; keep matching later entries (findings 4-6)."""
         self._leaving = chain(self._leaving or (), self.machine.become(prepared))
         keep = self.term_at(marker.index) == marker.term
         self.log.mark_snapshot(marker)
@@ -279,7 +278,7 @@ class Packing(Serving):
         self.host.installed()
 
     def on_snapshot_answer(self, node: PeerNode, m: msg.SnapshotAnswer) -> None:
-        """The follower holds the snapshot: go on behind it."""
+        """Continue the transfer, or resume appends if the follower has installed the snapshot."""
         if m.term != self.term or self.role != LEADER or node not in self.next_index:
             return
         if self.same_folder(node):

@@ -1,0 +1,1 @@
+"""Rules without I/O: elections, replication, membership, cluster time, digests, feature levels."""

@@ -1,8 +1,7 @@
-"""Whether all members' states are the same: digests compared at checkpoints.
+"""Detection of diverged members by comparing state digests at checkpoints.
 
-A machine that is deterministic gives every member the same digest at the same index. One that
-differs from the majority has diverged (a bug, or memory that flipped) and must stop before it
-answers anybody.
+A deterministic machine has the same digest at the same index on every member. A member that differs
+from the majority (through a bug or a memory error) must stop before it serves clients.
 """
 
 from collections import Counter
@@ -15,7 +14,7 @@ _KEPT = 64
 
 
 class Digests:
-    """The last checkpoints: this node's own, and what the members said of theirs."""
+    """Digests of this node and its peers at recent checkpoints."""
 
     def __init__(self) -> None:
         self._reported: dict[int, dict[str, int]] = {}
@@ -33,7 +32,7 @@ class Digests:
             self.report(me, index, digest)
 
     def report(self, member: str, index: int, digest: int) -> bool:
-        """Note a member's digest. Returns whether there is something new to compare."""
+        """Record a member's digest. Return whether there is something new to compare."""
         if self.last is None or self._last_of.get(member) == index:
             return False
         self._last_of[member] = index
@@ -45,13 +44,13 @@ class Digests:
         return True
 
     def forget(self, member: str) -> None:
-        """The member begins anew: what it said before says nothing of it."""
+        """Discard the digests of a member that may have restarted."""
         self._last_of.pop(member, None)
         for reported in self._reported.values():
             reported.pop(member, None)
 
     def diverged(self, voters: frozenset[str]) -> Iterable[tuple[str, int]]:
-        """(member, index) of those that differ from what a majority of the voters has."""
+        """Yield (member, index) for each digest that differs from a majority of the voters."""
         for index, reported in self._reported.items():
             if len(set(reported.values())) < 2:
                 continue

@@ -1,8 +1,8 @@
-"""Feature levels: which entries the log may contain, as plain numbers.
+"""Feature levels: numbers that determine which entries the log may contain.
 
-The log's level is part of the machine's state. It rises when every member can apply what the next
-one brings: each says in its handshake how far it knows them. So no member ever meets an entry that
-it cannot apply, unless it was replaced by an older build; that one is told, and stops.
+The log's level is part of the replicated state. Each member states its highest supported level in
+the handshake, and the log's level rises once all members support a higher one. So a member can
+apply every entry unless it was downgraded, in which case its peers order it to stop.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,16 +11,19 @@ from dataclasses import dataclass
 from raftcoord.errors import NodeTooOld
 
 COMPARED = 2
-"""The level of the log from which on members compare the digests of their states. Below it a member
-may be of a build that stores sentences, and would take another wording for damage."""
+"""Lowest feature level at which members compare state digests. Below it, a member's build may store
+error messages in the state, and different wording would look like divergence.
+"""
 
 
 @dataclass(frozen=True)
 class Features:
-    """What the machine's commands tell of themselves.
+    """The state machine's support for feature levels.
 
-    known: the highest level that this build can apply. needed: the one that a payload needs.
-    raising: makes the command that raises the log's level.
+    Attributes:
+        known: highest level that this build can apply.
+        needed: returns the level that a payload requires.
+        raising: builds the command that raises the log's level.
     """
 
     known: int
@@ -28,11 +31,11 @@ class Features:
     raising: Callable[[int], bytes]
 
     def check(self, what: str, level: int) -> None:
-        """Raise NodeTooOld where this build does not know the level."""
+        """Raise NodeTooOld if this build does not support `level`."""
         if level > self.known:
             raise NodeTooOld.at(what, level, self.known)
 
 
 def common_level(known: Iterable[int | None]) -> int:
-    """The highest level that all members know; 0 where one has not said so (None)."""
+    """Return the highest level that all members support, or 0 if any level is unknown (None)."""
     return min((level or 0 for level in known), default=0)

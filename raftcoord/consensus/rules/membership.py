@@ -1,11 +1,11 @@
-"""Who belongs to the cluster. Pure values and functions.
+"""Cluster membership, as pure values and functions.
 
-A configuration entry holds the complete list and takes effect when it is appended, on every
-node; the present one is the last in the log, else the snapshot's. One change at a time, and
-only after the leader committed an entry of its own term.
+A configuration entry lists all members and takes effect on each node when it is appended. The
+current configuration is the last one in the log, or else the snapshot's. The leader makes one
+change at a time, and only after it has committed an entry of its own term.
 
-Source: Ongaro's dissertation, §4.1 (single-server changes), §4.2.1 (learners), §4.2.2 (a
-leader that removes itself); Ongaro, "bug in single-server membership changes" (raft-dev, 2015).
+Source: Ongaro's dissertation, §4.1 (single-server changes), §4.2.1 (learners), §4.2.2 (a leader
+that removes itself); Ongaro, "bug in single-server membership changes" (raft-dev, 2015).
 """
 
 import bisect
@@ -14,13 +14,15 @@ import msgspec
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One node of the cluster. Defaults are not written, so that an older build can read it.
+    """One node of the cluster. Defaults are not encoded, so that older builds can read it.
 
-    peer, http: its addresses, "host:port".
-    incarnation: which data folder it lives in; 0 for a member of the first configuration. What
-        another incarnation acknowledged or voted does not count.
-    voter: whether it votes and counts; a learner only copies the log.
-    promote: a learner that becomes a voter by itself when it has caught up.
+    Attributes:
+        peer: address for members, as "host:port".
+        http: address for clients, as "host:port".
+        incarnation: identifies the node's data folder; 0 for an initial member. Votes and
+            acknowledgements from another incarnation do not count.
+        voter: whether it counts towards quorums. A learner only replicates the log.
+        promote: whether this learner is promoted automatically once it has caught up.
     """
 
     peer: str
@@ -31,9 +33,10 @@ class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The members by id, in the order of their ids.
+    """The members, sorted by id.
 
-    origin: of a cluster that was made from a backup, what no other one has; 0 of all others.
+    Attributes:
+        origin: unique number of a cluster created from a backup; 0 for other clusters.
     """
 
     members: dict[str, Member]
@@ -41,30 +44,31 @@ class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
     @property
     def voters(self) -> frozenset[str]:
-        """Ids of those who vote and count."""
+        """Ids of the voting members."""
         return frozenset(name for name, member in self.members.items() if member.voter)
 
     def with_member(self, name: str, member: Member) -> "Configuration":
-        """The configuration with `name` added or replaced."""
+        """Return a copy with `name` added or replaced."""
         members = {**self.members, name: member}
         return msgspec.structs.replace(self, members=dict(sorted(members.items())))
 
     def without(self, name: str) -> "Configuration":
-        """The configuration without `name`."""
+        """Return a copy without `name`."""
         members = {key: value for key, value in self.members.items() if key != name}
         return msgspec.structs.replace(self, members=members)
 
     def promoted(self, name: str) -> "Configuration":
-        """The configuration with the learner `name` as a voter."""
+        """Return a copy in which the learner `name` is a voter."""
         learner = self.members[name]
         return self.with_member(name, msgspec.structs.replace(learner, voter=True, promote=False))
 
 
 def member_problem(name: str, member: Member, before: Member | None = None) -> str | None:
-    """Return the fault of a new or changed member, None if it is fine.
+    """Return why a new or changed member is invalid, or None if it is valid.
 
-    An entry that holds it is on every disk before a node dials it. Addresses that the member had
-    `before` are not judged: the peer port of a `serve --dev` node is 0.
+    This must be checked early: the entry reaches every disk before a node dials the member.
+    Addresses that it had `before` are not checked, because the peer port of a `serve --dev` node is
+    0.
     """
     if not 1 <= len(name.encode()) <= 64:
         return f"the name {name!r} has not 1 to 64 bytes"
@@ -82,24 +86,24 @@ def member_problem(name: str, member: Member, before: Member | None = None) -> s
 
 
 EMPTY = Configuration({})
-"""What a node knows that joins and has heard nothing yet: it neither votes nor campaigns."""
+"""Configuration of a joining node before it receives entries. It neither votes nor campaigns."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """The payload of a configuration entry."""
+    """Encode the payload of a configuration entry."""
     return _encoder.encode(configuration)
 
 
 def decode_configuration(payload: bytes) -> Configuration:
-    """The configuration in an entry. Raises msgspec.DecodeError for anything else."""
+    """Decode the payload of a configuration entry. Raises msgspec.DecodeError."""
     return _decoder.decode(payload)
 
 
 def is_single_change(old: Configuration, new: Configuration) -> bool:
-    """Whether any majority of `old` and any majority of `new` share a node (§4.1)."""
+    """Return whether every majority of `old` overlaps every one of `new` (dissertation §4.1)."""
     return len(old.voters ^ new.voters) <= 1 and bool(new.voters)
 
 
@@ -109,37 +113,37 @@ class _Known(msgspec.Struct, frozen=True):
 
 
 class ConfigurationHistory:
-    """The configurations of the log, in its order, with the snapshot's as the first."""
+    """The snapshot's configuration, followed by those in the log."""
 
     def __init__(self) -> None:
         self._known: list[_Known] = [_Known(0, EMPTY)]
 
     @property
     def current(self) -> Configuration:
-        """The one in force: the last in the log, committed or not."""
+        """The configuration in effect: the last in the log, committed or not."""
         return self._known[-1].configuration
 
     @property
     def index(self) -> int:
-        """Where the one in force stands in the log."""
+        """Log index of the current configuration."""
         return self._known[-1].index
 
     def append(self, index: int, configuration: Configuration) -> None:
-        """An entry was appended at `index`."""
+        """Record a configuration that was appended at `index`."""
         self._known.append(_Known(index, configuration))
 
     def cut(self, index: int) -> None:
-        """The entries from `index` on were deleted."""
+        """Remove the configurations from `index` on."""
         while len(self._known) > 1 and self._known[-1].index >= index:
             self._known.pop()
 
     def at(self, index: int) -> Configuration:
-        """The one that was in force at `index`."""
+        """Return the configuration in effect at `index`."""
         position = bisect.bisect_right(self._known, index, key=lambda known: known.index)
         return self._known[max(position - 1, 0)].configuration
 
     def had(self, name: str, incarnation: int) -> bool:
-        """Whether this data folder was a member by one of them."""
+        """Return whether any retained configuration includes this incarnation."""
         return any(
             member.incarnation == incarnation
             for known in self._known
@@ -147,11 +151,11 @@ class ConfigurationHistory:
         )
 
     def forget(self, index: int) -> None:
-        """Nothing before `index` will be asked for again."""
+        """Discard the configurations that were superseded at or before `index`."""
         while len(self._known) > 1 and self._known[1].index <= index:
             del self._known[0]
 
     def reset(self, index: int, configuration: Configuration) -> None:
-        """A snapshot that ends at `index` was loaded; what the log holds behind it stays."""
+        """Start from the configuration of a snapshot at `index`, keeping later ones."""
         behind = [known for known in self._known if known.index > index]
         self._known = [_Known(index, configuration), *behind]

@@ -1,7 +1,7 @@
-"""What an append changes, and what is committed. Pure functions on plain values.
+"""Log matching and commit rules, as pure functions.
 
-Source: Raft paper, §5.3 (log matching), §5.4.2 (a leader commits by counting only entries of
-its own term), §7 (logs that begin behind a snapshot).
+Source: Raft paper, §5.3 (log matching), §5.4.2 (a leader counts replicas only for entries of its
+own term), §7 (logs that start after a snapshot).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -12,15 +12,17 @@ Entry = tuple[bytes, int, int]
 """(command, index, term), as PySyncObj keeps it."""
 
 TermAt = Callable[[int], int | None]
-"""The term of the entry at an index; None where the log does not reach."""
+"""Returns the term of the entry at an index, or None outside the log."""
 
 
 class AppendPlan(msgspec.Struct, frozen=True):
-    """What a follower does with an append.
+    """Changes that a follower makes for an append.
 
-    ok: the log now matches the leader's up to `index`; else `index` is where to try next.
-    cut: delete the entries from this index on first; None: nothing conflicts.
-    add: then append these.
+    Attributes:
+        ok: if True, the log then matches the leader's up to `index`; otherwise the leader should
+            retry from `index`.
+        cut: index from which to delete entries first; None if nothing conflicts.
+        add: entries to append afterwards.
     """
 
     ok: bool
@@ -39,11 +41,11 @@ def plan_append(
     prev_term: int,
     entries: Sequence[Entry],
 ) -> AppendPlan:
-    """Decide on an append of `entries` behind (prev_index, prev_term).
+    """Plan the append of `entries` after (prev_index, prev_term).
 
-    Only a real conflict cuts the log, so that a late or repeated append never takes back what
-    was acknowledged (§5.3, last paragraph of "receiver implementation", step 3). Entries up to
-    `first` are behind a snapshot, hence committed, hence the leader's too.
+    Only a real conflict truncates the log, so a late or repeated append never removes acknowledged
+    entries (§5.3, "receiver implementation", step 3). Entries up to `first` are covered by a
+    snapshot, so they are committed and match the leader's.
     """
     if prev_index < first:
         known = first - prev_index
@@ -54,7 +56,7 @@ def plan_append(
     elif prev_index > last:
         return AppendPlan(False, last + 1)
     elif term_at(prev_index) != prev_term:
-        # Skip the whole conflicting term in one answer, but never below what is committed.
+        # Skip the whole conflicting term in one response, but stay above the commit index.
         conflicting = term_at(prev_index)
         index = prev_index
         while index > first + 1 and term_at(index - 1) == conflicting:
@@ -72,10 +74,11 @@ def plan_append(
 def committed_index(
     *, match: Mapping[str, int], voters: frozenset[str], commit: int, term: int, term_at: TermAt
 ) -> int:
-    """The leader's commit index after it counted `match` (§5.3, §5.4.2).
+    """Return the leader's new commit index (§5.3, §5.4.2).
 
-    match: durable log index by member; the leader's own is what it has synced, not what it
-    appended. Members that are not voters do not count.
+    Args:
+        match: durable log index by member. For the leader, pass its synced index rather than its
+            last index. Only voters count.
     """
     if not voters:
         return commit
@@ -87,10 +90,10 @@ def committed_index(
 def next_after_answer(
     *, ok: bool, index: int, match: int, next_index: int, last: int
 ) -> tuple[int, int]:
-    """The follower's (match, next) after its answer; neither falls below what it acknowledged.
+    """Return a follower's (match, next) after its response. Neither drops below the old match.
 
-    A refusal only lowers next: of several appends under way the later ones are refused because
-    the first one was, and what they ask for is known not to match.
+    A rejection can only lower next. With pipelined appends, later ones are rejected because the
+    first was, and the positions that they suggest are known not to match.
     """
     if ok:
         match = max(match, min(index, last))

@@ -1,8 +1,7 @@
-"""What a journal's records add up to: the log, term and vote, commit index, snapshot.
+"""In-memory state of a journal: log, term, vote, commit index and snapshot marker.
 
-The same object is built by replaying the records at the start and kept in step while records are
-written, so both always agree. Rule: a record that contradicts what the earlier ones said is
-damage, never something to skip.
+The same object is built by replay at startup and updated as records are written, so the two always
+agree. A record that contradicts earlier ones is treated as corruption and never skipped.
 """
 
 from struct import error as ShortPayload
@@ -15,15 +14,16 @@ PLACEHOLDER = b"\x01" + bytes(8)
 
 
 class Inconsistent(Exception):
-    """A record is valid by itself but contradicts what the records before it said."""
+    """Error for a well-formed record that contradicts earlier records."""
 
 
 class Contents:
-    """The sum of the records so far.
+    """State that results from all records so far.
 
-    `entries` is one list for life: it is changed in place, never replaced. `starts` says for each
-    journal file the lowest index from which on every live entry has its record in this file or a
-    later one: the files before it are needed only for entries below.
+    Attributes:
+        entries: the log. The list is changed in place and never replaced.
+        starts: by file number, the lowest index from which all live entries are stored in that file
+            or a later one. Earlier files are needed only for lower indices.
     """
 
     __slots__ = (
@@ -39,7 +39,7 @@ class Contents:
     )
 
     def __init__(self, first: int) -> None:
-        """An empty log whose next entry has the index `first`."""
+        """Create an empty log that starts at index `first`."""
         self.entries: list[Entry] = []
         self.floor = first
         self.term = 0
@@ -61,11 +61,11 @@ class Contents:
         return self.next - 1
 
     def begin(self, number: int) -> None:
-        """A new file starts here."""
+        """Record that the file `number` starts at the next entry."""
         self.starts[number] = self.next
 
     def truncate(self, index: int) -> None:
-        """Entries from `index` on leave the log."""
+        """Delete the entries from `index` on."""
         if not self.commit < index <= self.next:
             raise Inconsistent(f"cut from {index} on, with {self.commit} of {self.last} committed")
         if self.entries and index > self.entries[0][1]:
@@ -76,7 +76,7 @@ class Contents:
         self._lower(index)
 
     def reset(self, index: int, term: int, keep: bool) -> None:
-        """The log starts over at (index, term); with `keep` the entries behind it stay."""
+        """Restart the log at (index, term). With `keep`, retain the later entries."""
         first = self.entries[0][1] if self.entries else self.next
         if not keep:
             self.entries[:] = [(PLACEHOLDER, index, term)]
@@ -87,7 +87,7 @@ class Contents:
             del self.entries[: index - first]
         elif first == index + 1:
             self.entries.insert(0, (PLACEHOLDER, index, term))
-        # Else the entries between are in files that were removed since: a later record says why.
+        # Otherwise the entries in between were in files since removed; a later record covers them.
         self.commit = max(self.commit, index)
 
     def _lower(self, index: int) -> None:
@@ -96,9 +96,10 @@ class Contents:
                 self.starts[number] = index
 
     def drop_files(self, index: int, newest: int) -> list[int]:
-        """The files that hold no entry from `index` on, up to `newest`, oldest first.
+        """Stop tracking the files before `newest` that hold no entry from `index` on.
 
-        They no longer count from here on.
+        Returns:
+            Their numbers, oldest first.
         """
         kept = max(
             (n for n, start in self.starts.items() if start <= index and n <= newest), default=0
@@ -109,17 +110,17 @@ class Contents:
         return dropped
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the log has the entry (index, term)."""
+        """Return whether the log contains the entry (index, term)."""
         if not self.entries:
             return False
         at = index - self.entries[0][1]
         return 0 <= at < len(self.entries) and self.entries[at][2] == term
 
     def replay(self, kind: int, payload: bytes) -> None:
-        """Take one record into account.
+        """Apply one record.
 
         Raises:
-            Inconsistent: it contradicts what the records before it said.
+            Inconsistent: the record is malformed or contradicts earlier ones.
         """
         try:
             self._replay(kind, payload)

@@ -1,4 +1,4 @@
-"""Folders that survive a power cut."""
+"""Durable creation of folders."""
 
 import os
 
@@ -6,7 +6,7 @@ from raftcoord.consensus.environment import Disk
 
 
 def make_folder(disk: Disk, path: str) -> None:
-    """Make the folder and its parents, durable; nothing where it is there already."""
+    """Create the folder and any missing parents, so that they survive a power failure."""
     made: list[str] = []
     at = path
     while at and not disk.exists(at):

@@ -1,13 +1,13 @@
-"""The journal: everything a node must not forget, in append-only files.
+"""The journal: a node's write-ahead log, in append-only files.
 
-Log entries, term and vote, commit index, snapshot marks and cuts are records of one stream, so
-one sync makes all of them durable in the order they happened. The event loop only encodes into
-memory; the driver takes what gathered as one job, runs it off the loop, and reports back:
+Log entries, term and vote, commit index, snapshot markers and truncations are records in one
+stream, so one sync makes them all durable in order. The event loop only encodes records into
+memory, and the driver writes them off the loop:
 
-    1. `add`, `setCurrentTerm`, ... append records in memory and raise `position`.
-    2. `take` hands out a job that writes and syncs all of it; one job is out at a time.
-    3. `taken` says that the job ended; `synced` and `synced_index` move.
-    4. A message that rests on a record leaves when `synced` has reached its `position`.
+1. `add`, `setCurrentTerm`, ... buffer records and increase `position`.
+2. `next_job` returns a job that writes and syncs the buffer. One job runs at a time.
+3. `job_done` reports its end and advances `synced` and `synced_index`.
+4. A message that depends on a record is sent once `synced` reaches the record's `position`.
 """
 
 import errno
@@ -37,31 +37,31 @@ _END: Final = records.END
 
 
 class Journal(Stream, pysyncobj.journal.Journal):
-    """A node's journal. `create` makes one, `open` reads one; see `Stream` for what is durable."""
+    """A node's journal. Use `create` or `open`; see `Stream` for durability."""
 
     @property
     def cluster(self) -> str:
-        """The cluster it belongs to."""
+        """Name of the owning cluster."""
         return self._owner.cluster
 
     @property
     def node(self) -> str:
-        """The node it belongs to."""
+        """Id of the owning node."""
         return self._owner.node
 
     @property
     def incarnation(self) -> int:
-        """The node's incarnation: a new one with every empty start."""
+        """The node's incarnation, which changes whenever it starts with an empty folder."""
         return self._owner.incarnation
 
     @property
     def boot(self) -> int:
-        """How often it was opened, this time included; durable before `open` returned."""
+        """Number of times the journal was opened, including this one. Durable after `open`."""
         return self._contents.boot
 
     @property
     def entries(self) -> Sequence[Entry]:
-        """What `journal[…]` reads: the same list for life. To read, and not to change."""
+        """The list behind `journal[…]`. It is never replaced, and callers must not change it."""
         return self._entries
 
     @property
@@ -71,15 +71,16 @@ class Journal(Stream, pysyncobj.journal.Journal):
 
     @property
     def tail_cut(self) -> bool:
-        """Whether something that may have been acknowledged was cut from its end.
+        """Whether recovery dropped damaged records that may have been acknowledged.
 
-        Such a node neither votes nor counts until it holds the leader's commit index.
+        Such a node neither votes nor counts towards quorums until its log reaches the leader's
+        commit index.
         """
         return self._contents.tail_cut
 
     @staticmethod
     def exists(edges: Environment, path: str) -> bool:
-        """Whether there is a journal in the folder, damaged or not."""
+        """Return whether the folder contains a journal, even a damaged one."""
         disk = edges.disk
         return disk.exists(path) and any(
             segments.number_of(name) is not None for name in disk.list(path)
@@ -100,18 +101,18 @@ class Journal(Stream, pysyncobj.journal.Journal):
         snapshot: SnapshotMarker | None = None,
         number: int = 1,
     ) -> "Journal":
-        """Make a journal in a folder that has none, whole and durable, and open it; blocking.
+        """Create a journal atomically and durably, and open it. Blocks.
 
         Args:
-            base: the first entries, at least one, with indices that follow each other.
+            base: the initial entries, at least one, with consecutive indices.
             commit: the commit index, at most the last entry's index.
-            snapshot: a durable one that holds what is before the first entry, and that entry.
-            number: of its first file. Where it is above those of another journal in the folder,
-                this one takes that one's place, at once.
+            snapshot: a durable snapshot that covers the log up to and including the first entry.
+            number: number of the first file. If it exceeds the numbers of an existing journal, the
+                new journal replaces that one atomically.
 
         Raises:
-            FileExistsError: there is a journal already.
-            OSError: the disk is full, or fails.
+            FileExistsError: a journal already exists.
+            OSError: the disk is full or has failed.
         """
         if number == 1 and cls.exists(edges, path):
             raise FileExistsError(f"there is a journal in {path}")
@@ -129,14 +130,14 @@ class Journal(Stream, pysyncobj.journal.Journal):
         node: str,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> "Journal":
-        """Read the journal in a folder and make everything in it durable; blocking.
+        """Read the journal in a folder and make all its records durable. Blocks.
 
         Raises:
-            DataMissing: there is none.
-            DataDamaged: something that was synced is not valid; fields file, offset.
-            UnknownFormat: written by a newer version.
-            ConfigInvalid: the journal of another node or cluster.
-            OSError: the disk is full, or fails.
+            DataMissing: there is no journal.
+            DataDamaged: synced data is invalid. The error has the fields `file` and `offset`.
+            UnknownFormat: a newer version wrote the journal.
+            ConfigInvalid: the journal belongs to another node or cluster.
+            OSError: the disk is full or has failed.
         """
         found = recover(edges.disk, path, cluster, node)
         segment = opening.reopen(edges.disk, path, found, segment_bytes)
@@ -149,12 +150,12 @@ class Journal(Stream, pysyncobj.journal.Journal):
     def _restart(self) -> None:
         marker, contents = self.snapshot, self._contents
         if marker is not None and not contents.holds(marker.index, marker.term):
-            # Ended between a leader's snapshot and the cut of the log (Raft, section 7: what
-            # does not hold the snapshot's last entry gives way to it).
+            # The node crashed between marking the leader's snapshot and resetting the log. A log
+            # that lacks the snapshot's last entry is superseded by the snapshot (§7).
             follows = bool(self._entries) and self._entries[0][1] == marker.index + 1
             self._write_reset(marker.index, marker.term, follows)
         elif marker is not None and marker.index > contents.commit:
-            self.setRaftCommitIndex(marker.index)  # only what is committed is in a snapshot
+            self.setRaftCommitIndex(marker.index)  # snapshots contain only committed entries
         self._append(Kind.BOOT, records.number(contents.boot + 1), guarded=True)
         contents.boot += 1
         job = self.take()
@@ -163,11 +164,11 @@ class Journal(Stream, pysyncobj.journal.Journal):
         job()
         self.taken(None)
 
-    # What the library calls: pysyncobj.journal.Journal. A record is appended before the contents
-    # change: where it opens a new file, that one's header says what was before it.
+    # The pysyncobj.journal.Journal interface. Each method appends its record before it changes the
+    # contents: if the record starts a new file, the header must describe the state before it.
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append one entry; its index follows the last one's."""
+        """Append one entry. `idx` must follow the last entry's index."""
         entries = self._entries
         assert idx == entries[-1][1] + 1
         length = len(command) + 16
@@ -182,7 +183,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         entries.append((command, idx, term))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Cut the entries from that position in the list on; none of them is committed."""
+        """Delete the entries from this list position on. They must be uncommitted."""
         assert 0 < entryFrom <= len(self._entries)
         if entryFrom == len(self._entries):
             return
@@ -203,7 +204,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         return len(self._entries)
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Note the commit index. It never falls and never passes the log's end."""
+        """Record the commit index, which never decreases or passes the log's end."""
         contents = self._contents
         if raftCommitIndex == contents.commit:
             return
@@ -212,11 +213,11 @@ class Journal(Stream, pysyncobj.journal.Journal):
         contents.commit = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
-        """The commit index last noted."""
+        """Return the last recorded commit index."""
         return self._contents.commit
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        """Note term and vote; durable once `synced` reaches the `position` after this call."""
+        """Record term and vote. They are durable once `synced` reaches the new `position`."""
         contents = self._contents
         if (term, votedForNodeId) == (contents.term, contents.vote):
             return
@@ -226,38 +227,38 @@ class Journal(Stream, pysyncobj.journal.Journal):
         contents.term, contents.vote = term, votedForNodeId
 
     def getCurrentTerm(self) -> int:
-        """The term last noted."""
+        """Return the last recorded term."""
         return self._contents.term
 
     def getVotedForNodeId(self) -> str | None:
-        """Whom this node voted for in that term."""
+        """Return this node's vote in the current term."""
         return self._contents.vote
 
     def onOneSecondTimer(self) -> None:
-        """Nothing: the library's journal stores its commit index here."""
+        """Do nothing. The library's own journal stores its commit index here."""
 
     def clear(self) -> None:
-        """Not for use: it loses entries that were acknowledged (`reset` says what takes over)."""
+        """Raise RuntimeError: clearing loses acknowledged entries. Use `reset`."""
         raise RuntimeError("a journal is not cleared")
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Not for use: it rewrites what is durable (`forget` leaves it in place)."""
+        """Raise RuntimeError: this would rewrite durable data. Use `forget`."""
         raise RuntimeError("a journal is not rewritten")
 
-    # What the product adds.
+    # Extensions to the library's interface.
 
     def mark_snapshot(self, marker: SnapshotMarker) -> None:
-        """Note a snapshot that is whole and durable on disk."""
+        """Record a snapshot that is complete and durable on disk."""
         snapshot = self._contents.snapshot
         assert snapshot is None or marker.index >= snapshot.index
         self._append(Kind.SNAPSHOT, records.snapshot(marker), guarded=True)
         self._contents.snapshot = marker
 
     def reset(self, index: int, term: int, keep_suffix: bool) -> None:
-        """After the install of a leader's snapshot (index, term): the log starts over there.
+        """Restart the log at (index, term), after the leader's snapshot has been marked.
 
-        With `keep_suffix`, and where the log has that entry, the entries behind it stay (Raft,
-        section 7). The commit index becomes at least `index`. The snapshot is marked before.
+        With `keep_suffix`, later entries stay if the log contains that entry (§7). The commit index
+        becomes at least `index`.
         """
         keep = keep_suffix and self._contents.holds(index, term)
         assert keep or index >= self._contents.commit
@@ -270,18 +271,18 @@ class Journal(Stream, pysyncobj.journal.Journal):
             self._fall(0)
 
     def heal(self) -> None:
-        """Note that the log holds the leader's commit index again after its end was cut."""
+        """Clear `tail_cut`, because the log has reached the leader's commit index again."""
         if self._contents.tail_cut:
             self._append(Kind.HEALED, b"", guarded=True)
             self._contents.tail_cut = False
 
     def forget(self, index: int) -> list[str]:
-        """Entries below `index` leave memory; files that hold nothing else are removed.
+        """Compact the log: drop the entries below `index` and the files that hold no others.
 
-        A durable snapshot covers them. The removal runs in the bulk lane.
+        A durable snapshot must cover these entries. The files are removed in the bulk lane.
 
         Returns:
-            The paths of the files that are being removed.
+            The paths of the files being removed.
         """
         marker = self._durable_snapshot
         assert marker is not None
@@ -297,7 +298,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         return paths
 
     def _remove(self, paths: list[str]) -> None:
-        for path in paths:  # oldest first: what is left is always one unbroken end
+        for path in paths:  # oldest first, so that a crash leaves no gap
             self._edges.disk.remove(path)
         self._edges.disk.sync_dir(self._folder)
 
@@ -306,7 +307,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
             self._edges.stop(f"journal files cannot be removed: {error}")
 
     def _destroy(self) -> None:
-        """Close the files. No job is out."""
+        """Close the files. No job may be running."""
         self._space.close()
         for segment in (*self._rolled, self._segment):
             if segment.file is not None:

@@ -1,4 +1,4 @@
-"""Making the first file of a journal, and taking up a journal that was read."""
+"""Creating a journal's first file, and reopening a recovered journal for writing."""
 
 from raftcoord.consensus.environment import Disk, File
 from raftcoord.consensus.storage import records, segments
@@ -20,13 +20,14 @@ def found(
     snapshot: SnapshotMarker | None = None,
     number: int = 1,
 ) -> None:
-    """Write a journal's first file: nothing is there, or all of it.
+    """Write a journal's first file atomically.
 
     Args:
-        number: of the file. Above those of another journal in the folder it takes that one's place.
+        number: the file's number. If it exceeds the numbers of an existing journal, the new journal
+            replaces that one.
 
     Raises:
-        Inconsistent: the entries do not follow each other, or end before the commit index.
+        Inconsistent: the entries are not consecutive, or end before the commit index.
     """
     contents = Contents(base[0][1])
     needed = sum(len(command) + 64 for command, _, _ in base) + 256
@@ -45,10 +46,10 @@ def found(
 
 
 def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Segment:
-    """The file to go on writing to, everything that was found in it durable.
+    """Make the recovered records durable and return the segment to append to.
 
-    Where the end was cut that is a new file, and `found` is changed to say so: what was left out
-    stays where it is and is never read again.
+    If recovery dropped the tail, this starts a new file and updates `found`. The dropped bytes stay
+    on disk and are never read again.
     """
     last = Segment(folder, found.number, found.header.size)
     last.allocated = last.size
@@ -67,7 +68,7 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
     data, size = segments.first_bytes(contents, owner, previous, found.highest, 0, segment_bytes)
     _write_aside(disk, folder, found.highest, data, size)
     if found.cut == "damaged":
-        # Only now: they show that something was lost, until the new file's header says it.
+        # Until the new header records the loss, these files are the only evidence of it.
         _remove(disk, found.leftovers)
     found.number, found.end = found.highest, len(data)
     contents.begin(found.number)
@@ -78,9 +79,12 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
 
 
 def _make_durable(file: File, found: Recovered) -> None:
-    """A process that was killed leaves records in the page cache that were never synced; one whose
-    sync failed leaves records there that the system takes for synced (Rebello et al., "Can
-    Applications Recover from fsync Failures?", ATC 2020). Written again, both are."""
+    """Rewrite and sync the records after the last sync marker.
+
+    A killed process leaves unsynced records in the page cache. After a failed sync, the kernel even
+    treats them as clean (Rebello et al., "Can Applications Recover from fsync Failures?", ATC
+    2020). Rewriting covers both cases.
+    """
     data = file.read(0, found.end)
     owner = found.header.owner
     seed = records.seed(owner.cluster, owner.node, found.number)

@@ -1,9 +1,8 @@
-"""Room for a journal: its files are made ahead, so that a full disk is met before it matters.
+"""Preallocation of journal files, which detects a full disk before a write can fail.
 
-One file more than the journal writes to is always preallocated, in the bulk lane. Where that
-fails because the disk is full, `full` says so while the file in use still has room, and the
-attempt is repeated until it succeeds. Until a file is ready nothing is written to it; what waits
-for it stays in memory.
+One spare file is always allocated ahead, in the bulk lane. If the disk is full, `full` is set while
+the current file still has space, and allocation is retried until it succeeds. Records for a file
+that is not ready wait in memory.
 """
 
 import errno
@@ -33,12 +32,12 @@ class Segment:
 
     @property
     def ready(self) -> bool:
-        """Whether the file is there, as large as it has to be, and durable in its folder."""
+        """Whether the file durably exists at its full size."""
         return self.allocated >= self.size
 
 
 def prepare(disk: Disk, folder: str, path: str, file: File | None, size: int) -> File:
-    """Make the file, or make it larger; blocking. Nothing is left behind where it fails."""
+    """Create or enlarge a file. Blocks. A new file is removed again on failure."""
     if file is not None:
         file.allocate(size)
         file.sync()
@@ -58,10 +57,10 @@ def prepare(disk: Disk, folder: str, path: str, file: File | None, size: int) ->
 
 
 class Space:
-    """The files ahead of the one in use.
+    """Allocator of the journal's upcoming files.
 
-    Args:
-        wake: called on the loop when a file became ready.
+    Attributes:
+        wake: called on the loop when a file becomes ready.
     """
 
     def __init__(self, edges: Environment, folder: str, segment_bytes: int, number: int) -> None:
@@ -76,7 +75,7 @@ class Space:
 
     @property
     def next_number(self) -> int:
-        """The number of the file that `next` would give."""
+        """Number of the file that `next` will return."""
         return self._spare.number
 
     @property
@@ -85,7 +84,7 @@ class Space:
         return self._spare.size if self._spare.ready else 0
 
     def prepare_now(self) -> None:
-        """Make the spare, blocking; a full disk only sets `full`."""
+        """Allocate the spare file, blocking. A full disk only sets `full`."""
         spare = self._spare
         try:
             spare.file = prepare(self._edges.disk, self._folder, spare.path, None, spare.size)
@@ -98,7 +97,7 @@ class Space:
         self._wanted.popleft()
 
     def next(self, needed: int) -> Segment:
-        """The next file to write to, at least `needed` bytes; perhaps not ready yet."""
+        """Return the next segment, of at least `needed` bytes. It may not be ready yet."""
         segment = self._spare
         if segment.size < needed:
             segment.size = needed
@@ -110,7 +109,7 @@ class Space:
         return segment
 
     def work(self) -> None:
-        """Start making the next planned file, unless that is under way or nothing is planned."""
+        """Start allocating the next planned file, unless an allocation is running."""
         if self._busy or not self._wanted:
             return
         self._busy = True
@@ -144,6 +143,6 @@ class Space:
         self.full = full
 
     def close(self) -> None:
-        """Close the spare."""
+        """Close the spare file."""
         if self._spare.file is not None:
             self._spare.file.close()

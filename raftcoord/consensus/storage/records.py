@@ -1,14 +1,14 @@
-"""How one journal record looks on disk.
+"""On-disk format of a journal record.
 
     type u8 | length u32 | crc32 u32 | check u32 | payload (length bytes) | end u8
 
-All numbers are little-endian. The crc covers the record's own place (file number and offset,
-64 bits), the cluster and the node, then type, length and payload: a stale record, one of another
-node, or one that was written to the wrong place does not pass. `check` repeats the length, so
-that a flipped bit in it is told apart from a record that was not written to its end. The first
-and the last byte of a record, and the last byte of its head, are never zero: in a file
-preallocated with zeros a record that was written whole therefore shows on every disk sector it
-touches at its ends.
+All numbers are little-endian. The CRC covers the record's location (file number and offset, 64
+bits), cluster and node, and then type, length and payload. So a stale, foreign or misplaced record
+fails the check. `check` repeats the length, which distinguishes a flipped bit in the length from a
+torn write.
+
+A record's first byte, its last byte and the last byte of its head are never zero. Files are
+preallocated with zeros, so a complete record is visible in the sectors at both of its ends.
 """
 
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ Entry = tuple[bytes, int, int]
 
 
 class Kind(IntEnum):
-    """Record types. Several bits each: one flipped bit makes none into another or into zero."""
+    """Record types. A single flipped bit cannot turn one into another or into zero."""
 
     HEADER = 0xC3
     SYNCED = 0xA6
@@ -59,8 +59,8 @@ HEAD: Final = Struct("<BIII")
 END: Final = b"\xe7"
 OVERHEAD: Final = HEAD.size + len(END)
 
-# What the crc covers ahead of the payload, and the same with an entry's first two fields in one
-# go: adding an entry is the hot path of every write.
+# The fields that the CRC covers before the payload. The _ENTRY variants include index and term,
+# which saves a call on the hot path of every write.
 BOUND: Final = Struct("<QIB")
 BOUND_ENTRY: Final = Struct("<QIBQQ")
 HEAD_ENTRY: Final = Struct("<BIIIQQ")
@@ -76,24 +76,24 @@ SYNCED_SIZE: Final = OVERHEAD + len(_SYNCED_SIGN)
 
 
 def seed(cluster: str, node: str, number: int) -> int:
-    """Where the crc of every record of a file starts: it belongs to this cluster, node, file."""
+    """Return the initial CRC value that binds records to this cluster, node and file."""
     return crc32(f"{cluster}\0{node}\0".encode(), crc32(_NUMBER.pack(number)))
 
 
 def check(length: int) -> int:
-    """The head's own check of `length`; its highest bit is set."""
+    """Return the check field for `length`. Its highest bit is always set."""
     return (length ^ 0x5A69C33C) | 0x80000000
 
 
 def encode(kind: Kind, payload: bytes, offset: int, start: int) -> bytes:
-    """One record for `offset` of the file whose crc starts at `start`."""
+    """Encode a record for `offset` in the file with the CRC seed `start`."""
     length = len(payload)
     crc = crc32(payload, crc32(BOUND.pack(offset, length, kind), start))
     return HEAD.pack(kind, length, crc, check(length)) + payload + END
 
 
 def decode(data: bytes, offset: int, start: int) -> tuple[int, bytes] | None:
-    """Type and payload of the record at `offset` of a whole file; None where none is valid."""
+    """Return (type, payload) of the record at `offset` in a file's bytes, or None if invalid."""
     if offset + OVERHEAD > len(data):
         return None
     kind, length, crc, echo = HEAD.unpack_from(data, offset)
@@ -108,12 +108,12 @@ def decode(data: bytes, offset: int, start: int) -> tuple[int, bytes] | None:
 
 
 def synced(offset: int, start: int) -> bytes:
-    """The sync marker: everything in front of it was durable before it was written."""
+    """Encode a sync marker, which proves that all preceding bytes were durable before it."""
     return encode(Kind.SYNCED, _SYNCED_SIGN, offset, start)
 
 
 def last_synced(data: bytes, offset: int, start: int) -> int | None:
-    """Offset of the last valid sync marker at or behind `offset`, however bad the bytes between."""
+    """Return the offset of the last valid sync marker from `offset` on, skipping any damage."""
     at = len(data)
     while (at := data.rfind(_SYNCED_SIGN, offset, at)) >= 0:
         found = at - HEAD.size
@@ -124,50 +124,50 @@ def last_synced(data: bytes, offset: int, start: int) -> int | None:
 
 
 def entry(command: bytes, index: int, term: int) -> bytes:
-    """Payload of an entry record."""
+    """Encode the payload of an entry record."""
     return ENTRY_FIELDS.pack(index, term) + command
 
 
 def number(value: int) -> bytes:
-    """Payload of a record that holds one number: truncate (from index), commit (index), boot."""
+    """Encode the payload of a truncate (first index), commit (index) or boot (count) record."""
     return _NUMBER.pack(value)
 
 
 def read_number(payload: bytes) -> int:
-    """The number of a truncate, commit or boot record."""
+    """Decode the payload of a truncate, commit or boot record."""
     value: int = _NUMBER.unpack(payload)[0]
     return value
 
 
 def vote(term: int, voted: str | None) -> bytes:
-    """Payload of a vote record: the current term and whom this node voted for in it."""
+    """Encode the payload of a vote record: the current term and this node's vote in it."""
     return _VOTE.pack(term, voted is not None) + (voted or "").encode()
 
 
 def read_vote(payload: bytes) -> tuple[int, str | None]:
-    """Term and vote."""
+    """Decode a vote record into (term, vote)."""
     term, given = _VOTE.unpack_from(payload)
     return term, payload[_VOTE.size :].decode() if given else None
 
 
 def reset(index: int, term: int, keep: bool) -> bytes:
-    """Payload of a reset record: the log starts over at (index, term)."""
+    """Encode the payload of a reset record, which restarts the log at (index, term)."""
     return _RESET.pack(index, term, keep)
 
 
 def read_reset(payload: bytes) -> tuple[int, int, bool]:
-    """Index, term, and whether the entries behind it stay."""
+    """Decode a reset record into (index, term, whether later entries stay)."""
     index, term, keep = _RESET.unpack(payload)
     return index, term, bool(keep)
 
 
 def snapshot(marker: SnapshotMarker) -> bytes:
-    """Payload of a snapshot record."""
+    """Encode the payload of a snapshot record."""
     head = _SNAPSHOT.pack(marker.index, marker.term, marker.size, marker.crc)
     return head + marker.name.encode()
 
 
 def read_snapshot(payload: bytes) -> SnapshotMarker:
-    """The marker of a snapshot record."""
+    """Decode the payload of a snapshot record."""
     index, term, size, crc = _SNAPSHOT.unpack_from(payload)
     return SnapshotMarker(index, term, payload[_SNAPSHOT.size :].decode(), size, crc)

@@ -1,13 +1,13 @@
-"""Reading a journal at the start: which files count, what they say, whether the end was cut.
+"""Journal recovery at startup: find the valid files, replay them and classify the tail.
 
-Rule: what lies in front of a sync marker was synced, and damage there is refused, with file and
-offset. Behind the last marker a write that was not finished is left out; a record that was
-finished and is damaged is left out too, but the node must know (`Recovered.cut` = "damaged"),
-for somebody may have been told about it. What is left out is never overwritten: the journal goes
-on in a new file whose header says where the one before it ends.
+Everything before a sync marker was synced, so damage there is an error that names file and offset.
+After the last marker, a torn write is dropped. A complete but damaged record is dropped too, but it
+may have been acknowledged, so `Recovered.cut` reports it as "damaged". Dropped bytes are never
+overwritten: the journal continues in a new file, and the new header records the end of the previous
+file.
 
-A file that says that none is before it begins a journal. Below it there may still be files of
-another one, whose place it took (`backups.fork_cluster`): they count no more.
+A file without a predecessor starts a journal. Files with lower numbers belong to a replaced journal
+(`StoppedNodeData.fork_cluster`) and are ignored.
 """
 
 from dataclasses import dataclass
@@ -25,15 +25,16 @@ Cut = Literal["no", "unfinished", "damaged"]
 
 @dataclass(slots=True)
 class Recovered:
-    """What was found.
+    """Result of recovery.
 
-    Args:
-        header: of the last file.
-        contents: what all records add up to.
-        number, end: the last file, and where its records end.
-        cut: whether something behind `end` was left out, and of which sort.
-        leftovers: files that do not count and can be removed.
-        highest: the highest number of any file.
+    Attributes:
+        header: the last file's header.
+        contents: the state after replaying all records.
+        number: the last file's number.
+        end: offset at which its valid records end.
+        cut: whether bytes after `end` were dropped, and why.
+        leftovers: paths of obsolete files that can be removed.
+        highest: highest number of any file.
     """
 
     header: Header
@@ -50,15 +51,15 @@ def recover(disk: Disk, folder: str, cluster: str, node: str) -> Recovered:
 
     Raises:
         DataMissing: there is no journal.
-        DataDamaged: a record that was synced is not valid; fields file, offset.
-        UnknownFormat: written by a newer version.
-        ConfigInvalid: the journal of another node or cluster.
+        DataDamaged: a synced record is invalid. The error has the fields `file` and `offset`.
+        UnknownFormat: a newer version wrote the journal.
+        ConfigInvalid: the journal belongs to another node or cluster.
     """
     return _Reader(disk, folder, cluster, node).recover()
 
 
 def owner(disk: Disk, folder: str) -> Owner | None:
-    """Whose journal is in the folder; None where no file says so. Raises UnknownFormat."""
+    """Return the journal's owner, or None if no header is valid. Raises UnknownFormat."""
     for name in reversed(disk.list(folder)):
         number = segments.number_of(name)
         if number is not None:
@@ -74,7 +75,7 @@ def owner(disk: Disk, folder: str) -> Owner | None:
 
 
 def damaged(file: str, offset: int, what: str) -> DataDamaged:
-    """The error that names file and offset."""
+    """Return a DataDamaged error that names file and offset."""
     return DataDamaged(f"{file} at byte {offset}: {what}", file=file, offset=offset)
 
 
@@ -151,7 +152,7 @@ class _Reader:
     def _chain(
         self, last: int, numbers: list[int], headers: dict[int, tuple[Header, int]]
     ) -> list[int]:
-        """From the last valid header back to the oldest file that is still there."""
+        """Return the numbers of the existing files that lead up to `last`, oldest first."""
         chain = [last]
         while (previous := headers[chain[0]][0].previous) in numbers:
             if previous not in headers:
@@ -160,7 +161,7 @@ class _Reader:
         return chain
 
     def _replay_whole(self, number: int, after: Header, contents: Contents, offset: int) -> None:
-        """Replay a file that was synced to its end, as the next file's header tells."""
+        """Replay a fully synced file and check the result against the next file's header."""
         data = self._read(number)
         end = self._replay(number, data, offset, after.previous_end, contents)
         if end != after.previous_end:
@@ -169,7 +170,7 @@ class _Reader:
             raise damaged(self._path(number), end, "the next file continues from another state")
 
     def _replay(self, number: int, data: bytes, offset: int, limit: int, contents: Contents) -> int:
-        """Replay records from `offset` on; where the first one begins that is not valid."""
+        """Replay records from `offset` on. Return the offset at which the valid ones end."""
         start = records.seed(self.cluster, self.node, number)
         contents.begin(number)
         while offset < limit and (record := records.decode(data, offset, start)) is not None:
@@ -181,7 +182,7 @@ class _Reader:
         return offset
 
     def _judge(self, number: int, data: bytes, end: int) -> Cut:
-        """What stands behind the last file's valid records."""
+        """Classify the bytes after the last file's valid records."""
         if segments.is_blank(data, end):
             return "no"
         start = records.seed(self.cluster, self.node, number)
@@ -190,7 +191,7 @@ class _Reader:
         return "unfinished" if segments.is_unfinished(data, end) else "damaged"
 
     def _judge_headless(self, number: int, cut: Cut) -> Cut:
-        """A file behind the last valid header: a spare, a write not finished, or damage."""
+        """Classify a file after the last valid header as a spare, a torn write or damage."""
         data = self._read(number)
         if segments.is_blank(data, 0):
             return cut
@@ -199,8 +200,8 @@ class _Reader:
             raise damaged(self._path(number), 0, "the header is damaged")
         if cut == "no" and segments.is_unfinished_header(data):
             return "no"
-        # A file is written to only after the one before it was synced: with both of them bad
-        # something synced is missing.
+        # A file is written only after its predecessor was synced. If both are bad, synced data is
+        # missing.
         return "damaged"
 
     def _check(self, contents: Contents, oldest: Header, chain: list[int], end: int) -> None:

@@ -1,9 +1,8 @@
-"""The files of a journal: names, headers, and what the end of a file tells.
+"""Journal files: names, headers and detection of torn writes.
 
-A file opens with a fixed prefix (magic, format) and a header record: whose it is, which file
-came before it and where that one ended, and a checkpoint of everything but the log's entries,
-so that the files before it can be deleted. A file's header is written after everything in the
-files before it was synced.
+A file starts with a fixed prefix (magic, format) and a header record. The header holds the owner,
+the previous file and its end offset, and a checkpoint of all state except the log entries, so
+earlier files can be deleted. It is written only after all earlier files are synced.
 """
 
 from dataclasses import dataclass
@@ -30,7 +29,7 @@ _END: Final = ".log"
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Whose journal it is."""
+    """The node that a journal belongs to."""
 
     cluster: str
     node: str
@@ -38,15 +37,15 @@ class Owner:
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """What a journal file says about itself and about everything before it.
+    """Header of a journal file, with a checkpoint of the state before it.
 
-    Args:
-        cluster, node, incarnation: whose journal it is.
-        size: length of the file in bytes, as preallocated.
-        previous, previous_end: number of the file before it and where its records end; 0, 0 for
-            a journal's first file.
-        next: index of the entry that would be added next.
-        boot, term, vote, commit, snapshot, tail_cut: as in `Contents`.
+    Attributes:
+        cluster, node, incarnation: see `Owner`.
+        size: preallocated length of the file in bytes.
+        previous: number of the previous file; 0 in a journal's first file.
+        previous_end: offset at which the previous file's records end; 0 in the first file.
+        next: index of the next entry.
+        boot, term, vote, commit, snapshot, tail_cut: see `Contents`.
     """
 
     cluster: str
@@ -65,7 +64,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, contents: Contents, owner: Owner, previous: tuple[int, int], size: int) -> "Header":
-        """The header of a file that starts where `contents` stand."""
+        """Return the header for a file that continues from `contents`."""
         return cls(
             cluster=owner.cluster,
             node=owner.node,
@@ -84,11 +83,11 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def owner(self) -> Owner:
-        """Whose journal it is."""
+        """The node that the journal belongs to."""
         return Owner(self.cluster, self.node, self.incarnation)
 
     def contents(self) -> Contents:
-        """The checkpoint, with a log that is empty up to `next`."""
+        """Return the checkpoint, with an empty log that starts at `next`."""
         contents = Contents(self.next)
         contents.boot = self.boot
         contents.term, contents.vote = self.term, self.vote
@@ -97,7 +96,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
         return contents
 
     def agrees(self, contents: Contents) -> bool:
-        """Whether replaying the files before this one led to this checkpoint."""
+        """Return whether the replayed `contents` match this checkpoint."""
         return (
             self.next == contents.next
             and self.boot == contents.boot
@@ -109,12 +108,12 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 
 
 def name(number: int) -> str:
-    """File name of the journal file `number`."""
+    """Return the name of the journal file `number`."""
     return f"{_NAME}{number:08d}{_END}"
 
 
 def number_of(file: str) -> int | None:
-    """The number in a journal file's name; None for any other file."""
+    """Return the number in a journal file's name, or None for any other file."""
     digits = file.removeprefix(_NAME).removesuffix(_END)
     if digits.isdecimal() and digits.isascii() and file == name(int(digits)):
         return int(digits)
@@ -122,7 +121,7 @@ def number_of(file: str) -> int | None:
 
 
 def encode_header(header: Header, number: int) -> bytes:
-    """The first bytes of the file `number`."""
+    """Encode the prefix and header of the file `number`."""
     start = crc32(_MAGIC + FORMAT.to_bytes(4, "little"))
     prefix = _PREFIX.pack(_MAGIC, FORMAT, start)
     payload = msgspec.msgpack.encode(header)
@@ -137,9 +136,9 @@ def first_bytes(
     needed: int,
     usual: int,
 ) -> tuple[bytes, int]:
-    """Header of the file `number`, and how large the file has to be to take `needed` more bytes.
+    """Return the encoded header of file `number` and a file size with `needed` bytes free.
 
-    A sync marker fits behind whatever else is written, so that a batch can always be closed.
+    The size leaves space for a final sync marker, so that a batch can always be closed.
     """
     longest = encode_header(Header.of(contents, owner, previous, 1 << 62), number)
     size = max(usual, len(longest) + needed + records.SYNCED_SIZE)
@@ -147,10 +146,10 @@ def first_bytes(
 
 
 def decode_header(data: bytes, number: int, file: str) -> tuple[Header, int] | None:
-    """Header and where it ends; None where the file's header is not there or damaged.
+    """Return the header and its end offset, or None if it is missing or damaged.
 
     Raises:
-        UnknownFormat: it was written by a newer version of the product.
+        UnknownFormat: a newer version wrote the file.
     """
     if len(data) < _PREFIX.size:
         return None
@@ -170,29 +169,29 @@ def decode_header(data: bytes, number: int, file: str) -> tuple[Header, int] | N
 
 
 def _header_seed(number: int) -> int:
-    # Without cluster and node: a header of another node must be readable to be refused as such.
+    # Omit cluster and node, so that a foreign header is reported as foreign rather than damaged.
     return records.seed("", "", number)
 
 
 def is_blank(data: bytes, offset: int) -> bool:
-    """Whether nothing was written from `offset` on: preallocated files are zero filled."""
+    """Return whether the bytes from `offset` on are still zero, as preallocated."""
     return len(data.rstrip(b"\0")) <= offset
 
 
 def is_unfinished(data: bytes, offset: int) -> bool:
-    """Whether the bad record at `offset`, behind the last sync marker, was not written whole.
+    """Return whether the invalid record at `offset`, after the last sync marker, is a torn write.
 
-    Killed while writing, a process leaves a prefix; a power cut leaves some sectors written and
-    others as they were, zero. Either way a piece of the record is zero where a record never is.
-    Such a write was never synced, so nothing rests on it. Otherwise the record was there once and
-    was damaged, and somebody may have been told about it.
+    A process killed while writing leaves a prefix, and a power failure leaves some sectors zero.
+    Either way, a part of the record that is never zero is zero. Such a write was never synced, so
+    nothing depends on it. Any other invalid record was once complete and may have been
+    acknowledged.
     """
     written = len(data.rstrip(b"\0"))
     head = offset + records.HEAD.size
     if written < head or _has_blank_piece(data, offset, head):
         return True
     _, length, _, echo = records.HEAD.unpack_from(data, offset)
-    # The highest bit of a length is not in its check, and no record is that long.
+    # The check field does not cover the length's highest bit, and no record is that long.
     if echo != records.check(length) or length >> 31:
         return False
     end = head + length + len(records.END)
@@ -200,7 +199,7 @@ def is_unfinished(data: bytes, offset: int) -> bool:
 
 
 def is_unfinished_header(data: bytes) -> bool:
-    """The same for the start of a file whose header is not valid."""
+    """Return whether an invalid file header is a torn write."""
     return len(data.rstrip(b"\0")) < _PREFIX.size or is_unfinished(data, _PREFIX.size)
 
 

@@ -1,12 +1,12 @@
-"""What is inside a snapshot file.
+"""On-disk format of a snapshot.
 
     prefix  magic | u32 format | u32 crc of both
     head    u32 length | u32 crc | msgpack of SnapshotMeta
-    chunk   u32 length | u32 crc | bytes          as many as there are
+    chunk   u32 length | u32 crc | bytes          (repeated)
     end     u32 0 | u32 number of chunks | u64 length of the file | u32 crc of all before
 
-All numbers are little-endian. Every chunk is verified before it is handed on, and a file without
-its end, or with anything behind it, is damaged.
+All numbers are little-endian. Each chunk is verified before it is returned. A file is damaged if
+its end mark is missing or followed by more bytes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -28,19 +28,21 @@ _END: Final = Struct("<IIQI")
 _TAIL: Final = Struct("<QI")
 _PREFIX_CRC: Final = crc32(_MAGIC + FORMAT.to_bytes(4, "little"))
 SYNC_EVERY: Final = 1 << 20
-"""Bytes of a snapshot after which they are synced. A file system writes all dirty data before it
-completes the next sync of any file: a snapshot of 107 MB delayed a journal record by 55 to 102 ms,
-synced after each MiB by 4 to 7 ms."""
+"""Bytes written between syncs. A file system flushes all dirty data before it completes a sync of
+any file. A 107 MB snapshot delayed a journal record by 55 to 102 ms; with a sync per MiB, by 4 to 7
+ms.
+"""
 _PIECE_LIMIT: Final = 64 << 20
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot says about itself.
+    """Metadata of a snapshot.
 
-    Args:
-        cluster: the cluster whose state it holds.
-        index, term: the last log entry it contains.
-        configuration: the membership as of that entry, encoded.
+    Attributes:
+        cluster: name of the cluster.
+        index: index of the last included log entry.
+        term: term of that entry.
+        configuration: the encoded membership as of that entry.
         clock: cluster time in ms as of that entry.
     """
 
@@ -52,7 +54,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 def damaged(file: str, offset: int, what: str) -> DataDamaged:
-    """The error that names file and offset."""
+    """Return a DataDamaged error that names file and offset."""
     return DataDamaged(f"{file} at byte {offset}: {what}", file=file, offset=offset)
 
 
@@ -88,7 +90,7 @@ def write_all(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> tuple[
     put(_PREFIX.pack(_MAGIC, FORMAT, _PREFIX_CRC))
     piece(msgspec.msgpack.encode(meta))
     for chunk in chunks:
-        if chunk:  # an empty one would read as the end
+        if chunk:  # an empty chunk would look like the end mark
             piece(chunk)
             count += 1
     put(_END.pack(0, count, size + _END.size, crc))
@@ -97,7 +99,7 @@ def write_all(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> tuple[
 
 
 class Reader:
-    """Reads a file front to back and verifies every piece."""
+    """Sequential reader that verifies each part of a snapshot file."""
 
     def __init__(self, opened: Callable[[str], File], path: str) -> None:
         self.path = path
@@ -129,10 +131,13 @@ class Reader:
         return data
 
     def meta(self, cluster: str | None) -> SnapshotMeta:
-        """The head; to be read first. cluster: whose it must be; None: anybody's.
+        """Read the metadata. Call this before `chunks`.
+
+        Args:
+            cluster: the expected cluster name; None accepts any.
 
         Raises:
-            DataDamaged, UnknownFormat, ConfigInvalid: as `Snapshots.load`.
+            DataDamaged, UnknownFormat, ConfigInvalid: see `Snapshots.load`.
         """
         prefix = self._take(_PREFIX.size, 0)
         magic, version, crc = _PREFIX.unpack(prefix)
@@ -156,10 +161,10 @@ class Reader:
         return meta
 
     def chunks(self) -> Iterator[bytes]:
-        """The chunks, each verified, to the end of the file.
+        """Yield the verified chunks, then verify the end mark.
 
         Raises:
-            DataDamaged: at the first piece that is not what was written; fields file, offset.
+            DataDamaged: a part is corrupt. The error has the fields `file` and `offset`.
         """
         count = 0
         while True:

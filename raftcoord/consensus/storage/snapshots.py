@@ -1,8 +1,8 @@
-"""Snapshot files: written aside, synced, renamed, and only then marked in the journal.
+"""The snapshot folder. A file is written under a temporary name, synced and then renamed.
 
-The file travels to another node as it lies on disk, so both hold the same bytes and the same
-crc. A marker in the journal is written only after `write` or `finish` returned; what is loaded is
-the newest marked one.
+The journal marks a snapshot only after `write` or `finish` has returned, and a node loads the
+newest marked one. Files are transferred unmodified, so sender and receiver have the same bytes and
+CRC.
 """
 
 from collections import Counter
@@ -26,8 +26,9 @@ __all__ = ["SnapshotMeta", "Snapshots"]
 
 _ASIDE: Final = ".tmp"
 FREED_AT_ONCE: Final = 8 << 20
-"""Bytes of a removed file that are freed in one step. Where the file system is mounted with
-`discard`, freeing 107 MB at once held a journal record up for 31 to 40 ms, by steps for 7 to 19."""
+"""Bytes of a removed file freed per step. On a file system mounted with `discard`, freeing 107 MB
+at once delayed a journal record by 31 to 40 ms; in steps, by 7 to 19 ms.
+"""
 
 
 @dataclass(slots=True)
@@ -51,14 +52,14 @@ class Snapshots:
 
     @staticmethod
     def name(index: int, term: int) -> str:
-        """File name of the snapshot whose last entry is (index, term)."""
+        """Return the file name of the snapshot that ends at (index, term)."""
         return f"snapshot-{index:020d}-{term}.snap"
 
     def write(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> SnapshotMarker:
-        """Write a snapshot; when this returns it is whole and durable under its name.
+        """Write a snapshot atomically and durably.
 
         Raises:
-            OSError: the disk is full, or fails; nothing is left under the name.
+            OSError: the disk is full or has failed. No file is left under the snapshot's name.
         """
         name = self.name(meta.index, meta.term)
         aside = f"{self._folder}/{name}{_ASIDE}"
@@ -75,10 +76,10 @@ class Snapshots:
         return SnapshotMarker(meta.index, meta.term, name, size, crc)
 
     def describe(self, name: str) -> SnapshotMarker:
-        """The marker of a file in the folder, which is read whole and verified.
+        """Verify a whole file and return its marker.
 
         Raises:
-            DataMissing, DataDamaged, UnknownFormat, ConfigInvalid: as `load`.
+            DataMissing, DataDamaged, UnknownFormat, ConfigInvalid: see `load`.
         """
         reader = Reader(self._disk.open, f"{self._folder}/{name}")
         try:
@@ -90,17 +91,16 @@ class Snapshots:
         return SnapshotMarker(meta.index, meta.term, name, reader.offset, reader.crc)
 
     def load(self, marker: SnapshotMarker) -> tuple[SnapshotMeta, Generator[bytes, None, None]]:
-        """Meta and chunks of a marked snapshot.
+        """Return the metadata and chunks of a marked snapshot.
 
-        The generator, which is to be closed, raises DataDamaged at the first chunk that is not
-        what was written, and at the end where the file is not the one that was marked: what came
-        before it is then worth nothing.
+        The caller must close the generator. It raises DataDamaged at the first corrupt chunk, or at
+        the end if the file does not match the marker. The earlier chunks must then be discarded.
 
         Raises:
-            DataMissing: the file is not there.
-            DataDamaged: it is not valid; fields file, offset.
-            UnknownFormat: written by a newer version.
-            ConfigInvalid: the snapshot of another cluster.
+            DataMissing: the file does not exist.
+            DataDamaged: the file is invalid. The error has the fields `file` and `offset`.
+            UnknownFormat: a newer version wrote the file.
+            ConfigInvalid: the snapshot belongs to another cluster.
         """
         path = f"{self._folder}/{marker.name}"
         reader = Reader(self._disk.open, path)
@@ -116,7 +116,7 @@ class Snapshots:
         return meta, chunks
 
     def read(self, marker: SnapshotMarker, offset: int, size: int) -> bytes:
-        """Up to `size` raw bytes of the file from `offset`, for sending."""
+        """Read up to `size` raw bytes from `offset`, for a transfer."""
         file = self._disk.open(f"{self._folder}/{marker.name}")
         try:
             return file.read(offset, size)
@@ -131,19 +131,19 @@ class Snapshots:
         """Allow the next `sweep` to remove the file."""
         self._downloads[name] -= 1
 
-    # Receiving: one at a time, front to back.
+    # Receiving: one file at a time, sequentially.
 
     def begin(self, marker: SnapshotMarker) -> None:
-        """Start to receive the snapshot that the marker describes; another one is given up."""
+        """Start receiving a snapshot, abandoning any unfinished one."""
         self.abandon()
         path = f"{self._folder}/{self.name(marker.index, marker.term)}.in{_ASIDE}"
         self._incoming = _Incoming(marker, self._create(path), path)
 
     def put(self, offset: int, data: bytes) -> None:
-        """The next bytes of the file.
+        """Append received bytes.
 
         Raises:
-            ValueError: they do not follow what is there, or pass the announced size.
+            ValueError: they are out of order or exceed the announced size.
         """
         incoming = self._incoming
         if incoming is None or offset != incoming.end:
@@ -156,11 +156,11 @@ class Snapshots:
             incoming.file.sync()
 
     def finish(self) -> SnapshotMarker:
-        """Verify what was received and publish it, whole and durable, under its own name.
+        """Verify the received file and durably give it its final name.
 
         Raises:
-            DataDamaged: it is not what was announced; it is given up.
-            ValueError: nothing is being received.
+            DataDamaged: the file does not match its marker, and has been removed.
+            ValueError: no snapshot is being received.
         """
         incoming = self._incoming
         if incoming is None:
@@ -181,21 +181,20 @@ class Snapshots:
         return replace(marker, name=name)
 
     def abandon(self) -> None:
-        """Give up what is being received, if anything is."""
+        """Remove the partly received file, if any."""
         if self._incoming is not None:
             incoming, self._incoming = self._incoming, None
             incoming.file.close()
             self._disk.remove(incoming.path)
 
     def sweep(self, keep: Iterable[str], *, newer: bool = False) -> list[str]:
-        """Remove the snapshot files that are older than the newest of the named ones.
+        """Remove the snapshots that are older than the newest in `keep`. Return their names.
 
-        The named ones stay, those that are downloaded, and what is newer: it may be just being
-        written, or not yet marked. With `newer`, at the start when nothing is being written, that
-        goes too.
+        Files in `keep` and files being downloaded always stay.
 
-        Returns:
-            The names that were removed.
+        Args:
+            newer: remove newer files too. Safe only at startup: later, they may be in progress or
+                not yet marked.
         """
         kept = {*keep}
         newest = max(kept, key=_place, default=None)
@@ -210,7 +209,7 @@ class Snapshots:
         return removed
 
     def _remove(self, path: str) -> None:
-        """Remove a file that nothing reads, and free its blocks by steps."""
+        """Remove a file that has no readers, freeing its blocks in steps."""
         file = self._disk.open(path)
         try:
             self._disk.remove(path)
@@ -237,7 +236,7 @@ def _place(name: str) -> str:
 
 def _verified(reader: Reader, marker: SnapshotMarker) -> Generator[bytes, None, None]:
     try:
-        yield b""  # to `load`: one that was never begun would not close the file
+        yield b""  # consumed by `load`: an unstarted generator would not close the file
         yield from reader.chunks()
         if (reader.offset, reader.crc) != (marker.size, marker.crc):
             raise damaged(reader.path, reader.offset, "it is not the file that was marked")

@@ -1,9 +1,9 @@
-"""The writing half of a journal: from records in memory to durable bytes.
+"""The journal's write path, from records in memory to durable bytes.
 
-Records get their place (file and offset) when they are appended, gather in a batch, and leave as
-one job: write, sync, for each file that the batch touches. A batch opens with a sync marker. A
-guarded one (vote, boot, snapshot mark) is closed by one that is synced too, so that damage to it
-can never be taken for a write that was not finished.
+A record gets its file and offset when it is appended to a batch. One job then writes and syncs the
+batches, file by file. Every batch starts with a sync marker. A guarded batch (vote, boot, snapshot
+marker) also ends with one, synced separately, so that damage to it cannot be mistaken for a torn
+write.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,15 +16,16 @@ from raftcoord.consensus.storage.recovery import Recovered
 
 _FREED_AT_ONCE = 4096
 _RESERVED = 16 << 10
-"""Bytes of the journal that clients' entries leave free: for votes, members, and a new leader's
-first entry, without which a full disk would leave nobody to answer reads."""
+"""Journal bytes reserved for votes, configurations and a new leader's no-op. Without them, a
+cluster with full disks could not elect a leader to serve reads.
+"""
 
 
 class _Batch:
-    """Records that follow each other in one file and are written together.
+    """Consecutive records of one file that are written together.
 
-    `position`, `last` and `snapshot` are the journal's when the batch was closed; `last` falls
-    when entries are cut before the batch is durable.
+    `position`, `last` and `snapshot` are the journal's values when the batch was closed. `last` is
+    lowered if entries are truncated before the batch is durable.
     """
 
     __slots__ = (
@@ -50,20 +51,19 @@ class _Batch:
 
 
 class Stream:
-    """Appends records and says how far they are durable.
+    """Buffer of appended records that tracks how far they are durable.
 
     Attributes:
-        position: count of records appended that want a sync. Commit records and markers are not
-            counted: they travel with the next batch, so an idle cluster writes nothing.
-        synced: every record up to this position is durable.
-        synced_index: the highest log index such that its record and those of all entries below
-            are durable.
+        position: number of appended records that need a sync. Commit records and sync markers do
+            not count: they go with the next batch, so an idle cluster writes nothing.
+        synced: position up to which all records are durable.
+        synced_index: log index up to which all entries are durable.
     """
 
     def __init__(
         self, edges: Environment, folder: str, found: Recovered, segment: Segment, space: Space
     ) -> None:
-        """Go on behind what was found, in `segment`."""
+        """Continue in `segment`, after the recovered records."""
         self.position = 0
         self.synced = 0
         self.synced_index = found.contents.last
@@ -92,26 +92,25 @@ class Stream:
 
     @property
     def dirty(self) -> bool:
-        """Whether something waits for a sync that no job covers yet."""
+        """Whether any record needs a sync and is not part of a job yet."""
         return self.position > self._covered
 
     @property
     def full(self) -> bool:
-        """Whether the disk had no room for the next file, while this one still has."""
+        """Whether the disk is too full for the next file. The current file may have space."""
         return self._space.full
 
     @property
     def room(self) -> int:
-        """Bytes that can be written without needing anything more of the disk."""
+        """Bytes that can be written without allocating more disk space."""
         left = self._limit - self._offset if self._segment.ready else 0
         return max(0, left) + self._space.room
 
     def fitting(self, sizes: Iterable[int]) -> int:
-        """How many entries of these sizes can be written, in their order, without needing
-        anything more of the disk, and so that the reserve stays.
+        """Return how many entries of these sizes fit, in order, into the allocated space.
 
-        One that is larger than a file counts where the next file is there: that one is to be
-        made larger for it.
+        The reserve stays free. An entry larger than a file counts if the spare file exists, which
+        will be enlarged for it.
         """
         opening = records.SYNCED_SIZE if self._batch is None else 0
         left = self._limit - self._offset - opening if self._segment.ready else 0
@@ -131,7 +130,7 @@ class Stream:
 
     @property
     def wake(self) -> Callable[[], None]:
-        """Set by the driver: called on the loop when `take` may succeed where it gave None."""
+        """The driver's callback, run on the loop when a new file may unblock `next_job`."""
         return self._space.wake
 
     @wake.setter
@@ -139,7 +138,7 @@ class Stream:
         self._space.wake = wake
 
     def retry_space(self) -> None:
-        """Try again to make the next file, where that failed; called by the driver's timer."""
+        """Retry a failed allocation of the next file. The driver calls this periodically."""
         self._space.work()
 
     def _append(
@@ -155,7 +154,7 @@ class Stream:
         self._batch.guarded |= guarded
 
     def _make_room(self, size: int) -> None:
-        """Open a batch in which a record of `size` bytes fits, in the next file if it must be."""
+        """Open a batch with space for `size` bytes, in the next file if necessary."""
         opening = records.SYNCED_SIZE if self._batch is None else 0
         if self._offset + opening + size > self._limit:
             self._roll(size)
@@ -189,16 +188,16 @@ class Stream:
             self._batch = None
 
     def _fall(self, index: int) -> None:
-        """Entries behind `index` are no longer those that were written, or are being written."""
+        """Stop counting entries after `index` as durable, even when pending writes finish."""
         self.synced_index = min(self.synced_index, index)
         for batch in (*self._job, *self._batches):
             batch.last = min(batch.last, index)
 
     def take(self) -> Callable[[], None] | None:
-        """Everything that gathered, as one job to run off the loop: it writes and syncs.
+        """Return a job that writes and syncs the buffered records, to be run off the loop.
 
-        None where nothing gathered, where a job is out, or where the next file is not there yet.
-        Every job must be reported to `taken` before the next one is taken.
+        Returns None if nothing is buffered, a job is running, or the next file is not ready. Report
+        each job to `job_done` before requesting the next.
         """
         if self._forgotten:
             # Freeing half a million entries at once would stall the loop for 60 ms.
@@ -221,8 +220,9 @@ class Stream:
         return lambda: _write(job)
 
     def _guard(self, batch: _Batch) -> None:
-        # A batch that is not the open one was closed by the next file's beginning; that file
-        # says it begins here, and what follows in this one counts only while it is not there.
+        # If the batch is not the open one, a roll to the next file closed it. That file's header
+        # ends this file at the batch, so the closing marker counts only until the header is
+        # written.
         end = batch.offset + sum(map(len, batch.chunks))
         seed = records.seed(self._owner.cluster, self._owner.node, batch.segment.number)
         batch.closing = records.synced(end, seed)
@@ -230,10 +230,10 @@ class Stream:
             self._offset += len(batch.closing)
 
     def taken(self, error: BaseException | None) -> None:
-        """The job that was out has ended.
+        """Record the end of the running job.
 
         Raises:
-            BaseException: `error`. What was written is then unknown, so the node must end; a
+            BaseException: `error`. The file's contents are then unknown, so the node must exit. A
                 failed sync is never retried.
         """
         if error is not None:
@@ -260,7 +260,7 @@ def _write(job: list[_Batch]) -> None:
         file = batch.segment.file
         assert file is not None
         data = b"".join(batch.chunks)
-        # Before the next file's header: that one says that everything before it was synced.
+        # Sync before writing the next file's header, which asserts that earlier data is durable.
         file.write_durable(batch.offset, data)
         if batch.closing:
             file.write_durable(batch.offset + len(data), batch.closing)

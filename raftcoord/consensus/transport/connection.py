@@ -1,9 +1,8 @@
-"""One connection to a peer: handshake, then frames.
+"""One connection to a peer: a handshake, then frames.
 
-A protocol object of asyncio; the socket fills its buffers directly. Until the other side has
-proved who it is there is one buffer of `handshake.BOUND` bytes, and never more is read than the
-handshake's next part has. A connection that was closed here delivers nothing any more, whatever
-the socket still held (finding 3).
+The socket reads directly into this asyncio protocol's buffers. An unauthenticated peer gets one
+buffer of `handshake.BOUND` bytes, and only the next handshake part is read. Once closed locally, a
+connection delivers nothing more, even if the socket holds data (finding 3).
 """
 
 import asyncio
@@ -16,8 +15,8 @@ from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
 from raftcoord.consensus.transport.peers import peer_node
 from raftcoord.consensus.transport.tls import Encrypted
 
-# Seconds after which a silent connection is probed, between probes, and after which one whose
-# other side acknowledges nothing is given up; Raft's own time-outs notice much earlier.
+# TCP keepalive: idle seconds before the first probe, seconds between probes, and number of probes.
+# Raft's own timeouts detect a dead peer much earlier.
 _KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 5}
 _USER_TIMEOUT_MS = 10_000
 
@@ -28,37 +27,39 @@ class Owner(Protocol):
     """The transport, as its connections see it. Called from the loop only."""
 
     def opened(self, connection: "PeerConnection") -> bool:
-        """A socket is connected; False: one too many, close it."""
+        """Register a connected socket. Return False to close it because there are too many."""
 
     def admits(self, connection: "PeerConnection") -> bool:
-        """The peer has proved who it is; False: there is a better connection to it."""
+        """Return whether to keep an authenticated connection; False if a better one exists."""
 
     def linked(self, connection: "PeerConnection") -> None:
-        """The handshake is over, frames may be sent."""
+        """Handle a completed handshake. Frames may be sent from now on."""
 
     def deliver(self, connection: "PeerConnection", messages: list[Any]) -> None:
-        """The messages of one frame."""
+        """Handle the messages of one frame."""
 
     def refused(self, connection: "PeerConnection", reason: str) -> None:
-        """The handshake failed."""
+        """Handle a failed handshake."""
 
     def broken(self, connection: "PeerConnection", reason: str) -> None:
-        """The peer sent what is no frame, or does not read."""
+        """Handle an invalid frame."""
 
     def lost(self, connection: "PeerConnection") -> None:
-        """The connection is gone, whoever ended it. Called once, after `opened`."""
+        """Handle a close by either side. Called once, after `opened`."""
 
 
 class PeerConnection(asyncio.BufferedProtocol):
-    """A connection in its handshake or linked.
-
-    `id`, `incarnation`, `boot` and `level` are the peer's, proved; before that the id is the one
-    that was called, or empty. `order`, `linked_order`: the transport's sequence numbers of its
-    opening and of its link. `problem`: a sentence on why it was refused, where there is one.
+    """Connection to a peer. It is "linked" once the handshake has succeeded.
 
     Args:
-        tls: what it is encrypted with; the certificate must then name the peer's id. None for
-            plain text.
+        tls: TLS context, or None for plain text. The peer's certificate must name its id.
+
+    Attributes:
+        id, incarnation, boot, level: the peer's authenticated identity. During the handshake, `id`
+            is the dialed id, or empty for an incoming connection.
+        order: the transport's sequence number when the socket opened.
+        linked_order: the transport's sequence number when the handshake ended.
+        problem: explanation of a rejection, if there is one.
     """
 
     def __init__(
@@ -100,7 +101,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self._encrypted: Encrypted | None = None
 
     def begin(self) -> asyncio.BufferedProtocol:
-        """What the loop is to talk to, now that there is a socket."""
+        """Return the protocol for a new socket: this connection or its TLS wrapper."""
         if self._tls is None:
             return self
         called = not self.dialed
@@ -109,23 +110,23 @@ class PeerConnection(asyncio.BufferedProtocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether anything may still come of this connection."""
+        """Whether the connection has not been closed."""
         return self._stage != _CLOSED
 
     def measure(self) -> None:
-        """Take down in `unsent` how many bytes the socket has not taken yet."""
+        """Update `unsent` with the size of the socket's write buffer."""
         transport = self._transport
         self.unsent = 0 if transport is None else transport.get_write_buffer_size()
 
     def write(self) -> int:
-        """Hand over what was gathered; the number of bytes."""
+        """Write the buffered messages and return the number of bytes."""
         data = self.writer.take()
         if self._stage == _LINKED and self._transport is not None:
             self._transport.write(data)
         return len(data)
 
     def close(self) -> None:
-        """End it at once; what was not sent or not read yet is dropped."""
+        """Abort the connection, dropping unsent and unread data."""
         self._stage, self.is_linked = _CLOSED, False
         if self._timer is not None:
             self._timer.cancel()
@@ -134,7 +135,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         if self._transport is not None:
             self._transport.abort()
 
-    # What asyncio calls.
+    # Callbacks from asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -161,7 +162,7 @@ class PeerConnection(asyncio.BufferedProtocol):
             self._read_handshake(nbytes)
 
     def eof_received(self) -> bool:
-        # Half a connection is of no use; waiting for the write buffer would hide that it died.
+        # A half-open connection is useless, and draining the write buffer would hide the failure.
         if self._stage == _HANDSHAKE:
             self._refuse("closed")
         else:
@@ -172,10 +173,10 @@ class PeerConnection(asyncio.BufferedProtocol):
         if self._stage == _HANDSHAKE:
             self._refuse("closed")
         self.close()
-        self._transport = self._encrypted = None  # they know each other, and would stay
+        self._transport = self._encrypted = None  # break the reference cycle
         self._owner.lost(self)
 
-    # The two stages.
+    # Handshake and frames.
 
     def _read_handshake(self, count: int) -> None:
         handshake = self._handshake
@@ -224,7 +225,7 @@ class PeerConnection(asyncio.BufferedProtocol):
             self.close()
 
     def _insecure(self, problem: str) -> None:
-        """There is no TLS with the other side, or no more."""
+        """Close the connection after a TLS failure."""
         self.problem = problem
         self._refuse("tls")
         self.close()
@@ -242,7 +243,7 @@ class PeerConnection(asyncio.BufferedProtocol):
 
 
 def _tune(sock: Any) -> None:
-    """Small messages leave at once, and a connection to a machine that vanished ends."""
+    """Disable Nagle's algorithm and enable detection of unreachable hosts."""
     if not hasattr(sock, "setsockopt"):
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

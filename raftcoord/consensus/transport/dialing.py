@@ -1,14 +1,13 @@
-"""Calling a member, and calling again.
+"""Dialing a member, with retries.
 
-The first call is made at once, by both sides: a node that comes back finds the others, however
-long they have been waiting for it. After a lost connection the lower id calls at once and the
-higher one a little later, in case the lower one cannot (it does not know us yet, or cannot reach
-us). Then the pauses grow from FIRST to LONGEST seconds, with jitter, so that a dead member costs
-its peers next to nothing.
+Both sides dial immediately at first, so a restarted node finds its peers however long they have
+been backing off. After a lost connection, the lower id redials immediately. The higher id follows a
+little later, in case the lower one does not know it yet or cannot reach it. The backoff then grows
+from `FIRST` to `LONGEST` seconds, with jitter, so a dead member costs almost nothing.
 
-A member may have moved: each failed call goes to the next of its known addresses. The host name is
-resolved again for every call, and each IP address it stands for gets its share of the time: one of
-them may swallow packets. While names cannot be resolved, the last known IP addresses are called.
+A member may have moved, so each retry uses its next known address. Host names are resolved on every
+attempt. Each IP address gets a share of the timeout, because one of them may drop packets. If
+resolution fails, the last known IP addresses are used.
 """
 
 import asyncio
@@ -22,21 +21,21 @@ from raftcoord.consensus.transport.peers import PeerAddress, is_ip
 FIRST = 0.02
 LONGEST = 1.0
 PATIENCE = 0.25
-"""Seconds the higher id leaves to the lower one."""
+"""Seconds that the higher id waits for the lower id to redial."""
 
 
 class Dialing:
-    """The calls to one member.
+    """Connection attempts to one member.
 
     Args:
-        addresses: at least one; the first is called first.
-        connect: makes the protocol object of one call.
-        random: a number in [0, 1), from the edges.
-        patience: seconds to leave to the other side after a lost connection.
-        timeout: seconds until a call that nobody takes is given up.
+        addresses: at least one address, tried in order.
+        connect: creates the protocol object for one attempt.
+        random: returns a number in [0, 1).
+        redial_delay: seconds to let the peer dial first after a lost connection.
+        timeout: connect timeout in seconds.
 
     Attributes:
-        problem: the address of the last call that failed, and the reason.
+        problem: address and reason of the last failed attempt.
     """
 
     def __init__(
@@ -63,22 +62,22 @@ class Dialing:
 
     @property
     def address(self) -> PeerAddress:
-        """The address of the present call, or of the next one."""
+        """Address of the current or next attempt."""
         return self.addresses[self._at]
 
     @property
     def in_handshake(self) -> bool:
-        """Whether a call was taken and its handshake is under way."""
+        """Whether an attempt has connected and is in its handshake."""
         return self.calling is not None and self.calling.is_open and self.calling.order > 0
 
     def start(self, delay: float = 0.0) -> None:
-        """Call after `delay` seconds, unless a call is under way."""
+        """Dial after `delay` seconds, unless an attempt is scheduled or running."""
         if self._task is None and self._timer is None and self.calling is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(delay, self._call, loop)
 
     def linked(self, connection: PeerConnection) -> None:
-        """There is a connection to the member: end all calls but the one that made it."""
+        """Cancel all attempts except the one that established `connection`."""
         self.problem = ""
         if self.calling is connection:
             # Its task may not have returned yet, and cancelling it would close the connection.
@@ -86,7 +85,7 @@ class Dialing:
         self.stop()
 
     def lost(self, lasted: float) -> None:
-        """A connection that lasted so many seconds is gone: call again."""
+        """Redial after losing a connection that lasted `lasted` seconds."""
         if lasted > LONGEST:
             self._attempts = 0
         pause = self._pause() if self._attempts else 0.0
@@ -94,7 +93,7 @@ class Dialing:
         self.start(self._patience + pause)
 
     def failed(self) -> None:
-        """The call came to nothing: call again, later each time."""
+        """Schedule a retry with exponential backoff."""
         self.calling = self._task = None
         self._at = (self._at + 1) % len(self.addresses)
         pause = self._pause()
@@ -102,7 +101,7 @@ class Dialing:
         self.start(pause)
 
     def stop(self) -> None:
-        """No call is needed: end those under way."""
+        """Cancel scheduled and running attempts."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -134,9 +133,9 @@ class Dialing:
                         await loop.create_connection(connection.begin, host, address.port)
                 except OSError as error:
                     reason = _reason(error)
-                if connection.order:  # the call was taken, whatever came of it
+                if connection.order:  # connected, whatever the handshake's result
                     break
-        except (OSError, ValueError, OverflowError) as error:  # the last two: no name or port
+        except (OSError, ValueError, OverflowError) as error:  # last two: bad name or port
             reason = _reason(error)
         self.problem = f"{address}: {reason}"
         if self.calling is connection:

@@ -1,16 +1,17 @@
-"""Frames: what members write to each other once they have proved who they are.
+"""Framing of messages between authenticated members. Does no I/O.
 
     0       4       8      12                                   12 + length
     ├───────┼───────┼───────┼────────────────────────────────────┤
     │length │ check │ CRC-32│ body: a msgpack array of messages  │
     └───────┴───────┴───────┴────────────────────────────────────┘
 
-The numbers are unsigned, big-endian. `check` is the CRC-32 of the length: a damaged length is seen
-at once and not when so many bytes have come, which on an idle link takes an hour. The last one is
-the CRC-32 of the body. A message is a map with string keys. All messages of one turn of the loop
-leave as one frame; the length is checked before anything is buffered, and the decoder reserves no
-room for elements that are only announced.
-Nothing here touches a socket.
+The numbers are unsigned and big-endian. `check` is the CRC-32 of the length. Without it, a corrupt
+length would be noticed only after that many bytes, which can take an hour on an idle link. The
+third field is the CRC-32 of the body.
+
+A message is a map with string keys, and all messages of one turn share a frame. The length is
+checked before anything is buffered, and the decoder allocates nothing for elements that are merely
+announced.
 """
 
 import struct
@@ -23,20 +24,20 @@ import msgspec
 HEADER = struct.Struct("!III")
 _LENGTH = struct.Struct("!I")
 MESSAGE_LIMIT = 4 << 20
-"""Bytes one message may have, packed."""
+"""Maximum bytes of an encoded message."""
 MESSAGES_LIMIT = 4096
-"""Messages in one frame."""
+"""Maximum messages per frame."""
 BODY_LIMIT = MESSAGE_LIMIT + 64
-"""Bytes a body may have: the longest message and the head of the array around it."""
+"""Maximum bytes of a body: the largest message plus the array header."""
 BUFFER = 64 << 10
-"""Bytes the receiving side holds for frames that are shorter; a longer one gets its own room."""
+"""Bytes of the receive buffer. A larger frame gets a buffer of its own."""
 _COMPACT = 4 << 10
 
 _ENCODER = msgspec.msgpack.Encoder()
 
 
 class BadFrame(Exception):
-    """What came in is no frame. `reason`: "length", "checksum" or "body"."""
+    """Error for an invalid frame. `reason` is "length", "checksum" or "body"."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -44,7 +45,7 @@ class BadFrame(Exception):
 
 
 class FrameWriter:
-    """Gathers messages until they leave together. `size`: bytes gathered so far."""
+    """Buffer of outgoing messages. `size` is the number of buffered bytes."""
 
     def __init__(self) -> None:
         self.size = 0
@@ -53,9 +54,9 @@ class FrameWriter:
         self._room = 0
 
     def add(self, message: object) -> bool:
-        """Pack a message now; False where it is longer than MESSAGE_LIMIT and was left out.
+        """Encode and buffer a message. Drop it and return False if it exceeds MESSAGE_LIMIT.
 
-        Raises TypeError for values that msgpack does not know.
+        Raises TypeError for values that msgpack cannot encode.
         """
         packed = _ENCODER.encode(message)
         length = len(packed)
@@ -70,7 +71,7 @@ class FrameWriter:
         return True
 
     def take(self) -> bytes:
-        """All that was gathered, framed, for one write."""
+        """Empty the buffer and return its messages as frames, for one write."""
         parts: list[bytes] = []
         for body in self._bodies:
             data = _array_head(len(body)) + b"".join(body)
@@ -82,25 +83,24 @@ class FrameWriter:
 
 
 def check(length: int) -> int:
-    """What stands beside the length of a body."""
+    """Return the check field for a body length."""
     return zlib.crc32(_LENGTH.pack(length))
 
 
 def _array_head(count: int) -> bytes:
-    """The msgpack head of an array (specification, "array format family")."""
+    """Return a msgpack array header (specification, "array format family")."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2, "big")
 
 
 class FrameReader:
-    """Reads frames out of buffers that the socket fills.
+    """Frame parser with buffers that the socket fills directly.
 
     Args:
-        shape: the type of one message for msgspec. With the default, maps with string keys come
-            out as dicts and their values are not looked at. A union of tagged structs is checked
-            while it is read, and nothing is built that has not its shape. A message with another
-            tag is one of a newer build: it is passed over.
+        shape: the msgspec type of one message. The default yields dicts with unchecked values. A
+            union of tagged structs is validated during decoding, so malformed messages are never
+            built. Messages with unknown tags come from newer builds and are skipped.
     """
 
     def __init__(self, shape: Any = dict[str, Any]) -> None:
@@ -113,7 +113,7 @@ class FrameReader:
         self._crc = 0
 
     def buffer(self) -> memoryview:
-        """Where the next bytes belong; never empty."""
+        """Return a non-empty buffer for the next bytes."""
         if self._large is not None:
             return self._large[self._end :]
         if self._start == self._end:
@@ -125,9 +125,9 @@ class FrameReader:
         return self._buffer[self._end :]
 
     def received(self, count: int) -> Iterator[list[Any]]:
-        """`count` bytes were put into `buffer()`: the messages of each frame that is complete.
+        """Consume `count` new bytes in `buffer()` and yield the messages of each complete frame.
 
-        Raises BadFrame; nothing may be read after that.
+        Raises BadFrame, after which the reader is unusable.
         """
         self._end += count
         if self._large is not None:
@@ -150,7 +150,7 @@ class FrameReader:
             yield self._decode(self._buffer[begin : self._start], crc)
 
     def _begin_large(self, begin: int, length: int, crc: int) -> None:
-        """A frame longer than the buffer is read into room of its own, without copying again."""
+        """Allocate a dedicated buffer for a large frame, to avoid copying it again."""
         self._large = memoryview(bytearray(length))
         have = self._end - begin
         self._large[:have] = self._buffer[begin : self._end]
@@ -168,7 +168,7 @@ class FrameReader:
         return messages
 
     def _without_news(self, body: memoryview, error: Exception) -> list[Any]:
-        """The messages of kinds that this build knows, where only others were in the way."""
+        """Decode a body, skipping unknown message types. Raise BadFrame for any other fault."""
         structs = [kind for kind in get_args(self._shape) if isinstance(kind, type(_Kind))]
         kinds = {kind.__struct_config__.tag for kind in structs}
         try:
@@ -184,7 +184,7 @@ class FrameReader:
 
 
 class _Kind(msgspec.Struct):
-    """As much of a message as says which one it is."""
+    """The type tag of a message."""
 
     type: str
 

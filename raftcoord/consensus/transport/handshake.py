@@ -1,23 +1,23 @@
-"""The handshake: two members prove to each other who they are before anything else is read.
+"""Mutual authentication of two members, before any message is read. Does no I/O.
 
-    dialer                                    acceptor
-    hello: who I am, whom I want, my nonce →
-                                            ← challenge: your nonce
-    proof(dialer)                           →
-                                            ← hello: who I am, the same nonce; proof(acceptor)
+    dialer                                acceptor
+    hello: identity, target, nonce      →
+                                        ← challenge: the acceptor's nonce
+    proof(dialer)                       →
+                                        ← hello: identity, the same nonce; proof(acceptor)
 
     proof(role) = HMAC-SHA256(secret, role ‖ all bytes of the handshake before the proof)
 
-A stranger that calls learns nothing: whatever well-formed hello it sends, the answer is a random
-number, and every refusal is a closed connection after the proof. Both nonces are fresh, so what
-was recorded cannot be played again; the role is in the proof, so it cannot be reflected; the ids
-of both sides are, so it cannot be passed on to another member. Proofs are compared in constant
-time (RFC 2104 for HMAC; ISO/IEC 9798-4 for the three-pass form with fresh random numbers).
+An unauthenticated dialer learns nothing: every well-formed hello gets a random number in response,
+and every rejection is a close after the proof. Fresh nonces prevent replay, the role in the proof
+prevents reflection, and the ids of both sides prevent relaying to another member. Proofs are
+compared in constant time. See RFC 2104 for HMAC, and ISO/IEC 9798-4 for three-pass authentication
+with random numbers.
 
-A hello says, besides, up to which feature level its build knows what members say and what the log
-contains: a side sends nothing that the other does not know.
+The hello also states the highest feature level that the build supports, so that neither side sends
+messages or entries that the other cannot read.
 
-All parts have a fixed size, at most BOUND bytes. Nothing here touches a socket.
+Every part has a fixed size of at most `BOUND` bytes.
 """
 
 import hmac
@@ -27,10 +27,10 @@ from dataclasses import dataclass
 from typing import Final
 
 BOUND = 512
-"""Bytes a side may have sent before it is believed; the receiving buffer has no more."""
+"""Bytes of the receive buffer for an unauthenticated peer."""
 VERSION = 4
 NAME_LIMIT = 64
-"""Bytes of UTF-8 in a cluster's or a node's id."""
+"""Maximum UTF-8 bytes of a cluster or node id."""
 
 _MAGIC = b"raftcord"
 _OPENING = struct.Struct("!8sH")
@@ -50,13 +50,13 @@ WHY: Final = {
     "target": "an address in cluster.members leads to another member",
     "version": "it speaks another version",
 }
-"""What an operator is told of a reason that he can do something about."""
+"""Explanations of the rejection reasons that an operator can fix."""
 
 
 class Refused(Exception):
-    """The other side is none of ours.
+    """Error for a peer that fails the handshake.
 
-    `reason`: "magic", "version", "malformed", "cluster", "origin", "target", "self" or "secret".
+    `reason` is "magic", "version", "malformed", "cluster", "origin", "target", "self" or "secret".
     """
 
     def __init__(self, reason: str) -> None:
@@ -66,16 +66,15 @@ class Refused(Exception):
 
 @dataclass(frozen=True)
 class Identity:
-    """A node as it introduces itself.
+    """Identity that a node presents in the handshake. Invalid ids raise ValueError.
 
-    Args:
-        cluster, node: ids, 1-64 bytes of UTF-8.
-        incarnation: the data folder's number; a wiped node comes back with another.
-        boot: the process's number.
-        level: the highest feature level that its build knows.
-        origin: of the cluster, as far as it knows one: see `Configuration`.
-
-    Raises ValueError for ids that do not fit.
+    Attributes:
+        cluster: cluster id, 1-64 bytes of UTF-8.
+        node: node id, 1-64 bytes of UTF-8.
+        incarnation: identifies the data folder. A wiped node gets a new one.
+        boot: identifies the process.
+        level: highest feature level that the build supports.
+        origin: the cluster's origin if known; see `Configuration`.
     """
 
     cluster: str
@@ -91,14 +90,14 @@ class Identity:
 
 
 def check_name(what: str, name: str) -> None:
-    """Raise ValueError where `name` does not fit the handshake."""
+    """Raise ValueError if `name` cannot be sent in a handshake."""
     if not 0 < len(name.encode()) <= NAME_LIMIT or "\0" in name:
         raise ValueError(f"{what} {name!r}: 1-{NAME_LIMIT} bytes of UTF-8 without a zero byte")
 
 
 @dataclass(frozen=True)
 class Hello:
-    """Who speaks and who is meant."""
+    """Handshake message with the sender's identity and the intended receiver."""
 
     cluster: str
     node: str
@@ -111,18 +110,18 @@ class Hello:
 
     @classmethod
     def of(cls, me: Identity, target: str, nonce: bytes) -> "Hello":
-        """The hello of `me` to the node `target`."""
+        """Return the hello from `me` to the node `target`."""
         return cls(me.cluster, me.node, target, me.incarnation, me.boot, nonce, me.level, me.origin)
 
     def pack(self) -> bytes:
-        """The hello's bytes, always of the same length."""
+        """Encode the hello. The length is fixed."""
         names = [name.encode() for name in (self.cluster, self.node, self.target)]
         numbers = (self.incarnation, self.boot, self.level, self.origin)
         return _HELLO.pack(_MAGIC, VERSION, *names, *numbers, self.nonce)
 
     @classmethod
     def unpack(cls, data: bytes) -> "Hello":
-        """Read a hello. Raises Refused where one byte is not as `pack` writes it."""
+        """Decode a hello. Raises Refused unless the bytes are exactly as `pack` writes them."""
         _, _, cluster, node, target, incarnation, boot, level, origin, nonce = _HELLO.unpack(data)
         try:
             names = (cluster.decode(), node.decode(), target.decode())
@@ -137,8 +136,9 @@ class Hello:
 class Handshake:
     """One side of a handshake.
 
-    `want`: bytes of the other side's next part. `peer`: who it is, once that is proved; a wrong
-    one is never seen there.
+    Attributes:
+        want: size in bytes of the peer's next part.
+        peer: the peer's hello. Set only after successful authentication.
     """
 
     def __init__(self, me: Identity, secret: bytes, nonce: Callable[[int], bytes]) -> None:
@@ -150,19 +150,21 @@ class Handshake:
         self._said = b""
 
     def open(self) -> bytes:
-        """What this side says first."""
+        """Return the bytes that this side sends first."""
         return b""
 
     def receive(self, part: bytes) -> bytes:
-        """The other side's next `want` bytes; what to answer. Raises Refused."""
+        """Process the peer's next `want` bytes and return the response. Raises Refused."""
         raise AssertionError
 
     def _proof(self, role: bytes) -> bytes:
         return hmac.digest(self._secret, role + self._said, "sha256")
 
     def _check_origin(self, other: Hello) -> None:
-        """Members that were made from different backups have different states under one index.
-        Who joins knows no origin yet."""
+        """Reject a peer created from another backup: its state differs at the same index.
+
+        A joining node has no origin yet.
+        """
         if other.origin and self._me.origin and other.origin != self._me.origin:
             raise Refused("origin")
 
@@ -172,7 +174,7 @@ class Handshake:
 
 
 class Dialer(Handshake):
-    """The side that called the node `target`."""
+    """The side that dialed the node `target`."""
 
     def __init__(
         self, me: Identity, secret: bytes, nonce: Callable[[int], bytes], target: str
@@ -183,12 +185,12 @@ class Dialer(Handshake):
         self._challenged = False
 
     def open(self) -> bytes:
-        """The dialer's hello."""
+        """Return the dialer's hello."""
         self._said = Hello.of(self._me, self.target, self._nonce).pack()
         return self._said
 
     def receive(self, part: bytes) -> bytes:
-        """The challenge, answered with this side's proof; then hello and proof of the other."""
+        """Respond to the challenge with a proof, then verify the acceptor's hello and proof."""
         if not self._challenged:
             if not part.startswith(_CHALLENGE_MAGIC):
                 raise Refused("magic")
@@ -211,7 +213,7 @@ class Dialer(Handshake):
 
 
 class Acceptor(Handshake):
-    """The side that was called."""
+    """The side that accepted the connection."""
 
     def __init__(self, me: Identity, secret: bytes, nonce: Callable[[int], bytes]) -> None:
         super().__init__(me, secret, nonce)
@@ -220,7 +222,7 @@ class Acceptor(Handshake):
         self._hello: Hello | None = None
 
     def receive(self, part: bytes) -> bytes:
-        """The hello's first bytes, the rest of it, then the dialer's proof."""
+        """Process, in turn, the hello's prefix, the rest of the hello and the dialer's proof."""
         if not self._opening:
             _check_opening(part)
             self._opening = part

@@ -1,4 +1,4 @@
-"""Who a peer is and where it listens."""
+"""Identity and address of a peer."""
 
 import ipaddress
 import zlib
@@ -10,14 +10,14 @@ from pysyncobj.node import Node
 
 @dataclass(frozen=True)
 class PeerAddress:
-    """Where a member listens for other members. `host` is a name or an IP literal."""
+    """Address on which a member listens for peers. `host` is a name or an IP literal."""
 
     host: str
     port: int
 
     @classmethod
     def read(cls, text: str) -> "PeerAddress":
-        """The one in "host:port"; an IPv6 address may have its brackets there."""
+        """Parse "host:port". An IPv6 address may be in brackets."""
         host, _, port = text.rpartition(":")
         return cls(host.removeprefix("[").removesuffix("]"), int(port))
 
@@ -26,7 +26,7 @@ class PeerAddress:
 
 
 def is_ip(host: str) -> bool:
-    """Return whether it is an IP address, and not a name."""
+    """Return whether `host` is an IP address rather than a name."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -35,14 +35,13 @@ def is_ip(host: str) -> bool:
 
 
 class PeerNode(Node):
-    """The library's Node under a member's id.
+    """PySyncObj `Node` for a member id.
 
-    The hash is a CRC-32 of the id: the order of the library's sets of nodes is then the same in
-    every process, whatever PYTHONHASHSEED is, and so is a simulated run.
+    The hash is the CRC-32 of the id, so sets of nodes iterate in the same order regardless of
+    PYTHONHASHSEED. This keeps simulations reproducible.
     """
 
-    # Raft reads the id and the hash about 50 times for each entry. As slots they need no call of a
-    # Python function.
+    # Raft reads id and hash about 50 times per entry. Slots avoid a Python call each time.
     __slots__ = ("__hash__", "id")
 
     def __init__(self, id: str) -> None:  # noqa: A002 - the library's word
@@ -56,5 +55,5 @@ class PeerNode(Node):
 
 @lru_cache(maxsize=4096)
 def peer_node(name: str) -> PeerNode:
-    """The node of this id, the same object every time."""
+    """Return the cached `PeerNode` for an id."""
     return PeerNode(name)

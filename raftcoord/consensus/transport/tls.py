@@ -1,9 +1,9 @@
-"""Mutual TLS below a connection between members.
+"""Mutual TLS for connections between members.
 
-    socket ⇄ Encrypted (TLS 1.3) ⇄ PeerConnection: handshake, frames
+    socket ⇄ TlsLayer (TLS 1.3) ⇄ PeerConnection: handshake, frames
 
-It stands on `ssl.SSLObject`, not on the loop's own TLS: that says of a caller it refuses neither
-that he came nor why, and gives each of them 256 KiB before he has shown a certificate.
+This uses `ssl.SSLObject` directly. The event loop's own TLS reports neither rejected connections
+nor the reason, and allocates 256 KiB per connection before it has seen a certificate.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, cast
 
 _READ: Final = 64 << 10
 
-# OpenSSL's numbers (x509_vfy.h, X509_V_ERR_*) → what is wrong with a certificate.
+# Explanations of OpenSSL's verification errors (x509_vfy.h, X509_V_ERR_*).
 _UNTRUSTED = "was not signed by an authority of tls.ca_file"
 NOT_YET_VALID: Final = 9
 EXPIRED: Final = 10
@@ -26,38 +26,38 @@ _WRONG: Final = {
 
 
 class Contexts(Protocol):
-    """The present certificate of this node. It may be renewed: the next connection asks again."""
+    """This node's current TLS contexts. Read for each connection, so renewals take effect."""
 
     @property
     def calling(self) -> ssl.SSLContext:
-        """For the side that calls."""
+        """Context for outgoing connections."""
 
     @property
     def called(self) -> ssl.SSLContext:
-        """For the side that was called."""
+        """Context for incoming connections."""
 
 
 def wrong_with(error: ssl.SSLCertVerificationError) -> str:
-    """What is wrong with a certificate: what follows the words "the certificate"."""
+    """Describe a verification error, as a phrase that follows "the certificate"."""
     return _WRONG.get(error.verify_code, f"is not accepted: {error.verify_message}")
 
 
 def names_in(certificate: Any) -> frozenset[str]:
-    """The DNS names of a certificate, as `getpeercert` gives it."""
+    """Return the DNS names in a certificate from `getpeercert`."""
     found = (certificate or {}).get("subjectAltName", ())
     return frozenset(name for kind, name in found if kind == "DNS")
 
 
 class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
-    """A protocol for the loop, and the transport of the protocol above it.
+    """TLS layer: a protocol towards the loop, and a transport for the protocol above it.
 
-    What that writes before TLS is agreed on waits for it. Nothing is said at the end: a connection
-    that was cut off is no news to members.
+    Writes are buffered until the TLS handshake completes. No close_notify is sent, because members
+    handle abruptly closed connections anyway.
 
     Args:
-        above: the protocol that reads and writes plain bytes.
-        called: whether this side was called.
-        failed: told in one sentence why there is no TLS with the other side; it then aborts.
+        above: the protocol that reads and writes plain text.
+        called: whether this is the server side.
+        failed: called with an explanation if TLS fails. It must abort the connection.
     """
 
     def __init__(
@@ -82,10 +82,10 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
 
     @property
     def names(self) -> frozenset[str]:
-        """The DNS names in the other side's certificate, which is verified."""
+        """DNS names in the peer's verified certificate."""
         return names_in(self._tls.getpeercert())
 
-    # What the loop calls.
+    # Protocol interface, for the loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -109,7 +109,7 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
         self._over = True
         self._above.connection_lost(exc)
 
-    # What the protocol above calls.
+    # Transport interface, for the protocol above.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not self._agreed:
@@ -132,11 +132,11 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
     def abort(self) -> None:
         self._over = True
         if self._transport is not None and self._alerted:
-            self._transport.close()  # not before the alert has left
+            self._transport.close()  # flush the alert first
         elif self._transport is not None:
             self._transport.abort()
 
-    # Within.
+    # Internals.
 
     def _agree(self) -> None:
         if self._over:
@@ -151,7 +151,7 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
             self._failed(_reason(error))
         else:
             self._agreed = True
-            self.write(self._early)  # and the last words of TLS, also where there was nothing
+            self.write(self._early)  # even if empty, this flushes the end of the handshake
             self._early = b""
 
     def _read(self) -> None:
@@ -168,7 +168,7 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
                 self._above.eof_received()
                 return
             self._above.buffer_updated(count)
-        self._send()  # where TLS itself had something to answer
+        self._send()  # TLS may have produced a response of its own
 
     def _send(self) -> None:
         if self._leaving.pending and not self._over and self._transport is not None:
@@ -176,7 +176,7 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
 
 
 def _reason(error: ssl.SSLError) -> str:
-    """Why there is no TLS with the other side."""
+    """Explain a TLS failure for the log."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate {wrong_with(error)}"
     said = (error.reason or "").lower().replace("_", " ")

@@ -1,13 +1,13 @@
-"""The transport between the members of one cluster, in the place of the library's own.
+"""Transport between the members of a cluster. Replaces PySyncObj's own.
 
-    send() ─ packed at once, gathered per peer ─ flush() ─ one write per peer and turn
+    send() ─ encode, buffer per peer ─ flush() ─ one write per peer and turn
     socket ─ handshake (`handshake`) ─ frames (`frames`) ─ _onMessageReceived(node, message)
 
-There is one connection to a peer. Who calls whom is in `dialing`; every connection whose
-handshake succeeds is taken, from members and from nodes that are not members (a joiner): who
-counts is for the core to say. A newer connection takes the place of an older one, from which
-nothing is delivered afterwards (finding 3). Nothing of the other side is parsed before it proved
-that it knows the cluster's secret, and nothing is ever unpickled (finding 19).
+There is one connection per peer; `dialing` describes which side dials. Authenticated connections
+are accepted from members and non-members (joining nodes) alike, and Raft decides which peers count.
+A new connection replaces the old one, which delivers nothing afterwards (finding 3). No message is
+parsed before the peer has proved that it knows the cluster's secret, and nothing is ever unpickled
+(finding 19).
 
 Callbacks come from the loop, never from within `send`, `flush`, `add_peer` or `drop_peer`.
 """
@@ -43,25 +43,26 @@ _QUIET = 10.0
 
 
 class PeerTransport(Transport):
-    """Messages between this node and its peers.
+    """Connections between this node and its peers.
 
     Args:
-        cluster, node: ids, 1-64 bytes of UTF-8.
-        incarnation, boot: the numbers of this data folder and of this process, below 2**64.
-        level: the highest feature level that this build knows.
-        secret: known to all nodes of the cluster and to nobody else.
-        configured: members' addresses in this node's configuration, by id. A member that does not
-            answer at the address given to `add_peer` is called there too.
-        on_wake: called after messages were delivered and after a connection came or went.
-        shape: the type of a message for msgspec; as it is, messages arrive as dicts. With a
-            union of tagged structs they arrive as those; messages with other tags come from a
-            newer build and are skipped.
-        handshake_timeout: seconds.
-        handshakes: incoming connections that may be in their handshake at one time.
-        write_limit: bytes that may wait for one peer; one more, and the connection is given up.
-        tls: this node's certificate; None where nothing is encrypted.
+        cluster: cluster id, 1-64 bytes of UTF-8.
+        node: this node's id, 1-64 bytes of UTF-8.
+        incarnation: identifies this data folder; below 2**64.
+        boot: identifies this process; below 2**64.
+        secret: key known only to the nodes of the cluster.
+        on_wake: called after messages are delivered and after a connection opens or closes.
+        shape: the msgspec type of a message; see `FrameReader`.
+        level: highest feature level that this build supports.
+        configured: addresses from the configuration file, by id. They are tried if a member does
+            not respond at the address given to `add_peer`.
+        handshake_timeout: seconds allowed for a handshake.
+        handshakes: maximum concurrent incoming handshakes.
+        write_limit: maximum bytes buffered per peer. Exceeding it closes the connection.
+        tls: this node's TLS contexts; None for plain text.
 
-    Raises ValueError for ids that do not fit, or an empty secret.
+    Raises:
+        ValueError: an id is invalid or the secret is empty.
     """
 
     def __init__(
@@ -108,15 +109,15 @@ class PeerTransport(Transport):
         self._ended: dict[str, int] = {}
         self._complaints: dict[str, tuple[float, int]] = {}
 
-    # The face.
+    # Public interface.
 
     def introduce(self, origin: int) -> None:
-        """Say from now on that the node belongs to a cluster of this origin."""
+        """Set the cluster origin presented in future handshakes."""
         if origin != self._me.origin:
             self._me = replace(self._me, origin=origin)
 
     async def listen(self, host: str, port: int) -> None:
-        """Take connections there and begin to call the peers. Raises OSError as bind does."""
+        """Start accepting connections and dialing peers. Raises OSError if binding fails."""
         self._running = True
         loop = asyncio.get_running_loop()
         # asyncio limits a server on "::" to IPv6.
@@ -127,12 +128,12 @@ class PeerTransport(Transport):
 
     @property
     def port(self) -> int:
-        """The port it listens on, also where 0 was asked for."""
+        """The bound port, also if port 0 was requested."""
         assert self._server is not None
         return int(self._server.sockets[0].getsockname()[1])
 
     def close(self) -> None:
-        """End everything at once. No callback is called afterwards."""
+        """Close the server and all connections. No callback runs afterwards."""
         self._running = False
         if self._server is not None:
             self._server.close()
@@ -145,18 +146,19 @@ class PeerTransport(Transport):
         self._unsent.clear()
 
     def destroy(self) -> None:
-        """The library's word for `close`."""
+        """Close the transport (PySyncObj's name for `close`)."""
         self.close()
 
     def add_peer(self, node_id: str, address: PeerAddress, incarnation: int | None = None) -> None:
-        """Keep a connection to this member, or learn that it moved.
+        """Maintain a connection to a member, or update its address.
 
         Args:
-            incarnation: its data folder's number, None if unknown. While that folder is connected,
-                other folders of this name are refused: the old process of a replaced member would
-                otherwise cut off the new one.
+            incarnation: the member's incarnation; None if unknown. While it is connected, other
+                incarnations with this id are rejected. Otherwise the old process of a replaced
+                member would keep disconnecting the new one.
 
-        Raises ValueError for an id that does not fit.
+        Raises:
+            ValueError: the id is invalid.
         """
         check_name("node id", node_id)
         self._folders[node_id] = incarnation
@@ -174,10 +176,10 @@ class PeerTransport(Transport):
             peer.start()
 
     def drop_peer(self, node_id: str) -> None:
-        """Call this node no more.
+        """Stop dialing a node.
 
-        A connection that is there stays until the other side ends it: a node that was removed
-        may still lead, until its removal is committed, or may need to hear of it.
+        An existing connection stays open until the peer closes it. A removed node may still lead
+        until its removal commits, or may need to learn of the removal.
         """
         self._folders.pop(node_id, None)
         peer = self._peers.pop(node_id, None)
@@ -185,31 +187,31 @@ class PeerTransport(Transport):
             peer.stop()
 
     def addNode(self, node: Node) -> None:
-        """The library's face; the address comes by `add_peer`."""
+        """Do nothing: PySyncObj passes no address, so peers are added by `add_peer`."""
 
     def dropNode(self, node: Node) -> None:
-        """The library's face of `drop_peer`."""
+        """Stop dialing a node (PySyncObj's name for `drop_peer`)."""
         self.drop_peer(node.id)
 
     @property
     def connected(self) -> KeysView[str]:
-        """The ids of the peers with a connection, in the order they came."""
+        """Ids of the connected peers, in connection order."""
         return self._links.keys()
 
     def unreached(self) -> list[str]:
-        """Return the members without a connection, each with the failure of its last call."""
+        """Return the disconnected members, each with the error of its last dial attempt."""
         missing = sorted(self._peers.keys() - self._links.keys())
         return [f"{name} ({self._peers[name].problem or 'not called yet'})" for name in missing]
 
     def connection(self, node_id: str) -> PeerConnection | None:
-        """The connection to a peer: its `.id`, `.incarnation`, `.boot`, `.level` are proved."""
+        """Return the authenticated connection to a peer, or None."""
         return self._links.get(node_id)
 
     def send(self, node: Node, message: object) -> bool:
-        """Pack a message for the next `flush`; False where it will not leave.
+        """Buffer a message for the next `flush`. Return False if it was dropped.
 
-        `message` is a dict with string keys or a msgspec struct; bytes travel as bytes, tuples
-        become lists. Raises TypeError for values that msgpack does not know.
+        `message` is a dict with string keys or a msgspec struct. Bytes stay bytes, and tuples
+        become lists. Raises TypeError for values that msgpack cannot encode.
         """
         link = self._links.get(node.id)
         if link is None or not link.is_linked:
@@ -231,8 +233,10 @@ class PeerTransport(Transport):
         return False
 
     def takes_more(self, node: Node) -> bool:
-        """Whether another long message may be sent: half of what may wait for a peer is left to
-        short ones, and to one that is as long as can be."""
+        """Return whether another large message may be sent.
+
+        Half of the write limit is reserved for small messages and one of maximum size.
+        """
         link = self._links.get(node.id)
         if link is None:
             return True
@@ -241,7 +245,7 @@ class PeerTransport(Transport):
         return link.unsent + link.writer.size < self._write_limit // 2
 
     def flush(self) -> None:
-        """Write what was gathered, one write per peer."""
+        """Send the buffered messages, with one write per peer."""
         if not self._unsent:
             return
         unsent, self._unsent = self._unsent, {}
@@ -251,10 +255,10 @@ class PeerTransport(Transport):
                 self.counters["bytes_out"] += link.write()
                 self.counters["frames_out"] += link.writer.frames - frames
 
-    # What the connections tell (connection.Owner).
+    # Callbacks from connections (`connection.Owner`).
 
     def opened(self, connection: PeerConnection) -> bool:
-        """A socket is connected."""
+        """Register a connected socket. Return False to close it."""
         self._order += 1
         connection.order = self._order
         if not self._running:
@@ -267,10 +271,11 @@ class PeerTransport(Transport):
         return True
 
     def admits(self, connection: PeerConnection) -> bool:
-        """Where both sides call at the same time, the call of the lower id is the one that stays.
+        """Return whether to keep a newly authenticated connection.
 
-        Otherwise each side might keep another of the two connections and end the other. Only the
-        member's own data folder takes the place of a connection with that folder.
+        If both sides dial at once, the connection dialed by the lower id wins. Otherwise each side
+        might keep a different one and close the other. A connection to a member's current
+        incarnation can be replaced only by the same incarnation.
         """
         present = self._links.get(connection.id)
         folder = self._folders.get(connection.id)
@@ -289,7 +294,7 @@ class PeerTransport(Transport):
         return link is None or not link.dialed or connection.order > link.linked_order
 
     def linked(self, connection: PeerConnection) -> None:
-        """A handshake is over."""
+        """Start using a connection after its handshake, replacing any older one."""
         self._greeting.pop(connection, None)
         self.counters["connections"] += 1
         self._order += 1
@@ -312,7 +317,7 @@ class PeerTransport(Transport):
         self._on_wake()
 
     def deliver(self, connection: PeerConnection, messages: list[Any]) -> None:
-        """The messages of one frame."""
+        """Pass the messages of one frame to Raft."""
         self.counters["frames_in"] += 1
         self.counters["bytes_in"] += connection.bytes_in
         connection.bytes_in = 0
@@ -323,10 +328,10 @@ class PeerTransport(Transport):
         self._on_wake()
 
     def refused(self, connection: PeerConnection, reason: str) -> None:
-        """A handshake failed."""
+        """Count and log a failed handshake."""
         if reason == "closed" and connection.dialed:
-            # Where both call at once, one of the calls ends like this; only a habit is worth a
-            # line, as with a member that has another secret.
+            # This is normal when both sides dial at once. Log it only if it keeps happening, as it
+            # does if the secrets differ.
             self._ended[connection.id] = self._ended.get(connection.id, 0) + 1
             if self._ended[connection.id] % 10 == 0:
                 where = self._called(connection)
@@ -339,17 +344,17 @@ class PeerTransport(Transport):
             self._complain(f"{reason} {side}", f"{side} was refused: {why}")
 
     def _called(self, connection: PeerConnection) -> str:
-        """The member that was called, and its address."""
+        """Return the dialed member and its address, for log lines."""
         peer = self._peers.get(connection.id)
         return connection.id if peer is None else f"{connection.id}, called at {peer.address},"
 
     def broken(self, connection: PeerConnection, reason: str) -> None:
-        """What came is no frame."""
+        """Count and log an invalid frame."""
         self.counters[f"broken_{reason}"] += 1
         self._complain(f"broken {reason}", f"{connection.id} sent what is no frame: {reason}")
 
     def lost(self, connection: PeerConnection) -> None:
-        """A connection is gone."""
+        """Unregister a closed connection and redial if necessary."""
         self.counters["bytes_in"] += connection.bytes_in
         self._greeting.pop(connection, None)
         self._unsent.pop(connection, None)
@@ -366,7 +371,7 @@ class PeerTransport(Transport):
         elif peer is not None and peer.calling is connection:
             peer.failed()
 
-    # Within.
+    # Internals.
 
     def _incoming(self) -> PeerConnection:
         handshake = Acceptor(self._me, self._secret, self._edges.random_bytes)
@@ -386,7 +391,7 @@ class PeerTransport(Transport):
         )
 
     def _complain(self, about: str, text: str) -> None:
-        """One line, and no more for a while about the same: a stranger must not fill the log."""
+        """Log a warning, rate-limited per topic so that an outsider cannot flood the log."""
         now = self._edges.monotonic()
         due, passed_over = self._complaints.get(about, (now, 0))
         if now < due:
