@@ -56,7 +56,7 @@ class Addresses:
 
     def lasting(self, raft: Raft) -> dict[str, MemberAddress]:
         """Return the differences that are old enough to be reported."""
-        now = raft.now()
+        now = raft.core.now()
         return {
             name: address
             for name, address in self.differing(raft).items()
@@ -68,9 +68,9 @@ class Addresses:
 
         Call it a few times a second.
         """
-        if self._at_start is None and raft.is_ready():
+        if self._at_start is None and raft.proposals.is_ready():
             self._at_start = _recorded(raft)
-        differing, now = self.differing(raft), raft.now()
+        differing, now = self.differing(raft), raft.core.now()
         if self._me in differing and now >= self._announce_at and self._is_reachable():
             self._announce_at = now + ANNOUNCE
             _announce(raft, differing[self._me])
@@ -108,19 +108,21 @@ def differences(
 
 
 def _announce(raft: Raft, address: MemberAddress) -> None:
-    if raft.role == LEADER:
-        raft.record_addresses(raft.me, address.peer, address.http)
-    elif raft.leader is not None:
-        raft.send(raft.leader, msg.Moved(term=raft.term, peer=address.peer, http=address.http))
-        raft.host.wake()
+    if raft.core.role == LEADER:
+        raft.record_addresses(raft.core.me, address.peer, address.http)
+    elif raft.core.leader is not None:
+        raft.core.send(
+            raft.core.leader, msg.Moved(term=raft.core.term, peer=address.peer, http=address.http)
+        )
+        raft.core.host.wake()
 
 
 def _recorded(raft: Raft) -> dict[str, MemberAddress]:
     """Return the addresses in the log; omit this node if its incarnation is not a member."""
     return {
         name: MemberAddress(member.peer, member.http)
-        for name, member in raft.history.current.members.items()
-        if name != raft.me or member.incarnation == raft.log.incarnation
+        for name, member in raft.core.history.current.members.items()
+        if name != raft.core.me or member.incarnation == raft.core.log.incarnation
     }
 
 

@@ -22,7 +22,6 @@ import logging
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -32,14 +31,16 @@ from raftcoord.consensus.addresses import Addresses
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.bootstrap.startup import open_journal, require_data
 from raftcoord.consensus.environment import Environment
-from raftcoord.consensus.raft.core import CANDIDATE, LEADER, StateMachine
+from raftcoord.consensus.raft.core import LEADER, Core
+from raftcoord.consensus.raft.interfaces import StateMachine
 from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, Done, Outcome, refused
 from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.raft.reads import ReadDone
 from raftcoord.consensus.rules.membership import Configuration, Member
-from raftcoord.consensus.settings import MemberAddress, NodeSettings, NodeStatus, PeerStatus, Role
+from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.slowness import NOTED
 from raftcoord.consensus.stall_log import Leaderless, StalledCommitLog
+from raftcoord.consensus.status import NodeStatus, PeerStatus, Role, node_status, role_of
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import SnapshotMarker
@@ -145,7 +146,7 @@ class Node:
             secret=settings.secret,
             on_wake=self._heard,
             shape=msg.AnyMessage,
-            level=self._known,
+            level=self.settings.core.supported_level,
             configured={
                 name: PeerAddress.read(member.peer) for name, member in settings.members.items()
             },
@@ -167,8 +168,8 @@ class Node:
         # Sweep only after the marked snapshot has loaded: if it is damaged, all files must stay.
         marked = [journal.snapshot.name] if journal.snapshot is not None else []
         snapshots.sweep(marked, newer=True)
-        self._net.introduce(self.raft.history.current.origin)
-        if not self.raft.voters:
+        self._net.introduce(self.core.history.current.origin)
+        if not self.core.voters:
             self._dial_known_members()
         try:
             await self._net.listen(settings.host, settings.port)
@@ -180,8 +181,8 @@ class Node:
             if error.errno == errno.EADDRINUSE:
                 text += "; is another node running there?"
             raise CannotListen(text, host=settings.host, port=settings.port) from error
-        if self.raft.voters == {settings.id} and self.raft.is_voter():
-            self.raft.deadline = self.raft.now()
+        if self.core.voters == {settings.id} and self.core.is_voter():
+            self.core.deadline = self.core.now()
         self._do_chores()
         self.wake()
 
@@ -202,11 +203,6 @@ class Node:
                 self._drained = self._loop.create_future()
                 await self._drained
 
-    @property
-    def _known(self) -> int:
-        features = self.settings.core.features
-        return 1 if features is None else features.known
-
     # Public interface.
 
     @property
@@ -216,6 +212,17 @@ class Node:
         return self._raft
 
     @property
+    def core(self) -> Core:
+        """Raft's shared state: term, role, log and configuration. Available after `start`."""
+        assert self._raft is not None, "the node was not started"
+        return self._raft.core
+
+    @property
+    def role(self) -> Role:
+        """This node's current role."""
+        return role_of(self.core)
+
+    @property
     def applied(self) -> int:
         """The revision: how many commands the machine has applied."""
         return self.machine.revision
@@ -223,17 +230,19 @@ class Node:
     @property
     def cluster_time(self) -> int:
         """Milliseconds of cluster time."""
-        return self.raft.cluster_time()
+        return self.raft.proposals.cluster_time()
 
     @property
     def has_leader(self) -> bool:
         """Whether a leader is known."""
-        return self.raft.leader is not None
+        return self.core.leader is not None
 
     @property
     def leads(self) -> bool:
         """Whether this node is the leader and has applied all entries of earlier terms."""
-        return self._raft is not None and self.raft.role == LEADER and self.raft.is_ready()
+        return (
+            self._raft is not None and self.core.role == LEADER and self.raft.proposals.is_ready()
+        )
 
     def propose(
         self,
@@ -254,7 +263,7 @@ class Node:
                 (`CoreSettings.merge`).
             mark: label for logs and traces, at most `messages.MAX_MARK` characters.
         """
-        self.raft.propose(payload, done, priority=priority, gather=gather, mark=mark)
+        self.raft.proposals.propose(payload, done, priority=priority, gather=gather, mark=mark)
         self.wake()
 
     def read_barrier(self, done: ReadDone) -> None:
@@ -262,7 +271,7 @@ class Node:
 
         `done` receives the read index, or None if no leader could confirm one.
         """
-        self.raft.read(done)
+        self.raft.reads.read(done)
         self.wake()
 
     async def snapshot(self, revision: int) -> Download:
@@ -274,10 +283,10 @@ class Node:
             StorageFull: no snapshot can be written at the moment.
             DataMissing: the snapshot file has disappeared.
         """
-        files = self.raft.snapshots
+        files = self.core.snapshots
         for _ in range(3):
-            packed = self.raft.packed
-            index = packed[0] if revision <= packed[1] else self.raft.applied
+            packed = self.core.packed
+            index = packed[0] if revision <= packed[1] else self.core.applied
             marker, revision_there = await self._snapshot_with(index)
             if marker is None:
                 text = "no snapshot can be written here now, the log says why; ask another node"
@@ -294,9 +303,9 @@ class Node:
 
         def done(marker: SnapshotMarker | None) -> None:
             if not found.done():
-                found.set_result((marker, self.raft.packed[1]))
+                found.set_result((marker, self.core.packed[1]))
 
-        self.raft.snapshot_with(index, done)
+        self.raft.snapshotter.snapshot_with(index, done)
         return await found
 
     def add_learner(self, name: str, member: Member, done: Done) -> None:
@@ -318,13 +327,13 @@ class Node:
         done: Done,
         must_know: str | None = None,
     ) -> None:
-        if self.raft.role != LEADER:
+        if self.core.role != LEADER:
             done(refused(NO_LEADER))
             return
-        if must_know is not None and must_know not in self.raft.history.current.members:
+        if must_know is not None and must_know not in self.core.history.current.members:
             done(refused(BAD_MEMBER))
             return
-        self.raft.change_configuration(change(self.raft.history.current), done)
+        self.raft.change_configuration(change(self.core.history.current), done)
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
         """Transfer leadership. Writes pause meanwhile, for at most a second."""
@@ -336,57 +345,8 @@ class Node:
 
     def status(self) -> NodeStatus:
         """Return this node's view of itself and the cluster."""
-        raft = self.raft
-        members = raft.history.current.members
-        leader = raft.leader.id if raft.leader is not None else None
-        last = raft.last_index()
-        peers = {name: self._peer(name, members[name]) for name in members}
-        own = peers.pop(self.settings.id, None)
-        return NodeStatus(
-            id=self.settings.id,
-            cluster=self.settings.cluster,
-            role=self._role(),
-            leader=leader,
-            leader_http=members[leader].http if leader in members else None,
-            term=raft.term,
-            revision=self.machine.revision,
-            commit=raft.commit,
-            last=last,
-            ready=raft.is_ready(),
-            full=raft.log.full,
-            time=raft.cluster_time(),
-            level=self.machine.level,
-            known=self._known,
-            peers=peers,
-            counters={**raft.counters, **raft.backlog(), **self._net.counters},
-            timings={"sync": self._syncs, "apply": raft.applying},
-            own=own if self._is_in(raft.history.current) else None,
-            configured=self._addresses.lasting(raft),
-        )
-
-    def _peer(self, name: str, member: Member) -> PeerStatus:
-        raft, last = self.raft, self.raft.last_index()
-        said = PeerStatus(True, member.voter, member.peer, member.http)
-        if name == self.settings.id:
-            lag = 0 if raft.role == LEADER else None
-            return replace(said, lag=lag, level=self._known, full=raft.log.full, answers=True)
-        link = self._net.connection(name)
-        level = None if link is None else link.level
-        said = replace(said, connected=name in self._net.connected, level=level)
-        if raft.role != LEADER:
-            speaking = raft.speaking()
-            return said if speaking is None else replace(said, answers=name in speaking)
-        match = raft.position(peer_node(name))
-        lag = None if match is None else last - match
-        full, answers = raft.peer_full.get(name, False), name in raft.answering()
-        return replace(said, match=match, lag=lag, full=full, answers=answers)
-
-    def _role(self) -> Role:
-        if self.raft.role == LEADER:
-            return "leader"
-        if not self.raft.is_voter():
-            return "learner"
-        return "candidate" if self.raft.role == CANDIDATE else "follower"
+        configured = self._addresses.lasting(self.raft)
+        return node_status(self.raft, self.settings.cluster, self._syncs, configured)
 
     # Callbacks from Raft (the `Host` protocol).
 
@@ -397,7 +357,7 @@ class Node:
 
     def installed(self) -> None:
         """Report that the leader's snapshot has replaced the state."""
-        _log.info("%s: installed a snapshot up to entry %d", self.settings.id, self.raft.applied)
+        _log.info("%s: installed a snapshot up to entry %d", self.settings.id, self.core.applied)
         if self.on_installed is not None:
             self.on_installed()
 
@@ -405,10 +365,10 @@ class Node:
         """Report a change of leader, role or readiness."""
         if self._raft is None:
             return
-        leader = self.raft.leader.id if self.raft.leader is not None else None
-        if (self._role(), leader) != self._told:
-            self._told = (self._role(), leader)
-            _log.info("%s: %s, leader %s, term %d", self.settings.id, *self._told, self.raft.term)
+        leader = self.core.leader.id if self.core.leader is not None else None
+        if (self.role, leader) != self._told:
+            self._told = (self.role, leader)
+            _log.info("%s: %s, leader %s, term %d", self.settings.id, *self._told, self.core.term)
         if self.on_leader is not None:
             self.on_leader()
 
@@ -436,14 +396,14 @@ class Node:
         """Send pending messages, start a sync, and schedule a turn if work remains."""
         try:
             self._net.flush()
-            self._start_sync(raft.log)
+            self._start_sync(raft.core.log)
             idle = raft.is_idle()
-            if raft.role != LEADER:  # a message can bring the election forward
+            if raft.core.role != LEADER:  # a message can bring the election forward
                 self._arm(raft)
         except Exception:  # noqa: BLE001  # as in `_turn`
             self._edges.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
         # A follower applies entries only after the sync has released its acknowledgement.
-        if not idle and (raft.role == LEADER or not self._syncing):
+        if not idle and (raft.core.role == LEADER or not self._syncing):
             self.wake()
 
     def _turn(self) -> None:
@@ -458,7 +418,7 @@ class Node:
             self._scheduled = False
             raft.tick()
             self._net.flush()
-            self._start_sync(raft.log)
+            self._start_sync(raft.core.log)
             self._arm(raft)
         except Exception:  # noqa: BLE001  # a consensus that lost its way must not go on
             self._edges.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
@@ -490,10 +450,10 @@ class Node:
             return
         raft = self.raft
         try:
-            raft.log.taken(error)
-            raft.synced()
+            raft.core.log.taken(error)
+            raft.replication.synced()
             self._net.flush()
-            self._start_sync(raft.log)
+            self._start_sync(raft.core.log)
             idle = raft.is_idle()
         except Exception as failure:  # noqa: BLE001  # never tried again
             self._edges.stop(f"{self.settings.id} stops: the journal cannot be synced: {failure}")
@@ -507,7 +467,7 @@ class Node:
                 return
             self._timer.cancel()
         self._timer_at = due
-        delay = max(due - raft.now(), 0.0005)
+        delay = max(due - raft.core.now(), 0.0005)
         self._timer = self._loop.call_later(delay, self._timer_rang)
 
     def _timer_rang(self) -> None:
@@ -517,31 +477,27 @@ class Node:
     def _do_chores(self) -> None:
         """Run the periodic checks, five times a second."""
         self._chores = self._loop.call_later(0.2, self._do_chores)
-        self.raft.log.retry_space()
+        self.core.log.retry_space()
         self._late.look(self.raft)
         self._leaderless.look(self.raft)
         self._addresses.look(self.raft)
         # Repeat the join request until it commits: an uncommitted configuration can be truncated,
         # and the cluster would forget this node.
-        raft = self.raft
-        self._net.introduce(raft.history.current.origin)
-        self._joined = self._joined or self._is_in(raft.history.at(raft.commit))
+        core = self.core
+        self._net.introduce(core.history.current.origin)
+        self._joined = self._joined or core.is_in(core.history.at(core.commit))
         if self.settings.start == "join" and not self._joined:
             mine = self.settings.members[self.settings.id]
-            index = raft.history.index if self._is_in(raft.history.current) else 0
+            index = core.history.index if core.is_in(core.history.current) else 0
             join = msg.Join(
-                term=raft.term,
+                term=core.term,
                 incarnation=self.incarnation,
                 peer=mine.peer,
                 http=mine.http,
                 index=index,
-                entry_term=(raft.term_at(index) or 0) if index else 0,
-                level=self._known,
+                entry_term=(core.term_at(index) or 0) if index else 0,
+                level=self.settings.core.supported_level,
             )
             for name in sorted(self._net.connected):
-                raft.send(peer_node(name), join)
+                core.send(peer_node(name), join)
             self.wake()
-
-    def _is_in(self, configuration: Configuration) -> bool:
-        member = configuration.members.get(self.settings.id)
-        return member is not None and member.incarnation == self.incarnation

@@ -1,12 +1,10 @@
 """Settings of one member."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
 
-from raftcoord.consensus.raft.core import CoreSettings
-from raftcoord.consensus.timing import Timing
-
-Role = Literal["leader", "follower", "candidate", "learner"]
+from raftcoord.consensus.rules.levels import Features
 
 
 @dataclass(frozen=True)
@@ -15,6 +13,64 @@ class MemberAddress:
 
     peer: str
     http: str
+
+
+@dataclass(frozen=True)
+class CoreSettings:
+    """Raft's tuning parameters and callbacks. Times are in seconds.
+
+    Attributes:
+        heartbeat: interval between heartbeats.
+        election_min: shortest election timeout. A follower campaigns after a random timeout without
+            contact from a leader.
+        election_max: longest election timeout. A leader steps down if no quorum responds for this
+            long.
+        stagger: delay between followers' campaigns after the leader's connection closes.
+        batch: bytes per append.
+        window: unacknowledged appends allowed per follower.
+        backlog: uncommitted entries at which proposals are rejected.
+        backlog_bytes: the same limit in bytes. Priority proposals may use twice as much.
+        deferral: how long appends to followers outside the quorum may wait (`raft.deferral`); 0
+            disables deferral.
+        trailing_entries: entries kept before the last snapshot, for lagging followers.
+        snapshot_bytes: log growth that triggers a snapshot, unless the last one is larger.
+        promote_within: entries by which a learner may lag when it is promoted.
+        transfer_timeout: how long a leadership transfer may pause writes.
+        forward_timeout: how long a follower waits for the response to a forwarded proposal.
+        advance: builds the command that only advances the clock, given the leader's term.
+        features: the feature levels of commands; None disables level checks.
+        merge: combines several commands proposed with `gather` into one.
+        slow: duration at which an operation is logged as slow; 0 disables this.
+        name: returns the request name of a payload, for log lines.
+        carried: called for each marked proposal that this leader appended and applied, with its
+            mark, seconds until appended, seconds until applied, and revision.
+    """
+
+    heartbeat: float = 0.05
+    election_min: float = 0.4
+    election_max: float = 0.7
+    stagger: float = 0.03
+    batch: int = 256 << 10
+    window: int = 16
+    backlog: int = 100_000
+    backlog_bytes: int = 64 << 20
+    deferral: float = 0.0
+    keep_behind: int = 10_000
+    snapshot_bytes: int = 8 << 20
+    promote_within: int = 1_000
+    transfer_patience: float = 1.0
+    forward_patience: float = 2.0
+    advance: Callable[[int], bytes] | None = None
+    features: Features | None = None
+    merge: Callable[[list[bytes]], bytes | None] | None = None
+    slow: float = 0.0
+    name: Callable[[bytes], str] | None = None
+    carried: Callable[[str, float, float, int], None] | None = None
+
+    @property
+    def supported_level(self) -> int:
+        """Highest feature level that this build can apply."""
+        return 1 if self.features is None else self.features.known
 
 
 @dataclass(frozen=True)
@@ -39,63 +95,3 @@ class NodeSettings:
     start: Literal["normal", "init", "join"] = "normal"
     segment_bytes: int = 16 << 20
     core: CoreSettings = field(default_factory=CoreSettings)
-
-
-@dataclass(frozen=True)
-class PeerStatus:
-    """A member as this node sees it. In general only the leader knows match, lag, full and answers.
-
-    Attributes:
-        match: last index that the member is known to have had; None if unknown.
-        lag: entries between `match` and the end of the leader's log; None if unknown.
-        level: highest feature level that it supports; None if it is not connected.
-        full: whether its disk is full.
-        answers: whether it responded within `election_max`. A node without a leader reports this
-            too, over three such timeouts.
-    """
-
-    connected: bool
-    voter: bool
-    peer: str
-    http: str
-    match: int | None = None
-    lag: int | None = None
-    level: int | None = None
-    full: bool | None = None
-    answers: bool | None = None
-
-
-@dataclass(frozen=True)
-class NodeStatus:
-    """A node's view of itself and the cluster.
-
-    Attributes:
-        revision: number of commands applied.
-        ready: whether it knows the leader and has caught up with its commit index.
-        level: the log's feature level.
-        known: highest feature level that this node supports.
-        timings: durations of journal syncs ("sync") and of applying in one turn ("apply").
-        own: this node as a member; None if it is not in its own current configuration.
-        configured: addresses in the configuration file that have differed from the log's for a
-            while.
-    """
-
-    id: str
-    cluster: str
-    role: Role
-    leader: str | None
-    leader_http: str | None
-    term: int
-    revision: int
-    commit: int
-    last: int
-    ready: bool
-    full: bool
-    time: int
-    level: int
-    known: int
-    peers: dict[str, PeerStatus]
-    counters: dict[str, int]
-    timings: dict[str, Timing] = field(default_factory=dict)
-    own: PeerStatus | None = None
-    configured: dict[str, MemberAddress] = field(default_factory=dict)

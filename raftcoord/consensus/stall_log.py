@@ -25,14 +25,14 @@ class Leaderless:
 
     def look(self, raft: Raft) -> None:
         """Log the warning if it is due."""
-        lasted = raft.leaderless()
+        lasted = raft.elections.leaderless()
         if lasted < self._patience:
             self._due = self._patience
         elif lasted >= self._due:
             self._due = lasted + AGAIN
-            missing = ", ".join(raft.net.unreached()) or "none"
+            missing = ", ".join(raft.core.net.unreached()) or "none"
             text = "%s has found no leader for %.0f s; not connected: %s"
-            _log.warning(text, raft.me, lasted, missing)
+            _log.warning(text, raft.core.me, lasted, missing)
 
 
 class StalledCommitLog:
@@ -49,20 +49,20 @@ class StalledCommitLog:
 
     def look(self, raft: Raft) -> None:
         """Log the warning if the first uncommitted entry has waited too long."""
-        first = raft.commit + 1
-        if raft.role != LEADER or first == self._said or first > raft.last_index():
+        first = raft.core.commit + 1
+        if raft.core.role != LEADER or first == self._said or first > raft.core.last_index():
             return
-        entry = raft.entry_at(first)
+        entry = raft.core.entry_at(first)
         written = 0 if entry is None else time_of(entry[0])
-        waited = (raft.cluster_time() - written) / 1000
+        waited = (raft.proposals.cluster_time() - written) / 1000
         if not written or waited < self._slow:  # a leader's no-op carries no time
             return
         self._said = first
-        if self._lines.passes(raft.now()):
+        if self._lines.passes(raft.core.now()):
             about = {
                 "seconds": round(waited, 3),
                 "entry": first,
-                "entries": raft.last_index() - raft.commit,
+                "entries": raft.core.last_index() - raft.core.commit,
                 "missing_at": ",".join(_without(raft, first)),
                 "requests": ",".join(_requests(raft, first)),
             }
@@ -71,17 +71,17 @@ class StalledCommitLog:
 
 def _without(raft: Raft, index: int) -> list[str]:
     """Return the voters that have not acknowledged the entry at `index`."""
-    held = {node.id: match for node, match in raft.match_index.items()}
-    held[raft.me] = raft.log.synced_index
-    return sorted(name for name in raft.voters if held.get(name, 0) < index)
+    held = {node.id: match for node, match in raft.core.match_index.items()}
+    held[raft.core.me] = raft.core.log.synced_index
+    return sorted(name for name in raft.core.voters if held.get(name, 0) < index)
 
 
 def _requests(raft: Raft, first: int) -> list[str]:
     """Return the request names of the first few entries from `first` on."""
     found = []
-    for index in range(first, min(first + NAMED, raft.last_index() + 1)):
-        entry = raft.entry_at(index)
+    for index in range(first, min(first + NAMED, raft.core.last_index() + 1)):
+        entry = raft.core.entry_at(index)
         if entry is not None and entry[0][:1] == REGULAR:
-            mark, _ = raft.marked.get(index, (None, 0.0))
-            found.append(raft.name_of(entry[0][HEADER:], mark))
+            mark, _ = raft.proposals.marked.get(index, (None, 0.0))
+            found.append(raft.proposals.name_of(entry[0][HEADER:], mark))
     return [name for name in found if name]

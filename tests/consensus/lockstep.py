@@ -15,11 +15,11 @@ from typing import Any
 
 from chaos.simulation.disk import SimDisk
 from raftcoord.consensus.messages import Message
-from raftcoord.consensus.raft.core import CONFIGURATION, LEADER, NO_OP, CoreSettings
+from raftcoord.consensus.raft.core import CONFIGURATION, LEADER, NO_OP, stamp
 from raftcoord.consensus.raft.pending import Outcome
-from raftcoord.consensus.raft.proposals import stamp
 from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
+from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.transport.peers import PeerNode
@@ -93,7 +93,7 @@ class Running:
     def _synced(self, _: Any, error: BaseException | None) -> None:
         self._job_out = False
         self.journal.taken(error)
-        self.raft.synced()
+        self.raft.replication.synced()
         self.sync()
 
 
@@ -201,7 +201,7 @@ class World:
             self.links[x, y].clear()
             self.cuts.discard((x, y))
             journal = self.members[y].journal
-            features = self.members[y].raft.settings.features
+            features = self.members[y].raft.core.settings.features
             level = 1 if features is None else features.known
             self.ends[x, y] = Link(y, journal.incarnation, journal.boot, level)
         for x, y in ((a, b), (b, a)):
@@ -292,15 +292,15 @@ class World:
         self.now += self.settings.election_max + 0.01
         for other, member in self.members.items():
             if other != name:
-                member.raft.rearm()
-        self.members[name].raft.deadline = self.now
+                member.raft.core.rearm()
+        self.members[name].raft.core.deadline = self.now
         self.tick(name)
 
     def elect(self, name: str, among: str | None = None) -> None:
         """Make it leader of the named component, and let it commit its first entry."""
         self.campaign(name)
         self.exchange(among, rounds=6)
-        assert self[name].role == LEADER, f"{name} was not elected"
+        assert self[name].core.role == LEADER, f"{name} was not elected"
 
     # What callers do and see.
 
@@ -308,14 +308,14 @@ class World:
         """Propose at a member; outcomes appear in the list as they come."""
         outcomes: list[Outcome] = []
         for payload in payloads:
-            self[name].propose(payload.encode(), outcomes.append)
+            self[name].proposals.propose(payload.encode(), outcomes.append)
         self.tick(name)
         return outcomes
 
     def read(self, name: str) -> list[int | None]:
         """Ask a member for a read; its answer appears in the list."""
         answers: list[int | None] = []
-        self[name].read(answers.append)
+        self[name].reads.read(answers.append)
         self.tick(name)
         return answers
 
@@ -325,13 +325,13 @@ class World:
 
     def terms(self, name: str) -> list[tuple[int, int]]:
         """(index, term) of the entries of a member's log."""
-        return [(index, term) for _, index, term in self[name].log[:]]
+        return [(index, term) for _, index, term in self[name].core.log[:]]
 
     def holds(self, name: str, payload: str) -> bool:
         """Whether a member's log has an entry with this payload."""
-        return any(command[9:] == payload.encode() for command, _, _ in self[name].log[:])
+        return any(command[9:] == payload.encode() for command, _, _ in self[name].core.log[:])
 
     @property
     def leaders(self) -> str:
         """Who leads, each of its own term."""
-        return "".join(n for n in sorted(self.members) if self[n].role == LEADER)
+        return "".join(n for n in sorted(self.members) if self[n].core.role == LEADER)

@@ -27,30 +27,30 @@ def led_by_a(names: str = "ABC") -> World:
 
 def peer_of(world: World, at: str, name: str) -> str:
     """The address that the log of member `at` has for `name`."""
-    return world[at].history.current.members[name].peer
+    return world[at].core.history.current.members[name].peer
 
 
 def test_the_leader_records_what_a_member_announces() -> None:
     world = led_by_a()
-    before = world["A"].history.current.members["C"]
+    before = world["A"].core.history.current.members["C"]
     world.hand("C", "A", MOVED)
     world.pump(rounds=2)
     for at in "ABC":
-        after = world[at].history.current.members["C"]
+        after = world[at].core.history.current.members["C"]
         assert (after.peer, after.http) == ("new:1", "new:2")
         assert (after.incarnation, after.voter) == (before.incarnation, before.voter)
-    end = world["A"].last()
+    end = world["A"].core.last()
     world.hand("C", "A", MOVED)
     world.pump(rounds=2)
-    assert world["A"].last() == end, "what the log has is not written again"
+    assert world["A"].core.last() == end, "what the log has is not written again"
 
 
 def test_a_follower_records_nothing() -> None:
     world = led_by_a()
-    end = world["B"].last()
+    end = world["B"].core.last()
     world.hand("C", "B", MOVED)
     world.pump(rounds=2)
-    assert world["B"].last() == end
+    assert world["B"].core.last() == end
 
 
 def test_a_move_waits_for_the_change_before_it() -> None:
@@ -103,11 +103,11 @@ def test_two_processes_with_one_member_s_data_are_reported(
 
 def test_a_removed_member_does_not_come_back_by_moving() -> None:
     world = led_by_a()
-    world["A"].change_configuration(world["A"].history.current.without("C"), lambda _: None)
+    world["A"].change_configuration(world["A"].core.history.current.without("C"), lambda _: None)
     world.pump(rounds=2)
     world.hand("C", "A", MOVED)
     world.pump(rounds=2)
-    assert world["A"].history.current.members.keys() == {"A", "B"}
+    assert world["A"].core.history.current.members.keys() == {"A", "B"}
 
 
 def test_another_data_folder_does_not_move_a_member() -> None:
@@ -124,7 +124,7 @@ def test_another_data_folder_does_not_move_a_member() -> None:
 
 def node(world: World, name: str, **changed: str) -> Addresses:
     """The addresses of a member whose configuration has others than the log for some members."""
-    members = world[name].history.current.members
+    members = world[name].core.history.current.members
     return Addresses(
         name,
         {

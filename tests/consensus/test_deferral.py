@@ -52,7 +52,7 @@ def test_a_read_through_a_deferred_follower_sees_the_latest_write_at_once() -> N
     commit(world, "x")
     index = world.read("B")
     world.exchange(rounds=6)
-    assert index == [world["A"].commit]
+    assert index == [world["A"].core.commit]
     assert world.seen("B") == ["first", "x"]
 
 

@@ -38,13 +38,13 @@ def test_finding_12_a_callers_exception_applies_twice() -> None:
 
     world = World()
     world.elect("A")
-    world["A"].propose(b"money", closed)
+    world["A"].proposals.propose(b"money", closed)
     later = world.propose("A", "later")
     world.pump(rounds=2)
     for name in "ABC":
         assert world.seen(name) == ["money", "later"]
     assert acknowledged(later) == ["later"]
-    assert world["A"].counters["caller_errors"] == 1
+    assert world["A"].core.counters["caller_errors"] == 1
 
 
 class Half(StockMember):
@@ -99,14 +99,14 @@ def test_finding_12_an_exception_in_apply_wedges_the_cluster(
     for seq, name in enumerate(["poison", "fine"], 1):
         command = JoinRing(ring="r", member=name, weight=1.0)
         envelope = Envelope(gateway="A", boot=1, seq=seq, low=seq, identity="", command=command)
-        world["A"].propose(encode(envelope), told.append)
+        world["A"].proposals.propose(encode(envelope), told.append)
     world.pump(rounds=3)
     assert kinds(told) == ["applied", "applied"]
     assert isinstance(told[0].reply, InternalError)
     for name in "ABC":
         machine = world.members[name].machine
         assert [member.id for member in machine.rings.get("r").members] == ["fine"]
-        assert world[name].applied == world["A"].last().index
+        assert world[name].core.applied == world["A"].core.last().index
         assert b"".join(machine.pack()) == b"".join(world.members["A"].machine.pack())
 
 
@@ -179,14 +179,14 @@ def test_finding_16_nobody_is_told_after_a_snapshot() -> None:
     world.elect("B", "BC")
     world.propose("B", *map(str, range(20)))
     world.pump("BC", rounds=4)
-    world["B"].take_snapshot()
+    world["B"].snapshotter.take_snapshot()
     world.pump("BC", rounds=2)
     world.heal("A")
     world.pump(rounds=8)
-    assert world["A"].counters["installs"] == 1
+    assert world["A"].core.counters["installs"] == 1
     assert world.seen("A") == world.seen("B")
     assert kinds(told) == ["unknown"]
-    assert not any(world["A"].backlog().values())
+    assert not any(world["A"].proposals.backlog().values())
 
 
 def test_finding_16_stock_nobody_is_told_when_a_forward_is_lost() -> None:
@@ -210,7 +210,7 @@ def test_finding_16_nobody_is_told_when_a_forward_is_lost() -> None:
     world.connect("F", "L")
     world.pump()
     assert kinds(told) == ["unknown"]
-    assert not any(world["F"].backlog().values())
+    assert not any(world["F"].proposals.backlog().values())
 
 
 def test_finding_23_stock_an_unknown_version_is_skipped() -> None:
@@ -219,7 +219,7 @@ def test_finding_23_stock_an_unknown_version_is_skipped() -> None:
         world.pump()
         for name in "AB":  # C is not upgraded yet
             world.set_field(name, "selfCodeVersion", 1)
-        world["A"].setCodeVersion(1)
+        world["A"].core.setCodeVersion(1)
         world.put("A", "p", "q")
         world.pump()
         assert world["A"].seen == world["B"].seen != world["C"].seen
@@ -230,13 +230,13 @@ def test_finding_23_an_unknown_version_is_skipped() -> None:
     world.elect("A")
     world.pump()
     world.members["C"].machine.unknown = b"p"
-    before = world["C"].applied
+    before = world["C"].core.applied
     told = world.propose("A", "o", "p", "q")
     world.pump("AB", rounds=2)
     assert acknowledged(told) == ["o", "p", "q"]
     with pytest.raises(Stopped, match="cannot be applied"):
         world.pump(rounds=3)
-    assert world["C"].applied == before + 1, "it moved for what could be applied, not further"
+    assert world["C"].core.applied == before + 1, "it moved for what could be applied, not further"
     assert world.seen("C") == ["o"]
     world.restart("C")  # upgraded
     world.pump(rounds=3)
@@ -260,7 +260,7 @@ class Versions(StockMember):
 def test_finding_23_stock_a_snapshot_resets_the_versions(tmp_path: Path) -> None:
     with stock("A", Versions, tmp_path) as world:
         world.elect("A")
-        world["A"].setCodeVersion(1)
+        world["A"].core.setCodeVersion(1)
         world.pump(rounds=3)
         world["A"].which()
         world.pump(rounds=3)
@@ -283,11 +283,11 @@ def test_finding_23_a_snapshot_resets_the_versions() -> None:
     world = World()
     world.elect("A")
     with pytest.raises(Stopped, match="code versions"):
-        world["A"].setCodeVersion(0)
+        world["A"].core.setCodeVersion(0)
     world.propose("A", "new")
     world.pump(rounds=2)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump(rounds=2)
     world.restart("A")
-    assert world["A"].log.snapshot is not None
+    assert world["A"].core.log.snapshot is not None
     assert world.seen("A") == ["new"]

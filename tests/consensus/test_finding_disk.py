@@ -63,7 +63,7 @@ def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
         world.damage(name, "value-6")
     for name in "ABC":
         world.start(name)
-        assert world[name].log.tail_cut
+        assert world[name].core.log.tail_cut
     for name in "ABCABC":
         world.campaign(name)
         world.exchange(rounds=6)
@@ -137,13 +137,13 @@ def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
     world.deliver("A", "B")
     world.deliver("B", "A")
     world.tick("A")
-    end = world["A"].last().index
-    assert world["A"].match_index[PeerNode("B")] == end, "B has it on its disk"
-    assert world["A"].commit < end
+    end = world["A"].core.last().index
+    assert world["A"].core.match_index[PeerNode("B")] == end, "B has it on its disk"
+    assert world["A"].core.commit < end
     assert not told
     world.members["A"].edges.let_go()
     world.tick("A")
-    assert world["A"].commit == end
+    assert world["A"].core.commit == end
     assert acknowledged(told) == ["value"]
 
 
@@ -170,7 +170,7 @@ def test_finding_11_a_follower_acknowledges_when_it_has_synced() -> None:
     told = world.propose("A", "value")
     world.deliver("A", "B")
     world.tick("B")
-    assert world["B"].last() == world["A"].last()
+    assert world["B"].core.last() == world["A"].core.last()
     assert not world.under_way("B", "A")
     world.restart("B", power=True)
     assert not world.holds("B", "value")
@@ -203,9 +203,9 @@ def test_finding_11_a_sync_that_failed_is_not_tried_again() -> None:
     with pytest.raises(OSError, match="Input/output error"):
         world.propose("A", "value")
     world.restart("A", power=True)
-    assert world["A"].role == FOLLOWER
+    assert world["A"].core.role == FOLLOWER
     world.elect("B")
-    assert world["B"].role == LEADER
+    assert world["B"].core.role == LEADER
 
 
 def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledged(
@@ -251,7 +251,7 @@ def test_finding_07_a_kill_between_dump_and_cut_loses_what_was_acknowledged(powe
         disk = world.disks["F"]
         disk.hook = kill_at(disk.operations + number, "after")
         try:
-            world["F"].take_snapshot()
+            world["F"].snapshotter.take_snapshot()
             for _ in range(4):
                 world.tick("F")
         except Killed:
@@ -300,9 +300,9 @@ def test_finding_25_leads_with_an_empty_state() -> None:
     world.elect("A")
     world.propose("A", *map(str, range(10)))
     world.pump(rounds=2)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump(rounds=2)
-    name = world["A"].log.snapshot.name
+    name = world["A"].core.log.snapshot.name
     world.kill("A")
     world.disks["A"].flip(f"{SNAPSHOTS}/{name}", 100)
     with pytest.raises(DataDamaged) as refused:

@@ -17,7 +17,7 @@ def stand(world: World, name: str, asked: str) -> None:
     for other in asked:
         world.deliver(name, other)
         world.deliver(other, name)
-    assert world[name].role == CANDIDATE
+    assert world[name].core.role == CANDIDATE
 
 
 def test_finding_09_stock_two_leaders_in_one_term(tmp_path: Path) -> None:
@@ -43,15 +43,15 @@ def test_finding_09_two_leaders_in_one_term() -> None:
     stand(world, "A", "F")
     world.deliver("A", "F")
     world.deliver("F", "A")
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
     world.cut("A", "F")
     world.restart("F", power=True)
-    assert (world["F"].term, world["F"].voted_for) == (1, "A")
+    assert (world["F"].core.term, world["F"].core.voted_for) == (1, "A")
     for _ in range(2):  # the first time it hears of term 1
         world.campaign("B")
         world.exchange("BF")
-    assert world["B"].role == LEADER
-    assert (world["A"].term, world["B"].term) == (1, 2), "F's vote of term 1 stays A's"
+    assert world["B"].core.role == LEADER
+    assert (world["A"].core.term, world["B"].core.term) == (1, 2), "F's vote of term 1 stays A's"
 
 
 def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
@@ -64,16 +64,16 @@ def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
     world.members["F"].edges.hold()
     world.deliver("A", "F")
     world.tick("F")
-    assert world["F"].voted_for == "A"
+    assert world["F"].core.voted_for == "A"
     assert not world.under_way("F", "A"), "it may still forget this vote"
     world.restart("F", power=True)
-    assert world["F"].voted_for is None
+    assert world["F"].core.voted_for is None
     world.connect("B", "F")
     world.campaign("B")
     world.exchange("BF")
-    assert world["B"].role == LEADER
-    assert world["A"].role == CANDIDATE
-    assert world["A"].term == world["B"].term == 1, "one leader in term 1, and it is B"
+    assert world["B"].core.role == LEADER
+    assert world["A"].core.role == CANDIDATE
+    assert world["A"].core.term == world["B"].core.term == 1, "one leader in term 1, and it is B"
 
 
 def test_finding_09_no_campaign_before_the_candidates_own_vote_is_durable() -> None:
@@ -83,11 +83,11 @@ def test_finding_09_no_campaign_before_the_candidates_own_vote_is_durable() -> N
     for name in "BC":
         world.deliver("A", name)
         world.deliver(name, "A")
-    assert world["A"].role == CANDIDATE
+    assert world["A"].core.role == CANDIDATE
     assert not world.under_way("A", "B")
     assert not world.under_way("A", "C")
     world.restart("A", power=True)
-    assert (world["A"].term, world["A"].voted_for) == (0, None)
+    assert (world["A"].core.term, world["A"].core.voted_for) == (0, None)
 
 
 def test_finding_09_a_candidates_own_vote_counts_when_it_is_durable() -> None:
@@ -95,9 +95,9 @@ def test_finding_09_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     world.members["A"].edges.hold()
     world.campaign("A")
     world.tick("A")
-    assert world["A"].role == CANDIDATE
+    assert world["A"].core.role == CANDIDATE
     world.members["A"].edges.let_go()
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
 
 
 def test_finding_14_stock_counts_one_vote_twice() -> None:
@@ -128,10 +128,10 @@ def test_finding_14_counts_one_vote_twice() -> None:
     assert isinstance(vote, msg.Vote)
     for _ in range(5):
         world.hand("B", "A", vote)
-    assert world["A"].role == CANDIDATE
+    assert world["A"].core.role == CANDIDATE
     world.deliver("A", "D")
     world.deliver("D", "A")
-    assert world["A"].role == LEADER, "with three of five"
+    assert world["A"].core.role == LEADER, "with three of five"
 
 
 def test_finding_14_counts_one_pre_vote_twice() -> None:
@@ -142,19 +142,19 @@ def test_finding_14_counts_one_pre_vote_twice() -> None:
     assert isinstance(vote, msg.PreVote)
     for _ in range(5):
         world.hand("B", "A", vote)
-    assert world["A"].role == FOLLOWER
-    assert world["A"].term == 0
+    assert world["A"].core.role == FOLLOWER
+    assert world["A"].core.term == 0
 
 
 def test_finding_14_counts_a_strangers_vote() -> None:
     world = World("ABCX", voters="ABC")
     stand(world, "A", "B")
     for stranger in "XY":  # one with a connection, one without
-        world.hand(stranger, "A", msg.Vote(term=world["A"].term))
-    assert world["A"].role == CANDIDATE
+        world.hand(stranger, "A", msg.Vote(term=world["A"].core.term))
+    assert world["A"].core.role == CANDIDATE
     world.deliver("A", "C")
     world.deliver("C", "A")
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
 
 
 def test_finding_17_stock_a_node_that_was_cut_off_deposes_a_healthy_leader() -> None:
@@ -178,15 +178,15 @@ def test_finding_17_a_node_that_was_cut_off_deposes_a_healthy_leader() -> None:
     world.isolate("C")
     for _ in range(50):
         world.pump("AB", rounds=10)
-        world["C"].deadline = world.now
+        world["C"].core.deadline = world.now
         world.tick("C")
-    assert world["C"].term == 1, "it could not have won, so it did not stand"
+    assert world["C"].core.term == 1, "it could not have won, so it did not stand"
     world.heal("C")
-    world["C"].deadline = world.now
+    world["C"].core.deadline = world.now
     world.tick("C")
     world.pump()
     assert world.leaders == "A"
-    assert world["A"].term == world["C"].term == 1
+    assert world["A"].core.term == world["C"].core.term == 1
 
 
 def test_finding_17_stock_a_removed_node_goes_on_campaigning() -> None:
@@ -210,19 +210,19 @@ def test_finding_17_a_removed_node_goes_on_campaigning() -> None:
     world.pump()
     world.isolate("C")  # so it does not hear that it is removed
     told: list = []
-    new = world["A"].history.current.without("C")
+    new = world["A"].core.history.current.without("C")
     world["A"].change_configuration(new, told.append)
     world.pump("AB", rounds=3)
     assert [outcome.kind for outcome in told] == ["applied"]
-    assert world["C"].is_voter(), "as far as it knows"
+    assert world["C"].core.is_voter(), "as far as it knows"
     world.heal("C")
     for _ in range(20):
-        world["C"].deadline = world.now
+        world["C"].core.deadline = world.now
         world.tick("C")
         world.pump(rounds=2)
     assert world.leaders == "A"
-    assert world["A"].term == 1
-    assert world["C"].term == 1
+    assert world["A"].core.term == 1
+    assert world["C"].core.term == 1
 
 
 def test_finding_18_stock_a_deposed_leader_goes_on() -> None:
@@ -250,13 +250,13 @@ def test_finding_18_a_deposed_leader_goes_on() -> None:
     world.isolate("A")
     since = world.now
     reads = world.read("A")
-    while world["A"].role == LEADER:
+    while world["A"].core.role == LEADER:
         assert world.now - since <= world.settings.election_max + 0.1
         reads += world.read("A")
         world.tick("A", dt=0.05)
     assert set(reads) <= {None}
     assert world.read("A") == [None]
-    assert not world["A"].is_ready()
+    assert not world["A"].proposals.is_ready()
     world.elect("B", "BC")
     told = world.propose("B", "2")
     world.pump("BC", rounds=2)

@@ -60,7 +60,7 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
     world.elect("L", "LDE")
     told = world.propose("L", "mine")
     world.tick("L")
-    assert world["L"].last().index == 5
+    assert world["L"].core.last().index == 5
     assert world.deliver("L", "D")
     world.deliver("D", "L")
     world.drop("L", "C", "E", "F")
@@ -69,7 +69,7 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
         world.hand("F", "L", answer)
     world.tick("L")
     assert not told, "F does not hold it"
-    assert world["L"].match_index[PeerNode("F")] < 5
+    assert world["L"].core.match_index[PeerNode("F")] < 5
     world.kill("L")
     world.kill("D")
     world.tick("C", dt=1.0)  # it has led term 2 and heard of no other
@@ -134,13 +134,13 @@ def test_finding_02_the_next_index_never_falls_below_what_was_acknowledged() -> 
     matched = 0
     answers = world.under_way("F", "L")
     while world.deliver("F", "L", 1):
-        assert world["L"].match_index[PeerNode("F")] >= matched
-        matched = world["L"].match_index[PeerNode("F")]
-        assert world["L"].next_index[PeerNode("F")] == world["L"].last().index + 1
-    assert matched == world["L"].last().index
+        assert world["L"].core.match_index[PeerNode("F")] >= matched
+        matched = world["L"].core.match_index[PeerNode("F")]
+        assert world["L"].core.next_index[PeerNode("F")] == world["L"].core.last().index + 1
+    assert matched == world["L"].core.last().index
     world.hand("F", "L", answers[0])
-    assert world["L"].match_index[PeerNode("F")] == matched
-    assert world["L"].next_index[PeerNode("F")] == matched + 1
+    assert world["L"].core.match_index[PeerNode("F")] == matched
+    assert world["L"].core.next_index[PeerNode("F")] == matched + 1
 
 
 def test_finding_03_stock_a_message_of_the_old_socket_truncates() -> None:
@@ -215,13 +215,13 @@ def test_finding_21_sends_no_previous_index_for_ever() -> None:
     world.elect("A")
     world.pump()
     wrong = msg.AppendAnswer(
-        term=world["A"].term, round=0, ok=False, index=99, counts=True, full=False, digest=None
+        term=world["A"].core.term, round=0, ok=False, index=99, counts=True, full=False, digest=None
     )
     world.hand("B", "A", wrong)
-    assert world["A"].next_index[PeerNode("B")] == world["A"].last().index + 1
+    assert world["A"].core.next_index[PeerNode("B")] == world["A"].core.last().index + 1
     world.propose("A", "value")
     world.tick("A", dt=0.06)
-    assert all(m.prev_index <= world["A"].last().index for m in world.under_way("A", "B"))
+    assert all(m.prev_index <= world["A"].core.last().index for m in world.under_way("A", "B"))
     world.pump(rounds=2)
     assert world.seen("B") == ["value"]
 
@@ -239,7 +239,7 @@ def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
         world.connect("A", member)
     world.pump(rounds=4)
     assert world.terms("A") == world.terms("B")
-    assert world["A"].commit == world["B"].commit
+    assert world["A"].core.commit == world["B"].core.commit
     assert not acknowledged(told)
 
 
@@ -293,7 +293,7 @@ def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
-    before = world["F"].commit
+    before = world["F"].core.commit
     told = world.propose("F", "value")
     world.deliver("F", "L")
     world.tick("L")
@@ -304,7 +304,7 @@ def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
     assert len(pushed) == 1
     world.drop("L", "F")
     world.hand("L", "F", pushed[0])  # nothing of it has come
-    assert world["F"].commit == before
+    assert world["F"].core.commit == before
     for message in append:
         world.hand("L", "F", message)
     world.hand("L", "F", pushed[0])
@@ -318,7 +318,7 @@ def test_finding_24_one_round_trip_is_enough(through: str) -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
-    assert world["L"].role == LEADER
+    assert world["L"].core.role == LEADER
     told = world.propose(through, "value")
     steps = [("F", "L"), ("L", "F"), ("F", "L"), ("L", "F")]
     for a, b in steps if through == "F" else steps[1:3]:

@@ -33,10 +33,10 @@ def test_finding_13_removes_a_majority_one_by_one() -> None:
     world.isolate("A")
     removed: list[Outcome] = []
     for name in "BC":
-        new = world["A"].history.current.without(name)
+        new = world["A"].core.history.current.without(name)
         world["A"].change_configuration(new, removed.append)
     assert kinds(removed) == ["refused"], "the first one is not committed"
-    assert world["A"].voters == {"A", "C"}
+    assert world["A"].core.voters == {"A", "C"}
     left = world.propose("A", "left")
     for _ in range(3):
         world.tick("A", dt=0.1)
@@ -49,7 +49,7 @@ def test_finding_13_removes_a_majority_one_by_one() -> None:
     world.pump(rounds=4)
     assert kinds(left) == ["unknown"]
     assert kinds(removed) == ["refused", "unknown"]
-    assert world["A"].voters == set("ABC"), "undone with its entry"
+    assert world["A"].core.voters == set("ABC"), "undone with its entry"
     assert world.seen("A") == world.seen("B") == world.seen("C") == ["right"]
 
 
@@ -71,13 +71,13 @@ def test_finding_22_an_empty_node_stops_the_writes() -> None:
     world.isolate("C")
     added: list[Outcome] = []
     learner = Member("D:1", "D:2", incarnation=7, voter=False, promote=True)
-    new = world["A"].history.current.with_member("D", learner)
+    new = world["A"].core.history.current.with_member("D", learner)
     world["A"].change_configuration(new, added.append)
     told = world.propose("A", "value")
     world.pump("AB", rounds=50)
     assert kinds(added) == ["applied"]
     assert acknowledged(told) == ["value"]
-    assert world["A"].voters == set("ABC"), "what never caught up is never promoted"
+    assert world["A"].core.voters == set("ABC"), "what never caught up is never promoted"
 
 
 def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:
@@ -87,7 +87,7 @@ def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:
     world.pump(rounds=10)
     world.join("D", 7)
     learner = Member("D:1", "D:2", incarnation=7, voter=False, promote=True)
-    new = world["A"].history.current.with_member("D", learner)
+    new = world["A"].core.history.current.with_member("D", learner)
     world["A"].change_configuration(new, lambda outcome: None)
     behind = []
     for _ in range(100):
@@ -97,18 +97,18 @@ def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:
             world.deliver("A", name)
             world.deliver(name, "A")
         world.deliver("D", "A")
-        if "D" in world["A"].voters:
+        if "D" in world["A"].core.voters:
             break
-        behind.append(world["A"].last().index - world["D"].last().index)
-    assert "D" in world["A"].voters
+        behind.append(world["A"].core.last().index - world["D"].core.last().index)
+    assert "D" in world["A"].core.voters
     assert max(behind) > 30
     assert min(behind) <= 5
     world.pump(rounds=3)
-    assert world["D"].is_voter()
+    assert world["D"].core.is_voter()
     assert world.leaders == "A"
     world.isolate("B")
     world.isolate("C")
     told = world.propose("A", "two of four")
     world.pump("AD", rounds=5)
     assert not told, "now it counts among four"
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER

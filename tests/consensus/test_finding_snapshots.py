@@ -5,7 +5,7 @@ import msgspec
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft import snapshot_transfer
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import SNAPSHOTS, World, acknowledged, kinds
@@ -15,7 +15,7 @@ from tests.consensus.stock import SUCCESS, stock
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Several chunks for a snapshot of a few entries."""
-    monkeypatch.setattr(shipping, "CHUNK", 64)
+    monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
 
 
 def behind(world: World, name: str = "A", *mine: str) -> list:
@@ -27,9 +27,9 @@ def behind(world: World, name: str = "A", *mine: str) -> list:
     world.elect("B", "BC")
     world.propose("B", *(f"b{n}" for n in range(20)))
     world.pump("BC", rounds=4)
-    world["B"].take_snapshot()
+    world["B"].snapshotter.take_snapshot()
     world.pump("BC", rounds=2)
-    assert world["B"].log[0][1] > world[name].commit
+    assert world["B"].core.log[0][1] > world[name].core.commit
     return told
 
 
@@ -42,7 +42,7 @@ def ship(world: World, a: str = "B", b: str = "A") -> list[msg.SnapshotChunk]:
         world.tick(b)
         world.deliver(b, a)
         world.tick(a)
-        if not world[a]._sender.sends_to(b) and chunks:
+        if not world[a].snapshotter.sender.sends_to(b) and chunks:
             return chunks
         world.now += 0.01
     raise AssertionError("the snapshot did not arrive")
@@ -75,23 +75,25 @@ def test_finding_04_stock_commits_its_own_end_during_a_transfer() -> None:
 def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
     world = World(keep_behind=0)
     told = behind(world, "A", "mine")
-    before = world["A"].commit
+    before = world["A"].core.commit
     world.heal("A")
     world.propose("B", "after")
     for _ in range(30):
         world.tick("B", dt=0.06)
-        if world.deliver("B", "A", 1) and world["A"]._receiver._marker is not None:
+        if world.deliver("B", "A", 1) and world["A"].snapshotter._receiver._marker is not None:
             break
         world.deliver("A", "B")
-    assert world["A"]._receiver._marker is not None, "a transfer is under way"
+    assert world["A"].snapshotter._receiver._marker is not None, "a transfer is under way"
     for _ in range(3):  # beats meanwhile
         world.tick("B", dt=0.06)
         beats = [m for m in world.under_way("B", "A") if not isinstance(m, msg.SnapshotChunk)]
         for beat in beats:
             world.hand("B", "A", beat)
-        world.hand("B", "A", msg.Committed(term=world["B"].term, commit=world["B"].commit))
+        world.hand(
+            "B", "A", msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit)
+        )
         world.tick("A")
-        assert world["A"].commit == before
+        assert world["A"].core.commit == before
         assert not told
     world.pump(rounds=10)
     assert kinds(told) == ["unknown"]
@@ -104,15 +106,15 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
     world.pump(rounds=2)
     world.isolate("A")
     told = world.propose("A", "mine", "mine too")
-    common = world["C"].last()
+    common = world["C"].core.last()
     world.elect("B", "BC")
     world.propose("B", "theirs", "theirs too")
     world.pump("BC", rounds=2)
-    pushed = msg.Committed(term=world["B"].term, commit=world["B"].commit)
+    pushed = msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit)
     world.hand("B", "A", pushed)
-    assert world["A"].commit == common.index
+    assert world["A"].core.commit == common.index
     beat = msg.Append(
-        term=world["B"].term,
+        term=world["B"].core.term,
         round=1,
         commit=common.index,
         prev_index=common.index,
@@ -122,7 +124,7 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
     world.hand("B", "A", beat)  # so far they match, and no further
     world.hand("B", "A", pushed)
     world.tick("A")
-    assert world["A"].commit == common.index
+    assert world["A"].core.commit == common.index
     assert not told
 
 
@@ -130,17 +132,17 @@ def test_finding_04_what_matched_in_an_older_term_says_nothing_in_this_one() -> 
     world = World("ABCDE")
     world.elect("C")
     world.pump(rounds=2)
-    common = world["A"].commit
+    common = world["A"].core.commit
     world.propose("C", "lost", "lost too", "and this")
     world.deliver("C", "A")
     world.isolate("C")
     world.elect("B", "BDE")
     world.propose("B", "theirs", "theirs too")
     world.pump("BDE", rounds=2)
-    assert common < world["B"].commit <= world["A"].last().index
-    world.hand("B", "A", msg.Committed(term=world["B"].term, commit=world["B"].commit))
+    assert common < world["B"].core.commit <= world["A"].core.last().index
+    world.hand("B", "A", msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit))
     world.tick("A")
-    assert world["A"].commit == common
+    assert world["A"].core.commit == common
     assert world.seen("A") == []
     world.pump("ABDE", rounds=3)
     assert world.seen("A") == ["theirs", "theirs too"]
@@ -196,7 +198,7 @@ def test_finding_05_a_second_snapshot_clears_what_was_acknowledged() -> None:
     world.tick("A")
     assert world.disks["A"].operations == written
     assert world.holds("A", "new")
-    assert world["A"].counters["installs"] == 1
+    assert world["A"].core.counters["installs"] == 1
     world.kill("B")
     world.heal("C")
     world.elect("A")
@@ -216,18 +218,18 @@ def test_finding_05_entries_behind_the_snapshot_that_match_are_kept() -> None:
     world.deliver("A", "B", 1)
     world.tick("B")
     assert len(acknowledged(told)) == 9
-    world["B"].take_snapshot()
+    world["B"].snapshotter.take_snapshot()
     world.tick("B")
     world.deliver("A", "B")
     world.tick("B")
     assert acknowledged(later) == ["later"]
     world.drop("B", "A")  # A does not hear that anything is committed
-    marker = world["B"].log.snapshot
-    assert world["A"].commit < marker.index < world["A"].last().index
-    world["B"].send_snapshot(PeerNode("A"))
+    marker = world["B"].core.log.snapshot
+    assert world["A"].core.commit < marker.index < world["A"].core.last().index
+    world["B"].snapshotter.send_snapshot(PeerNode("A"))
     world.tick("B")
     ship(world)
-    assert world["A"].counters["installs"] == 1
+    assert world["A"].core.counters["installs"] == 1
     assert world.holds("A", "later")
     world.kill("B")
     world.restart("A")
@@ -267,7 +269,7 @@ def test_finding_06_stock_acknowledges_a_snapshot_that_it_cannot_load(
 def test_finding_06_acknowledges_a_snapshot_that_it_cannot_load(
     fault: str, chunk: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shipping, "CHUNK", chunk)
+    monkeypatch.setattr(snapshot_transfer, "CHUNK", chunk)
     world = World(keep_behind=0)
     behind(world, "A", *(f"mine-{n}" for n in range(60)))
     world.heal("A")
@@ -289,9 +291,9 @@ def test_finding_06_acknowledges_a_snapshot_that_it_cannot_load(
             world.hand("B", "A", message)
         world.drop("B", "A")
         assert not told
-        assert world["B"].match_index[PeerNode("A")] == 0
-    assert world["A"].counters["installs"] == 0
-    assert world["B"].role == LEADER, "it hears A, and that is all it hears"
+        assert world["B"].core.match_index[PeerNode("A")] == 0
+    assert world["A"].core.counters["installs"] == 0
+    assert world["B"].core.role == LEADER, "it hears A, and that is all it hears"
     disk.capacity = disk.hook = None
     world.pump("AB", rounds=20)
     assert acknowledged(told) == ["alone"], "when it gets through it is tried again"

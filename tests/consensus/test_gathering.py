@@ -3,12 +3,12 @@ and who has nothing to say writes nothing."""
 
 import pytest
 
-from raftcoord.consensus.raft import keepalive_batcher as gathering
+from raftcoord.consensus.raft import keepalive_batcher
 from raftcoord.consensus.raft.pending import Outcome, Proposal
 from tests.consensus.lockstep import JOURNAL, World, kinds
 from tests.consensus.test_handover_runs import led_by_a
 
-PATIENCE = gathering.PATIENCE
+PATIENCE = keepalive_batcher.PATIENCE
 
 
 def merging() -> World:
@@ -17,7 +17,7 @@ def merging() -> World:
 
 def gather(world: World, name: str, payload: str) -> list[Outcome]:
     told: list[Outcome] = []
-    world[name].propose(payload.encode(), told.append, priority=True, gather=True)
+    world[name].proposals.propose(payload.encode(), told.append, priority=True, gather=True)
     world.tick(name)
     return told
 
@@ -28,14 +28,14 @@ def replies(*told: list[Outcome]) -> list[list[tuple[int, bytes]]]:
 
 def test_what_comes_to_the_leader_within_the_patience_is_one_entry() -> None:
     world = merging()
-    before = world["A"].last().index
+    before = world["A"].core.last().index
     told = [gather(world, name, name.lower()) for name in "BAC"]
     world.exchange()
-    assert world["A"].last().index == before
+    assert world["A"].core.last().index == before
     assert world["A"].wake_at() <= world.now + PATIENCE
     world.now += PATIENCE
     world.exchange()
-    assert world["A"].last().index == before + 1
+    assert world["A"].core.last().index == before + 1
     world.pump(rounds=2)
     assert replies(*told) == [[(before + 1, b"a+b+c")]] * 3
 
@@ -53,15 +53,15 @@ def test_it_waits_for_nobody_where_something_is_due() -> None:
     """Or whom it keeps alive would end while it waits."""
     world = merging()
     machine, raft = world.members["A"].machine, world["A"]
-    due = raft.cluster_time() + 10
+    due = raft.proposals.cluster_time() + 10
     machine.next_deadline = lambda: due if machine.clock < due else None
     told: list[Outcome] = []
-    raft.propose(b"kept", told.append, priority=True, gather=True)
+    raft.proposals.propose(b"kept", told.append, priority=True, gather=True)
     world.tick("A")
     assert not world.holds("A", "kept")
-    raft.propose(b"other", told.append)
+    raft.proposals.propose(b"other", told.append)
     world.tick("A", dt=0.011)
-    assert [raft.log[at][0][9:] for at in (-2, -1)] == [b"kept", b"other"]
+    assert [raft.core.log[at][0][9:] for at in (-2, -1)] == [b"kept", b"other"]
 
 
 def test_what_waits_at_a_leader_that_is_none_any_more_is_told_so_and_not_executed() -> None:
@@ -81,9 +81,9 @@ def test_what_waits_at_a_leader_that_is_none_any_more_is_told_so_and_not_execute
 def test_one_entry_is_not_larger_than_applying_it_may_take(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(gathering, "BUNDLE", 10)
-    monkeypatch.setattr(gathering, "LIMIT", 4)
-    waiting = gathering.KeepaliveBatcher(b"+".join)
+    monkeypatch.setattr(keepalive_batcher, "BUNDLE", 10)
+    monkeypatch.setattr(keepalive_batcher, "LIMIT", 4)
+    waiting = keepalive_batcher.KeepaliveBatcher(b"+".join)
     taken = [
         waiting.put(Proposal(text, True), 1.0) for text in (b"1234567", b"89", b"1", b"23", b"4")
     ]
@@ -111,14 +111,14 @@ def test_an_idle_cluster_writes_nothing_but_what_a_due_deadline_needs() -> None:
             for file in disk.list(JOURNAL)
         ]
 
-    logs, disks = [world[name].last().index for name in "ABC"], written()
+    logs, disks = [world[name].core.last().index for name in "ABC"], written()
     world.pump(rounds=1_000)  # a minute
-    assert [world[name].last().index for name in "ABC"] == logs
+    assert [world[name].core.last().index for name in "ABC"] == logs
     assert written() == disks
 
-    due = world["A"].cluster_time() + 30_000
+    due = world["A"].proposals.cluster_time() + 30_000
     for member in world.members.values():
         machine = member.machine
         machine.next_deadline = lambda it=machine: due if it.clock < due else None
     world.pump(rounds=1_000)
-    assert [world[name].last().index for name in "ABC"] == [index + 1 for index in logs]
+    assert [world[name].core.last().index for name in "ABC"] == [index + 1 for index in logs]

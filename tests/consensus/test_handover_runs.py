@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.raft import proposals as serving
+from raftcoord.consensus.raft import proposals
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
 from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Member
@@ -42,7 +42,7 @@ def test_section_3_10_a_transfer_moves_leadership_and_loses_no_write() -> None:
     meanwhile = world.propose("A", "meanwhile") + world.propose("B", "also")
     since = world.now
     told = [before, meanwhile]
-    while world["C"].role != LEADER or not world["C"].is_ready():
+    while world["C"].core.role != LEADER or not world["C"].proposals.is_ready():
         world.tick(dt=0.001)
         world.exchange()
         assert world.now - since < 0.05, "at once, without a pre-vote"
@@ -62,17 +62,17 @@ def test_section_3_10_the_target_catches_up_first_while_writes_wait() -> None:
     world.connect("A", "C")
     moved: list[bool] = []
     world["A"].transfer("C", moved.append)
-    end = world["A"].last().index
+    end = world["A"].core.last().index
     later = world.propose("A", "later")
     told = deque[str]()
     for _ in range(50):
         told += [type(m).__name__ for m in world.under_way("A", "C")]
-        caught_up = world["A"].match_index[PeerNode("C")] == end
+        caught_up = world["A"].core.match_index[PeerNode("C")] == end
         assert caught_up or "TimeoutNow" not in told
-        assert world["A"].last().index == end, "writes wait"
+        assert world["A"].core.last().index == end, "writes wait"
         world.deliver("A", "C")
         world.deliver("C", "A")
-        if world["C"].term > 1:
+        if world["C"].core.term > 1:
             break
         world.tick("A", "C", dt=0.002)
     assert "TimeoutNow" in told
@@ -126,7 +126,7 @@ def test_section_3_10_without_a_name_it_goes_to_who_is_furthest() -> None:
     world["A"].transfer(None, moved.append)
     world.exchange("AC", rounds=5)
     assert moved == [True]
-    assert world["C"].role == LEADER
+    assert world["C"].core.role == LEADER
 
 
 @pytest.mark.parametrize("target", ["A", "D", "X"])
@@ -135,7 +135,7 @@ def test_section_3_10_only_to_a_voter(target: str) -> None:
     world.join("D", 7)
     member = Member("D:1", "D:2", incarnation=7, voter=False)
     world["A"].change_configuration(
-        world["A"].history.current.with_member("D", member), lambda outcome: None
+        world["A"].core.history.current.with_member("D", member), lambda outcome: None
     )
     world.pump(rounds=3)
     moved: list[bool] = []
@@ -162,11 +162,11 @@ def test_section_3_10_only_the_leader_may_say_so() -> None:
     world = led_by_a()
     world.hand("B", "C", msg.TimeoutNow(term=1))
     world.tick("C")
-    assert world["C"].term == 1
+    assert world["C"].core.term == 1
     world.hand("A", "C", msg.TimeoutNow(term=1))
     world.hand("A", "C", msg.Heartbeat(term=1, round=1))  # a beat behind it changes nothing
     world.tick("C")
-    assert world["C"].term == 2
+    assert world["C"].core.term == 2
 
 
 # A full disk.
@@ -181,7 +181,7 @@ def write_until_full(world: World, name: str, through: str = "A") -> int:
     """Write until the member says that it is full; how many writes were acknowledged."""
     told = []
     for n in range(200):
-        if world[name].log.full:
+        if world[name].core.log.full:
             return sum(len(acknowledged(outcomes)) for outcomes in told)
         told.append(world.propose(through, f"{n:03}" + "x" * 1000))
         world.exchange()
@@ -208,7 +208,7 @@ def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> N
     assert len(told) == 200
     read = world.read("B")
     world.pump(rounds=2)
-    assert read == [world["A"].commit]
+    assert read == [world["A"].core.commit]
     world.kill("A")
     world.campaign("B")
     world.pump("BC", rounds=3)
@@ -236,7 +236,7 @@ def test_a_leader_whose_tail_finds_no_room_leaves_it_to_others(seed: int) -> Non
     for _ in range(1_500):
         world.pump(rounds=1, dt=0.01)
         chores(world)
-    assert any(world[name].is_ready() for name in world.leaders)
+    assert any(world[name].proposals.is_ready() for name in world.leaders)
     read = world.read("B")
     world.pump(rounds=3)
     assert read != [None]
@@ -249,15 +249,15 @@ def test_what_is_due_waits_for_room_and_leaves_nothing_behind() -> None:
     for name in "BC":
         write_until_full(world, name)
     world.pump(rounds=5)
-    end = world["A"].last()
+    end = world["A"].core.last()
     world.members["A"].machine.next_deadline = lambda: 1
     world.pump(rounds=5)
-    assert world["A"].last() == end
+    assert world["A"].core.last() == end
     world.kill("C")
     world.restart("A")
     world.campaign("A")
     world.pump(rounds=20)
-    assert world["A"].is_ready()
+    assert world["A"].proposals.is_ready()
 
 
 def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room() -> None:
@@ -271,7 +271,7 @@ def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room() -> None:
     world.pump(rounds=2)
     assert acknowledged(told) == ["value"], "of three, one may be full"
     assert not world.holds("A", "value"), "it acknowledges nothing more"
-    assert world[leader].peer_full["A"]
+    assert world[leader].replication.peer_full["A"]
     world.disks["A"].capacity = None
     chores(world)
     world.pump(rounds=4)
@@ -292,7 +292,7 @@ def test_a_full_leader_refuses_with_the_reason_where_nobody_has_room() -> None:
         assert isinstance(told[0].error, StorageFull)
     read = world.read(leader)
     world.exchange()
-    assert read == [world[leader].commit], "reads need no room"
+    assert read == [world[leader].core.commit], "reads need no room"
     for name in "ABC":
         world.disks[name].capacity = None
     chores(world)
@@ -307,13 +307,13 @@ def test_a_follower_whose_disk_is_full_acknowledges_nothing_more() -> None:
     world = led_by_a(segment=1 << 15)
     fill(world, "C")
     write_until_full(world, "C")
-    end = world["C"].last().index
+    end = world["C"].core.last().index
     told = world.propose("A", "value")
     world.pump(rounds=4)
     assert acknowledged(told) == ["value"], "A and B are a majority"
-    assert world["C"].last().index == end
+    assert world["C"].core.last().index == end
     assert not world.holds("C", "value")
-    assert world["A"].match_index[PeerNode("C")] <= end
+    assert world["A"].core.match_index[PeerNode("C")] <= end
     assert world.leaders == "A"
     world.isolate("B")
     told = world.propose("A", "with C alone")
@@ -344,7 +344,7 @@ def test_what_was_acknowledged_before_the_disk_was_full_survives_power_cuts() ->
 @pytest.fixture
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Compare every ten entries."""
-    monkeypatch.setattr(serving, "CHECKPOINT", 10)
+    monkeypatch.setattr(proposals, "CHECKPOINT", 10)
 
 
 def apply_wrongly(world: World, name: str, *, rounds: int = 4) -> None:
@@ -378,7 +378,7 @@ def test_a_member_whose_state_differs_is_told_by_the_leader_only() -> None:
     world = led_by_a()
     world.hand("B", "C", msg.Diverged(term=1, index=10))
     world.hand("A", "C", msg.Diverged(term=0, index=10))
-    assert world["C"].role == FOLLOWER
+    assert world["C"].core.role == FOLLOWER
     with pytest.raises(Stopped):
         world.hand("A", "C", msg.Diverged(term=1, index=10))
 
@@ -389,12 +389,14 @@ def test_equal_states_stop_nobody() -> None:
     for round_ in range(5):
         world.propose("A", *(f"{round_}-{n}" for n in range(20)))
         world.pump(rounds=2)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.restart("C")
     world.propose("A", *map(str, range(20)))
     world.pump(rounds=4)
-    assert {world[name].digests.last for name in "ABC"} == {world["A"].digests.last}
-    assert world["A"].digests.last[0] > 100
+    assert {world[name].replication.digests.last for name in "ABC"} == {
+        world["A"].replication.digests.last
+    }
+    assert world["A"].replication.digests.last[0] > 100
 
 
 @pytest.mark.usefixtures("often")
@@ -405,9 +407,9 @@ def test_below_level_2_no_states_are_compared(name: str) -> None:
     for member in world.members.values():
         member.machine.level = 1
     apply_wrongly(world, name)
-    assert {world[member].digests.last for member in "ABC"} == {None}
-    world["A"]._compare_digests("B", 20, 1)  # an older build sends its own
-    world["A"]._compare_digests("C", 20, 2)
+    assert {world[member].replication.digests.last for member in "ABC"} == {None}
+    world["A"].replication._compare_digests("B", 20, 1)  # an older build sends its own
+    world["A"].replication._compare_digests("C", 20, 2)
     for member in world.members.values():
         member.machine.level = 2
     with pytest.raises(Stopped, match=f"{name} stops: its state differs"):

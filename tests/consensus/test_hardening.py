@@ -19,7 +19,7 @@ from tests.consensus.test_handover_runs import chores, decided, fill, led_by_a, 
 
 def with_member(world: World, name: str, member: Member) -> list[Outcome]:
     told: list[Outcome] = []
-    present = world["A"].history.current
+    present = world["A"].core.history.current
     world["A"].change_configuration(present.with_member(name, member), told.append)
     world.exchange()
     return told
@@ -56,7 +56,7 @@ def test_what_a_connection_cannot_take_waits_and_ends_nothing() -> None:
     here, there = world.propose("A", "p"), world.propose("C", "q")
     world.pump(rounds=20)
     assert (kinds(here), kinds(there)) == (["applied"], [])
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
     assert not world.holds("B", "p")
     world.crowded.clear()
     world.pump(rounds=5)
@@ -75,7 +75,7 @@ def test_a_new_leader_of_a_full_majority_refuses_with_the_reason() -> None:
     world.kill("A")
     world.campaign("B")
     world.exchange("BC", rounds=6)
-    assert world["B"].role == LEADER
+    assert world["B"].core.role == LEADER
     here, there = world.propose("B", "p"), world.propose("C", "q")
     read = world.read("B")
     for _ in range(20):
@@ -83,7 +83,7 @@ def test_a_new_leader_of_a_full_majority_refuses_with_the_reason() -> None:
         chores(world)
     assert kinds(here) == kinds(there) == ["refused"]
     assert all(isinstance(outcome.error, StorageFull) for outcome in here + there)
-    assert read == [world["B"].commit]
+    assert read == [world["B"].core.commit]
 
 
 @pytest.mark.parametrize("gap", [0.16, 1.0])
@@ -106,25 +106,25 @@ def test_a_member_that_nobody_could_dial_is_refused_before_it_is_written(
     world = led_by_a()
     told = with_member(world, name, Member(peer, "host:2", voter=False))
     assert [type(outcome.error) for outcome in told] == [Malformed]
-    end = world["A"].last()
+    end = world["A"].core.last()
     world.hand("B", "A", msg.Join(term=0, incarnation=7, peer=peer, http="h:1"))
     world.pump(rounds=2)
     if name == "D":
-        assert world["A"].last() == end
+        assert world["A"].core.last() == end
     for member in "ABC":
         world.restart(member)
 
 
 def test_a_member_that_came_back_is_not_judged_by_what_it_said_before() -> None:
     world = led_by_a()
-    digests = world["A"].digests
+    digests = world["A"].replication.digests
     digests.mark("A", 20, 1)
     for member, digest in (("B", 1), ("C", 2)):
         digests.report(member, 20, digest)
-    assert list(digests.diverged(world["A"].voters)) == [("C", 20)]
+    assert list(digests.diverged(world["A"].core.voters)) == [("C", 20)]
     world.restart("C")
     world.pump(rounds=2)
-    assert list(digests.diverged(world["A"].voters)) == []
+    assert list(digests.diverged(world["A"].core.voters)) == []
 
 
 def test_a_state_that_cannot_be_taken_stops_the_node() -> None:
@@ -134,7 +134,7 @@ def test_a_state_that_cannot_be_taken_stops_the_node() -> None:
     world.isolate("C")
     world.propose("A", *map(str, range(20)))
     world.pump("AB", rounds=3)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
 
     def newer(_: Any) -> None:
@@ -156,11 +156,11 @@ def test_a_fork_that_fails_is_tried_again_later(monkeypatch: pytest.MonkeyPatch)
 
     with monkeypatch.context() as patch:
         patch.setattr(world.members["A"].edges, "fork", fork)
-        world["A"].take_snapshot()
+        world["A"].snapshotter.take_snapshot()
     world.now += 6
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump(rounds=2)
-    assert world["A"].log.snapshot is not None
+    assert world["A"].core.log.snapshot is not None
 
 
 @pytest.mark.parametrize(
@@ -190,18 +190,18 @@ def test_what_is_shipped_to_a_removed_member_ends() -> None:
     raft = world["A"]
     told: list[Outcome] = []
     raft.change_configuration(
-        raft.history.current.with_member("D", Member("d:1", "d:2", voter=False)), told.append
+        raft.core.history.current.with_member("D", Member("d:1", "d:2", voter=False)), told.append
     )
     world.exchange()
-    raft.take_snapshot()
+    raft.snapshotter.take_snapshot()
     world.pump(rounds=2)
-    assert raft.log.snapshot is not None
-    raft._sender.start("D", raft.log.snapshot)
-    assert raft._sender.sends_to("D")
-    raft.change_configuration(raft.history.current.without("D"), told.append)
+    assert raft.core.log.snapshot is not None
+    raft.snapshotter.sender.start("D", raft.core.log.snapshot)
+    assert raft.snapshotter.sender.sends_to("D")
+    raft.change_configuration(raft.core.history.current.without("D"), told.append)
     world.exchange()
     assert kinds(told) == ["applied", "applied"]
-    assert not raft._sender.sends_to("D")
+    assert not raft.snapshotter.sender.sends_to("D")
 
 
 def test_a_learner_drops_a_silent_leader() -> None:
@@ -210,12 +210,12 @@ def test_a_learner_drops_a_silent_leader() -> None:
     told: list[Outcome] = []
     raft = world["A"]
     learner = Member("D:1", "D:2", voter=False)
-    raft.change_configuration(raft.history.current.with_member("D", learner), told.append)
+    raft.change_configuration(raft.core.history.current.with_member("D", learner), told.append)
     world.pump(rounds=3)
-    assert world["D"].leader == PeerNode("A")
+    assert world["D"].core.leader == PeerNode("A")
     world.isolate("D")
     world.pump("D", rounds=30)
-    assert world["D"].leader is None
+    assert world["D"].core.leader is None
 
 
 def test_an_order_to_stand_ends_with_its_term() -> None:
@@ -223,16 +223,16 @@ def test_an_order_to_stand_ends_with_its_term() -> None:
     world.hand("A", "B", msg.TimeoutNow(term=1))
     world.hand("C", "B", msg.VoteRequest(term=2, last_term=1, last_index=99))
     world.tick("B")
-    assert world["B"].term == 2
-    assert world["B"].role != LEADER
-    assert world["B"].counters["elections"] == 0
+    assert world["B"].core.term == 2
+    assert world["B"].core.role != LEADER
+    assert world["B"].core.counters["elections"] == 0
 
 
 def test_a_committed_entry_that_the_leader_contradicts_stops_the_node() -> None:
     world = led_by_a()
     decided(world, "A", "x")
     world.pump(rounds=2)
-    commit = world["C"].commit
+    commit = world["C"].core.commit
     with pytest.raises(Stopped, match="is committed in term"):
         world.hand(
             "A",
@@ -248,13 +248,13 @@ def test_time_goes_on_over_an_idle_leader_s_death() -> None:
     """An idle leader writes nothing, yet the time it measured is not lost with it."""
     world = led_by_a()
     world.pump(rounds=100)
-    before = world["A"].cluster_time()
+    before = world["A"].proposals.cluster_time()
     assert before > world.members["B"].machine.clock + 4_000
     world.kill("A")
     world.elect("B", "BC")
     world.pump("BC", rounds=2)
-    assert world["B"].cluster_time() >= before - 100
-    assert world["B"].cluster_time() <= before + 2_000
+    assert world["B"].proposals.cluster_time() >= before - 100
+    assert world["B"].proposals.cluster_time() <= before + 2_000
 
 
 def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None:
@@ -267,19 +267,19 @@ def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None
         world.now += 0.06
         world.tick("A", "C")
         world.exchange("AC")
-    heard = world["C"].heard_time[1]
+    heard = world["C"].replication.heard_time[1]
     world.elect("B", "BDE")
     world.pump("BDE", rounds=2)
-    decided_at = world["B"].cluster_time()
+    decided_at = world["B"].proposals.cluster_time()
     assert decided_at < heard
     world.kill("A")
     world.heal("C")
     world.pump("BCDE", rounds=4)
     world.kill("B")
-    world["C"].heard_time = (1, heard + 60_000)
+    world["C"].replication.heard_time = (1, heard + 60_000)
     world.elect("C", "CDE")
     world.pump("CDE", rounds=2)
-    assert world["C"].cluster_time() < heard + 5_000
+    assert world["C"].proposals.cluster_time() < heard + 5_000
 
 
 def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() -> None:
@@ -287,14 +287,14 @@ def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() ->
     world = led_by_a()
     machine = world.members["A"].machine
     raft = world["A"]
-    due = raft.cluster_time() + 200
+    due = raft.proposals.cluster_time() + 200
     machine.next_deadline = lambda: due if machine.clock < due else None  # type: ignore[method-assign]
     told: list[Outcome] = []
-    raft.propose(b"other", told.append)
-    raft.propose(b"keepalive", told.append, priority=True)
+    raft.proposals.propose(b"other", told.append)
+    raft.proposals.propose(b"keepalive", told.append, priority=True)
     world.now += 0.45  # the leader was not run meanwhile
     world.tick("A")
-    first, second = raft.log[-2][0], raft.log[-1][0]
+    first, second = raft.core.log[-2][0], raft.core.log[-1][0]
     assert (first[9:], second[9:]) == (b"keepalive", b"other")
     assert due < int.from_bytes(first[1:9], "big") == int.from_bytes(second[1:9], "big")
 

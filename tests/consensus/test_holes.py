@@ -31,28 +31,28 @@ def test_prevote_a_refusal_carries_the_term() -> None:
     world.deliver("B", "C")
     world.deliver("C", "B")  # C would vote for B in term 2; B stands
     world.kill("C")
-    assert (world["B"].term, world["A"].term) == (2, 1)
-    assert world["A"].last() > world["B"].last()
+    assert (world["B"].core.term, world["A"].core.term) == (2, 1)
+    assert world["A"].core.last() > world["B"].core.last()
     world.pump("A", rounds=15)  # it steps down
     world.heal("A")
     world.campaign("A")
     world.exchange()
-    assert world["A"].term == 2, "what refused it said that its term is old"
+    assert world["A"].core.term == 2, "what refused it said that its term is old"
     world.elect("A")
     assert acknowledged(told) == [f"mine-{n}" for n in range(3)]
 
 
 def test_prevote_is_refused_while_a_leader_is_heard() -> None:
     world = led_by_a()
-    world["C"].deadline = world.now
+    world["C"].core.deadline = world.now
     world.tick("C")
     assert [type(m) for m in world.under_way("C", "B")] == [msg.PreVoteRequest]
     world.exchange()
     assert world.leaders == "A"
-    assert world["C"].term == 1
+    assert world["C"].core.term == 1
     world.cut("A", "C")
     world.pump("AB", rounds=2)
-    world["C"].deadline = world.now
+    world["C"].core.deadline = world.now
     world.tick("C")
     world.deliver("C", "B")
     [answer] = [m for m in world.under_way("B", "C") if isinstance(m, msg.PreVote)]
@@ -65,7 +65,7 @@ def test_prevote_is_refused_while_a_leader_is_heard() -> None:
 def next_leader(world: World, step: float) -> float:
     """Seconds until the members that run have a leader that may write, `step` at a time."""
     since = world.now
-    while not any(world[name].is_ready() for name in world.leaders):
+    while not any(world[name].proposals.is_ready() for name in world.leaders):
         assert world.now - since < 2.0
         world.tick(dt=step)
         world.exchange()
@@ -102,9 +102,9 @@ def test_followers_of_a_dead_leader_do_not_split_the_vote() -> None:
     world.elect("C")
     world.pump(rounds=2)
     world.kill("C")
-    before = {name: world[name].counters["elections"] for name in "ABDE"}
+    before = {name: world[name].core.counters["elections"] for name in "ABDE"}
     next_leader(world, 0.001)
-    stood = [name for name in "ABDE" if world[name].counters["elections"] > before[name]]
+    stood = [name for name in "ABDE" if world[name].core.counters["elections"] > before[name]]
     assert stood == ["A"], "the lowest id first, the others a little later"
 
 
@@ -134,10 +134,10 @@ def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
     world.damage("F", "value-1")
     for name in "AF":
         world.start(name)
-    assert world["F"].log.tail_cut
+    assert world["F"].core.log.tail_cut
     assert world.holds("F", "value-0")
     assert not world.holds("F", "value-1")
-    assert world["A"].commit < world["A"].last().index
+    assert world["A"].core.commit < world["A"].core.last().index
     return world, values
 
 
@@ -148,7 +148,7 @@ def elected_by_c_alone(world: World) -> None:
     for _ in range(2):
         world.deliver("A", "C")
         world.deliver("C", "A")
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
     world.cut("A", "C")
 
 
@@ -161,13 +161,13 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
     elected_by_c_alone(world)
     told = world.propose("A", "new")
     world.pump("AF", rounds=5)
-    assert world["F"].last() == world["A"].last()
-    assert world["A"].match_index[PeerNode("F")] == 0
-    assert world["A"].commit < world["A"].noop_index
+    assert world["F"].core.last() == world["A"].core.last()
+    assert world["A"].core.match_index[PeerNode("F")] == 0
+    assert world["A"].core.commit < world["A"].core.noop_index
     world.connect("A", "C")
     world.pump(rounds=3)
     assert acknowledged(told) == ["new"]
-    assert not world["F"].log.tail_cut, "A committed in its own term, and F holds all of that"
+    assert not world["F"].core.log.tail_cut, "A committed in its own term, and F holds all of that"
     assert world.seen("F") == [*values, "new"]
     world.isolate("C")
     again = world.propose("A", "with F")
@@ -183,8 +183,8 @@ def test_tail_cut_gives_no_vote_to_whoever_asks() -> None:
     assert not refusal.granted
     world.drop("F", "A")
     world.hand("A", "F", msg.VoteRequest(term=9, last_term=1, last_index=99))
-    assert world["F"].term == 9
-    assert world["F"].voted_for is None
+    assert world["F"].core.term == 9
+    assert world["F"].core.voted_for is None
     assert not world.under_way("F", "A")
 
 
@@ -201,7 +201,7 @@ def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term()
             world.tick("A", dt=0.01)
     assert world.holds("F", "value-1")
     assert not world.holds("F", "value-2")
-    assert world["F"].last().index >= world["A"].commit
+    assert world["F"].core.last().index >= world["A"].core.commit
     world.kill("A")
     world.connect("C", "F")
     for _ in range(3):
@@ -210,15 +210,15 @@ def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term()
             world.exchange("CF", rounds=6)
             assert world.leaders == "", "only A has all that was acknowledged"
     world.restart("F")
-    assert world["F"].log.tail_cut, "that it was cut is durable"
+    assert world["F"].core.log.tail_cut, "that it was cut is durable"
     world.start("A")
     world.connect("A", "C")
     world.elect("A")
     world.pump(rounds=4)
     assert world.seen("F") == world.seen("C") == world.seen("A") == values
-    assert not world["F"].log.tail_cut
+    assert not world["F"].core.log.tail_cut
     world.restart("F", power=True)
-    assert not world["F"].log.tail_cut, "and so is that it was healed"
+    assert not world["F"].core.log.tail_cut, "and so is that it was healed"
 
 
 def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
@@ -228,7 +228,7 @@ def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
     world.propose("A", "value")
     world.deliver("A", "B")
     world.restart("B", power=True)
-    assert not world["B"].log.tail_cut
+    assert not world["B"].core.log.tail_cut
     world.pump(rounds=2)
     assert world.seen("B") == ["value"]
 
@@ -246,16 +246,16 @@ def test_a_wiped_member_does_not_count() -> None:
     world = led_by_a()
     world.propose("A", "value")
     world.pump(rounds=2)
-    assert world["A"].match_index[PeerNode("C")] == world["A"].last().index
+    assert world["A"].core.match_index[PeerNode("C")] == world["A"].core.last().index
     wiped(world)
     world.isolate("B")
     told = world.propose("A", "with a stranger")
     world.pump("AC", rounds=5)
     assert world.holds("C", "with a stranger")
-    assert world["A"].match_index[PeerNode("C")] == 0
+    assert world["A"].core.match_index[PeerNode("C")] == 0
     assert not told
     world.pump("AC", rounds=12)
-    assert world["A"].role == FOLLOWER
+    assert world["A"].core.role == FOLLOWER
 
 
 def test_a_wiped_member_does_not_vote() -> None:
@@ -271,7 +271,7 @@ def test_a_wiped_member_does_not_vote() -> None:
     for name in "BCBC":
         world.campaign(name)
         world.exchange("BC")
-        assert world[name].role == FOLLOWER
+        assert world[name].core.role == FOLLOWER
 
 
 def test_a_wiped_members_vote_is_not_counted() -> None:
@@ -281,12 +281,12 @@ def test_a_wiped_members_vote_is_not_counted() -> None:
     world.campaign("B")
     world.deliver("B", "C")
     world.deliver("C", "B")  # C itself, by a pre-vote
-    assert world["B"].role == CANDIDATE
+    assert world["B"].core.role == CANDIDATE
     world.join("C", 9)
     world.hand("B", "C", msg.VoteRequest(term=2, last_term=1, last_index=2))
     [vote] = [m for m in world.under_way("C", "B") if isinstance(m, msg.Vote)]
     world.hand("C", "B", vote)
-    assert world["B"].role == CANDIDATE
+    assert world["B"].core.role == CANDIDATE
 
 
 @pytest.mark.parametrize("killed", ["A", "B"])
@@ -298,14 +298,14 @@ def test_a_wiped_member_comes_back_as_a_learner_and_is_promoted(killed: str) -> 
     join = msg.Join(term=0, incarnation=9, peer="C:1", http="C:2")
     world.hand("C", "A", join)
     world.hand("C", "A", join)  # asked again before the answer
-    assert world["A"].voters == {"A", "B"}
-    assert not world["A"].history.current.members["C"].voter
+    assert world["A"].core.voters == {"A", "B"}
+    assert not world["A"].core.history.current.members["C"].voter
     world.pump(rounds=6)
-    assert world["A"].voters == set("ABC")
-    assert world["C"].history.current.members["C"] == Member("C:1", "C:2", incarnation=9)
-    assert world["C"].is_voter()
+    assert world["A"].core.voters == set("ABC")
+    assert world["C"].core.history.current.members["C"] == Member("C:1", "C:2", incarnation=9)
+    assert world["C"].core.is_voter()
     world.hand("C", "A", join)  # it had asked once more
-    assert world["A"].voters == set("ABC")
+    assert world["A"].core.voters == set("ABC")
     world.kill(killed)
     other = "B" if killed == "A" else "A"
     if killed == "A":
@@ -326,9 +326,9 @@ def test_a_follower_sends_a_join_on_to_its_leader_once() -> None:
     world.hand("A", "C", forwarded)
     assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Join)]
     world.hand("B", "A", forwarded)
-    learner = world["A"].history.current.members["D"]
+    learner = world["A"].core.history.current.members["D"]
     assert (learner.incarnation, learner.voter) == (7, False)
-    assert "B" in world["A"].voters
+    assert "B" in world["A"].core.voters
 
 
 def test_a_join_adopts_no_term_and_is_for_the_leader_only() -> None:
@@ -336,7 +336,7 @@ def test_a_join_adopts_no_term_and_is_for_the_leader_only() -> None:
     world.join("D", 7)
     join = msg.Join(term=99, incarnation=7, peer="D:1", http="D:2")
     world.hand("D", "B", join)
-    assert "D" not in world["B"].history.current.members
+    assert "D" not in world["B"].core.history.current.members
     world.hand("D", "A", join)
-    assert "D" in world["A"].history.current.members
-    assert world["A"].term == world["B"].term == 1
+    assert "D" in world["A"].core.history.current.members
+    assert world["A"].core.term == world["B"].core.term == 1

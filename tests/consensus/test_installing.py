@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcoord.consensus.raft import snapshot_install as installing
+from raftcoord.consensus.raft import snapshotter
 from raftcoord.consensus.raft.core import FOLLOWER
 from tests.consensus.lockstep import World
 from tests.consensus.test_snapshots_runs import VALUES, arrives, behind, until_chunks
@@ -11,29 +11,29 @@ from tests.consensus.test_snapshots_runs import VALUES, arrives, behind, until_c
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thirty turns for a state of sixty entries."""
-    monkeypatch.setattr(installing, "STEPS", 1)
+    monkeypatch.setattr(snapshotter, "STEPS", 1)
 
 
 def begun(*, steps: int = 5) -> World:
     """C has the leader's file, and some of it in a state aside."""
     world = behind()
     for _ in range(200):
-        if world["C"]._coming is not None:
+        if world["C"].snapshotter._coming is not None:
             break
         world.pump(rounds=1)
     for _ in range(steps):
         world.tick("C")
-    assert world["C"]._coming is not None
-    assert world["C"].counters["installs"] == 0
+    assert world["C"].snapshotter._coming is not None
+    assert world["C"].core.counters["installs"] == 0
     return world
 
 
 def test_the_former_state_stays_until_the_new_one_is_whole() -> None:
     world = begun()
     turns = 0
-    while world["C"]._coming is not None:
+    while world["C"].snapshotter._coming is not None:
         assert world.seen("C") == []
-        assert world["C"].applied < world["A"].log.snapshot.index
+        assert world["C"].core.applied < world["A"].core.log.snapshot.index
         world.tick("C")
         turns += 1
     assert turns > 10
@@ -43,16 +43,16 @@ def test_the_former_state_stays_until_the_new_one_is_whole() -> None:
 
 def test_a_node_that_installs_hears_its_leader() -> None:
     world = begun()
-    term = world["C"].term
+    term = world["C"].core.term
     for _ in range(15):  # longer together than anybody waits for a leader
         world.tick("A", dt=0.05)
         world.deliver("A", "C")
-        world["C"].elect()
-        assert world["C"].role == FOLLOWER
+        world["C"].elections.elect()
+        assert world["C"].core.role == FOLLOWER
         world.deliver("C", "A")
         world.exchange(rounds=1)
-    assert world["C"].term == term
-    assert world["A"].counters["elections"] == 1
+    assert world["C"].core.term == term
+    assert world["A"].core.counters["elections"] == 1
     arrives(world)
 
 
@@ -61,7 +61,7 @@ def test_a_node_that_installs_hears_its_leader() -> None:
 def test_killed_meanwhile_it_is_sent_the_snapshot_again(steps: int, power: bool) -> None:
     world = begun(steps=steps)
     world.restart("C", power=power)
-    assert world["C"].applied == 0
+    assert world["C"].core.applied == 0
     arrives(world)
 
 
@@ -78,6 +78,6 @@ def test_entries_that_come_from_another_leader_are_enough() -> None:
     world.kill("A")
     world.elect("B")
     world.pump("BC", rounds=6)
-    assert world["C"]._coming is None
-    assert world["C"].counters["installs"] == 0
+    assert world["C"].snapshotter._coming is None
+    assert world["C"].core.counters["installs"] == 0
     assert world.seen("C") == VALUES

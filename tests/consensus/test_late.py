@@ -27,7 +27,7 @@ def led_by_a(**core: Any) -> World:
 def mark(world: World, name: str, payload: bytes, called: str) -> list[Outcome]:
     """Propose at a member what its caller has a name for."""
     outcomes: list[Outcome] = []
-    world[name].propose(payload, outcomes.append, mark=called)
+    world[name].proposals.propose(payload, outcomes.append, mark=called)
     world.tick(name)
     return outcomes
 
@@ -50,7 +50,7 @@ def test_a_node_that_finds_no_leader_says_whom_it_misses(caplog: pytest.LogCaptu
     assert len(said_after(20)) == 1
     world.heal("C")
     world.elect("B")
-    assert world["C"].leaderless() == 0
+    assert world["C"].elections.leaderless() == 0
 
 
 def test_entries_that_wait_for_a_majority_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -86,23 +86,23 @@ def test_a_marked_proposal_is_followed_through_the_leader(through: str) -> None:
     ((called, appended, applied, entry),) = carried
     assert (called, entry) == ("orders-7", outcomes[0].index)
     assert 0 <= appended <= applied
-    assert world["A"].marked == {}
+    assert world["A"].proposals.marked == {}
 
 
 def test_who_leads_no_more_forgets_whose_entries_were_marked() -> None:
     world = led_by_a(carried=lambda *said: pytest.fail("another leader got it through"))
     world.isolate("A")
     mark(world, "A", b"one", "orders-7")
-    assert len(world["A"].marked) == 1
+    assert len(world["A"].proposals.marked) == 1
     world.elect("B", "BC")
     world.heal("A")
     world.pump()
-    assert world["A"].marked == {}
+    assert world["A"].proposals.marked == {}
 
 
 def test_what_the_leader_refuses_is_told_with_its_request(caplog: pytest.LogCaptureFixture) -> None:
     world = led_by_a()
-    world["A"]._queue = ProposalQueue(limit=0)
+    world["A"].proposals.queue = ProposalQueue(limit=0)
     mark(world, "B", b"one", "orders-7")
     world.propose("B", "two")
     world.exchange()

@@ -43,7 +43,7 @@ def ask(world: World, name: str, command: Any) -> list[Outcome]:
     version = machine.levels.version(command, machine.level)
     told: list[Outcome] = []
     payload = encode(Envelope(name, 1, 0, 0, "", command, version), machine.levels)
-    world[name].propose(payload, told.append)
+    world[name].proposals.propose(payload, told.append)
     world.pump()
     return told
 
@@ -87,7 +87,9 @@ def test_nothing_above_the_level_is_in_any_log_and_one_entry_raises_it() -> None
         ask(world, name, ADVANCED)
     for name in "ABC":
         needed = [
-            level_of(command[9:]) for command, _, _ in world[name].log[:] if command[:1] == b"\0"
+            level_of(command[9:])
+            for command, _, _ in world[name].core.log[:]
+            if command[:1] == b"\0"
         ]
         raised = needed.index(NEW_LEVEL)
         assert max(needed[:raised], default=OLD_LEVEL) <= OLD_LEVEL
@@ -105,7 +107,7 @@ def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
     told: dict[int, list[Outcome]] = {1: [], 2: []}
     for version, heard in told.items():
         payload = encode(Envelope("B", 1, 0, 0, "", KeepAlive((1,)), version), OLD)
-        world["B"].propose(payload, heard.append, priority=True, gather=True)
+        world["B"].proposals.propose(payload, heard.append, priority=True, gather=True)
     world.pump()
     assert kinds(told[1]) == ["applied"]
     assert isinstance(told[2][0].error, UpgradeUnfinished)
@@ -117,13 +119,13 @@ def test_a_leader_that_has_not_applied_the_raise_takes_what_it_allows() -> None:
     world = upgraded()
     leader = world.leaders
     machine = world.members[leader].machine
-    raised = next(i for command, i, _ in world[leader].log[:] if command[9:10] == b"\2")
-    assert world[leader].raised == (raised, NEW_LEVEL)
+    raised = next(i for command, i, _ in world[leader].core.log[:] if command[9:10] == b"\2")
+    assert world[leader].proposals.raised == (raised, NEW_LEVEL)
     machine._ledger.counters.clear()
     assert machine.level == OLD_LEVEL
     told: list[Outcome] = []
     payload = encode(Envelope("x", 1, 0, 0, "", ADVANCED, 2), NEW)
-    world[leader].propose(payload, told.append)
+    world[leader].proposals.propose(payload, told.append)
     world.pump(rounds=1)
     assert kinds(told) == ["applied"]
 
@@ -146,7 +148,7 @@ def test_a_learner_counts_too() -> None:
     world.join("D", 7)
     world.hand("D", "A", join_of(OLD_LEVEL))
     world.pump(rounds=5)
-    assert "D" in world["A"].history.current.members
+    assert "D" in world["A"].core.history.current.members
     for name in "ABC":
         upgrade(world, name)
         world.pump(rounds=30)
@@ -187,7 +189,7 @@ def test_a_member_that_is_downgraded_before_it_heard_stops_when_it_meets_the_oth
     deaf = next(name for name in "ABC" if name != leader)
     world.cut(leader, deaf)
     world.pump(rounds=3)
-    assert world[leader].machine.level == NEW_LEVEL
+    assert world[leader].core.machine.level == NEW_LEVEL
     world.kill(deaf)
     build(world, OLD)
     started = world.start(deaf)
@@ -206,7 +208,9 @@ def join_of(level: int) -> msg.Join:
 def test_an_entry_of_an_unknown_kind_stops_a_node_before_it_is_applied() -> None:
     world = mixed()
     leader = world["A"]
-    leader.add_entry(b"\7" + bytes(8) + b"merge two clusters", leader.last().index + 1, leader.term)
+    leader.core.add_entry(
+        b"\7" + bytes(8) + b"merge two clusters", leader.core.last().index + 1, leader.core.term
+    )
     applied = {name: member.machine.applied for name, member in world.members.items()}
     with pytest.raises(Stopped, match="of a kind unknown here: upgrade this node") as stopped:
         world.pump()
@@ -220,7 +224,7 @@ def test_an_old_build_cannot_join() -> None:
     world.join("D", 7)
     world.hand("D", world.leaders, join_of(OLD_LEVEL))
     world.tick()
-    assert "D" not in world[world.leaders].history.current.members
+    assert "D" not in world[world.leaders].core.history.current.members
     with pytest.raises(Stopped, match=f"D stops: the cluster has {SENTENCE}"):
         world.deliver(world.leaders, "D")
 

@@ -20,7 +20,7 @@ def change(world: World, leader: str, new: Configuration) -> list[Outcome]:
 
 def present(world: World, name: str) -> Configuration:
     """The configuration in force at a member."""
-    return world[name].history.current
+    return world[name].core.history.current
 
 
 def learner(name: str, incarnation: int, *, promote: bool = False) -> Member:
@@ -44,7 +44,7 @@ def test_section_4_1_in_force_at_append_on_every_node() -> None:
     assert "D" not in present(world, "B").members
     world.deliver("A", "B")
     assert "D" in present(world, "B").members
-    assert world["B"].commit < world["B"].history.index, "committed or not"
+    assert world["B"].core.commit < world["B"].core.history.index, "committed or not"
 
 
 def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
@@ -53,7 +53,7 @@ def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
     world.cut("A", "C")
     told = change(world, "A", present(world, "A").without("C"))
     world.deliver("A", "B")
-    assert world["B"].voters == {"A", "B"}
+    assert world["B"].core.voters == {"A", "B"}
     world.deliver("B", "A")
     world.tick("A")
     assert kinds(told) == ["applied"]
@@ -62,7 +62,7 @@ def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
     for name in "BCB":
         world.campaign(name)
         world.exchange("BC")
-        assert world[name].role == FOLLOWER
+        assert world[name].core.role == FOLLOWER
 
 
 def test_section_4_1_undone_at_truncation_and_after_a_restart() -> None:
@@ -72,18 +72,18 @@ def test_section_4_1_undone_at_truncation_and_after_a_restart() -> None:
     world.cut("A", "E")
     told = change(world, "A", present(world, "A").without("E"))
     world.exchange("AB")
-    assert world["B"].voters == set("ABCD")
+    assert world["B"].core.voters == set("ABCD")
     world.restart("B")
-    assert world["B"].voters == set("ABCD"), "it is in the log, so it is in force"
+    assert world["B"].core.voters == set("ABCD"), "it is in the log, so it is in force"
     world.isolate("A")
     world.elect("C", "CDE")
     world.pump("BCDE", rounds=3)
-    assert world["B"].voters == set("ABCDE")
+    assert world["B"].core.voters == set("ABCDE")
     world.restart("B")
-    assert world["B"].voters == set("ABCDE")
+    assert world["B"].core.voters == set("ABCDE")
     world.heal("A")
     world.pump(rounds=5)
-    assert world["A"].voters == set("ABCDE")
+    assert world["A"].core.voters == set("ABCDE")
     assert kinds(told) == ["unknown"]
 
 
@@ -96,13 +96,13 @@ def test_section_4_1_a_snapshot_brings_its_configuration() -> None:
     world.pump("AB", rounds=2)
     world.propose("A", *map(str, range(9)))
     world.pump("AB", rounds=2)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
     assert kinds(told) == ["applied"]
     assert "D" not in present(world, "C").members
     world.heal("C")
     world.pump(rounds=5)
-    assert world["C"].counters["installs"] == 1
+    assert world["C"].core.counters["installs"] == 1
     assert "D" in present(world, "C").members
     for name in "AC":
         world.restart(name)
@@ -119,16 +119,16 @@ def test_section_4_1_a_snapshot_brings_back_what_the_log_had_changed() -> None:
     world.elect("B", "BC")
     world.propose("B", *map(str, range(9)))
     world.pump("BC", rounds=2)
-    world["B"].take_snapshot()
+    world["B"].snapshotter.take_snapshot()
     world.pump("BC", rounds=2)
-    assert world["A"].voters == {"A", "B"}
+    assert world["A"].core.voters == {"A", "B"}
     world.heal("A")
     world.pump(rounds=5)
-    assert world["A"].counters["installs"] == 1
-    assert world["A"].voters == set("ABC")
+    assert world["A"].core.counters["installs"] == 1
+    assert world["A"].core.voters == set("ABC")
     assert kinds(told) == ["unknown"]
     world.restart("A")
-    assert world["A"].voters == set("ABC")
+    assert world["A"].core.voters == set("ABC")
 
 
 def test_section_4_1_a_snapshot_holds_no_change_behind_its_end() -> None:
@@ -137,15 +137,15 @@ def test_section_4_1_a_snapshot_holds_no_change_behind_its_end() -> None:
     world.pump(rounds=2)
     world.isolate("A")
     change(world, "A", present(world, "A").without("C"))
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.tick("A")
-    assert world["A"].log.snapshot.index < world["A"].history.index
+    assert world["A"].core.log.snapshot.index < world["A"].core.history.index
     world.elect("B", "BC")
     world.pump("BC", rounds=2)
     world.heal("A")
     world.pump(rounds=4)
     world.restart("A")
-    assert world["A"].voters == set("ABC")
+    assert world["A"].core.voters == set("ABC")
 
 
 def test_section_4_1_one_at_a_time_and_by_a_single_step() -> None:
@@ -172,7 +172,7 @@ def test_not_before_an_entry_of_the_own_term_is_committed() -> None:
     for _ in range(2):
         world.deliver("B", "C")
         world.deliver("C", "B")
-    assert world["B"].role == LEADER
+    assert world["B"].core.role == LEADER
     new = present(world, "B").with_member("D", learner("D", 7))
     assert kinds(change(world, "B", new)) == ["refused"]
     world.pump("BC", rounds=2)
@@ -197,13 +197,13 @@ def test_two_overlapping_changes_commit_one_index_once() -> None:
     world.cut("C", "D")
     world.pump("AD", rounds=3)
     assert kinds(told) == ["applied"]
-    assert world["C"].commit < world["C"].history.index
+    assert world["C"].core.commit < world["C"].core.history.index
     world.join("E", 8)
     world.cut("B", "E")
     world.cut("C", "E")
     change(world, "A", present(world, "A").with_member("E", learner("E", 8)))
     world.pump("ADE", rounds=4)
-    assert "E" not in world["A"].voters, "A and D are no majority of four"
+    assert "E" not in world["A"].core.voters, "A and D are no majority of four"
     mine = world.propose("A", "X")
     world.pump("ADE", rounds=4)
     assert not mine
@@ -211,14 +211,14 @@ def test_two_overlapping_changes_commit_one_index_once() -> None:
     for name in "CBCB":
         world.campaign(name)
         world.exchange("BC")
-        assert world[name].role == FOLLOWER, "B and C are no majority of A, B, C, D"
+        assert world[name].core.role == FOLLOWER, "B and C are no majority of A, B, C, D"
     for a, b in itertools.combinations("ABCDE", 2):
         world.connect(a, b)
     world.tick("A", dt=1.0)  # it heard only D for too long
     world.elect("A")
     world.pump(rounds=8)
     assert [world.seen(name) for name in "ABCDE"] == [["X"]] * 5
-    assert world["A"].voters == set("ABCD")
+    assert world["A"].core.voters == set("ABCD")
 
 
 def test_section_4_2_2_a_leader_that_removes_itself() -> None:
@@ -226,20 +226,20 @@ def test_section_4_2_2_a_leader_that_removes_itself() -> None:
     world.isolate("C")
     told = change(world, "A", present(world, "A").without("A"))
     world.pump("AB", rounds=3)
-    assert world["A"].role == LEADER, "it leads on until that is committed"
+    assert world["A"].core.role == LEADER, "it leads on until that is committed"
     assert not told, "and does not count itself: of B and C it needs both"
     world.heal("C")
     world.pump(rounds=3)
     assert kinds(told) == ["applied"]
-    assert world["A"].role == FOLLOWER
+    assert world["A"].core.role == FOLLOWER
     for _ in range(5):
-        world["A"].deadline = world.now
+        world["A"].core.deadline = world.now
         world.tick("A")
         world.exchange()
-    assert world["A"].role == FOLLOWER, "nor does it ever campaign again"
-    term = world["A"].term
+    assert world["A"].core.role == FOLLOWER, "nor does it ever campaign again"
+    term = world["A"].core.term
     world.elect("B")
-    assert world["B"].term == term + 1
+    assert world["B"].core.term == term + 1
     told = world.propose("B", "without A")
     world.pump(rounds=2)
     assert acknowledged(told) == ["without A"]
@@ -252,17 +252,17 @@ def test_section_4_2_2_a_leader_whose_removal_is_not_committed_is_still_needed()
     world.isolate("A")
     change(world, "A", present(world, "A").without("A"))
     world.restart("A")
-    assert world["A"].voters == {"B"}
+    assert world["A"].core.voters == {"B"}
     world.connect("A", "B")
     world.campaign("B")
     world.exchange()
-    assert world["B"].role == FOLLOWER
+    assert world["B"].core.role == FOLLOWER
     world.elect("A")
     world.pump(rounds=3)
-    assert world["A"].role == FOLLOWER, "committed, so it is out"
-    assert world["B"].voters == {"B"}
+    assert world["A"].core.role == FOLLOWER, "committed, so it is out"
+    assert world["B"].core.voters == {"B"}
     for _ in range(3):
-        world["A"].deadline = world.now
+        world["A"].core.deadline = world.now
         world.tick("A")
         assert not [m for m in world.under_way("A", "B") if isinstance(m, msg.PreVoteRequest)]
     world.elect("B")
@@ -280,7 +280,7 @@ def test_section_4_2_3_a_removed_member_that_does_not_know_disturbs_nobody() -> 
         world.exchange()
         assert world.leaders == "", "its log is behind every majority's"
     world.elect("B")
-    assert world["B"].voters == set("ABC")
+    assert world["B"].core.voters == set("ABC")
 
 
 def test_who_is_taken_out_while_it_asks_in_stays_out() -> None:
@@ -303,24 +303,24 @@ def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
     world.join("D", 7)
     change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
     world.pump(rounds=3)
-    assert world["D"].last() == world["A"].last()
+    assert world["D"].core.last() == world["A"].core.last()
     told = world.propose("D", "through a learner")
     world.pump(rounds=2)
     assert acknowledged(told) == ["through a learner"]
-    assert world["A"].match_index[PeerNode("D")] == world["A"].last().index
+    assert world["A"].core.match_index[PeerNode("D")] == world["A"].core.last().index
     for name in "BC":
         world.isolate(name)
     told = world.propose("A", "value")
     world.pump("AD", rounds=3)
-    assert world["D"].last() == world["A"].last()
+    assert world["D"].core.last() == world["A"].core.last()
     assert not told
     read = world.read("A")
     world.pump("AD", rounds=3)
     assert read == []
     world.pump("AD", rounds=10)
-    assert world["A"].role == FOLLOWER, "whom only a learner answers has no quorum"
+    assert world["A"].core.role == FOLLOWER, "whom only a learner answers has no quorum"
     for _ in range(5):
-        world["D"].deadline = world.now
+        world["D"].core.deadline = world.now
         world.tick("D")
-        assert world["D"].role == FOLLOWER
+        assert world["D"].core.role == FOLLOWER
         assert not [m for m in world.under_way("D", "A") if isinstance(m, msg.PreVoteRequest)]

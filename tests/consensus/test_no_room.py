@@ -22,7 +22,7 @@ def test_they_have_a_leader_that_answers_reads_after_many_elections() -> None:
         pumped(world, 5)
         read = world.read(name)
         pumped(world, 5)
-        assert read == [world[name].commit]
+        assert read == [world[name].core.commit]
     for name in "BC":
         world.disks[name].capacity = None
     pumped(world, 5)
@@ -41,12 +41,12 @@ def test_what_one_has_and_the_other_cannot_take_waits_for_room() -> None:
     world.kill("C")
     world.restart("A")
     pumped(world)
-    assert not any(world[name].is_ready() for name in "AB")
+    assert not any(world[name].proposals.is_ready() for name in "AB")
     assert 0 < len(acknowledged(told)) < 200
     world.disks["B"].capacity = None
     pumped(world)
     leader = world.leaders
-    assert world[leader].is_ready()
+    assert world[leader].proposals.is_ready()
     world.disks["A"].capacity = None
     pumped(world, 5)
     assert acknowledged(decided(world, leader, "value")) == ["value"]

@@ -31,14 +31,14 @@ def test_applied_with_the_machines_reply(through: str) -> None:
 
 def test_refused_where_the_queue_is_full() -> None:
     world = led_by_a()
-    world["A"]._queue = ProposalQueue(limit=3)
+    world["A"].proposals.queue = ProposalQueue(limit=3)
     told: list[Outcome] = []
     for n in range(5):
-        world["A"].propose(b"%d" % n, told.append)
+        world["A"].proposals.propose(b"%d" % n, told.append)
     assert kinds(told) == ["refused"] * 2
     assert all(isinstance(outcome.error, Overloaded) for outcome in told)
     lets_go: list[Outcome] = []
-    world["A"].propose(b"release", lets_go.append, priority=True)
+    world["A"].proposals.propose(b"release", lets_go.append, priority=True)
     world.pump(rounds=2)
     assert acknowledged(lets_go) == ["release"], "what keeps the living alive has its own room"
     assert world.seen("B") == ["release", "0", "1", "2"]
@@ -46,7 +46,7 @@ def test_refused_where_the_queue_is_full() -> None:
 
 def test_refused_where_the_leaders_queue_is_full() -> None:
     world = led_by_a()
-    world["A"]._queue = ProposalQueue(limit=3)
+    world["A"].proposals.queue = ProposalQueue(limit=3)
     told = world.propose("B", *map(str, range(5)))
     world.exchange(rounds=6)
     assert sorted(kinds(told)) == ["applied"] * 3 + ["refused"] * 2
@@ -66,7 +66,7 @@ def test_the_backlog_counts_bytes_and_reserves_some_for_priority_commands() -> N
     world = led_by_a(backlog_bytes=1_000)
     outcomes = world.propose("A", "a" * 600, "b" * 600, "c")
     assert [type(outcome.error) for outcome in outcomes] == [Overloaded]
-    world["A"].propose(b"release", outcomes.append, priority=True)
+    world["A"].proposals.propose(b"release", outcomes.append, priority=True)
     world.tick("A")
     world.exchange()
     assert acknowledged(outcomes) == ["a" * 600, "b" * 600, "release"]
@@ -86,7 +86,7 @@ def test_refused_by_one_that_leads_no_more() -> None:
     world = led_by_a()
     told = world.propose("B", "value")
     world.deliver("B", "A")  # queued there, and not appended yet
-    world["A"].follow(world["A"].term, None)
+    world["A"].elections.follow(world["A"].core.term, None)
     world.tick("A")
     world.deliver("A", "B")
     assert kinds(told) == ["refused"]
@@ -103,10 +103,10 @@ def test_nothing_is_appended_before_a_leaders_first_entry_is_applied() -> None:
     for _ in range(2):
         world.deliver("A", "B")
         world.deliver("B", "A")
-    assert world["A"].role == LEADER
-    world["A"].propose(b"value", told.append)
+    assert world["A"].core.role == LEADER
+    world["A"].proposals.propose(b"value", told.append)
     world.tick("A")
-    assert world["A"].last().index == world["A"].noop_index
+    assert world["A"].core.last().index == world["A"].core.noop_index
     world.pump(rounds=2)
     assert acknowledged(told) == ["value"]
 
@@ -123,7 +123,7 @@ def test_refused_where_another_terms_entry_was_applied_at_its_index() -> None:
     world.elect("C", "BC")
     other = world.propose("C", "other")
     world.pump("BC", rounds=2)
-    assert world["C"].entry_at(answer.index) is not None
+    assert world["C"].core.entry_at(answer.index) is not None
     assert acknowledged(other) == ["other"]
     assert kinds(told) == ["refused"], "it can never be committed any more"
     world.heal("A")
@@ -207,4 +207,4 @@ def test_a_late_answer_after_unknown_is_heard_by_nobody() -> None:
     world.pump(rounds=3)
     assert world.seen("B") == ["value"]
     assert kinds(told) == ["unknown"]
-    assert not any(world["B"].backlog().values())
+    assert not any(world["B"].proposals.backlog().values())

@@ -16,24 +16,24 @@ def working(names: str = "ABC") -> World:
 
 def test_a_member_that_stopped_keeps_its_position() -> None:
     world = working()
-    last = world["A"].last_index()
+    last = world["A"].core.last_index()
     world.kill("C")
     world.propose("A", "4", "5")
     world.pump(rounds=2)
-    assert world["A"].position(PeerNode("C")) == last
-    assert world["A"].last_index() - last == 2
+    assert world["A"].replication.position(PeerNode("C")) == last
+    assert world["A"].core.last_index() - last == 2
     world.start("C")
-    assert world["A"].position(PeerNode("C")) == last, "until it answers"
+    assert world["A"].replication.position(PeerNode("C")) == last, "until it answers"
     world.pump(rounds=2)
-    assert world["A"].position(PeerNode("C")) == world["A"].last_index()
+    assert world["A"].replication.position(PeerNode("C")) == world["A"].core.last_index()
 
 
 def test_the_next_leader_knows_where_the_last_one_was() -> None:
     world = working()
-    last = world["A"].last_index()
+    last = world["A"].core.last_index()
     world.kill("A")
     world.elect("B")
-    assert world["B"].position(PeerNode("A")) == last
+    assert world["B"].replication.position(PeerNode("A")) == last
 
 
 def test_an_earlier_reign_does_not_put_a_member_back() -> None:
@@ -42,11 +42,11 @@ def test_an_earlier_reign_does_not_put_a_member_back() -> None:
     world.elect("B")
     world.propose("B", "4", "5", "6")
     world.pump(rounds=2)
-    last = world["B"].last_index()
+    last = world["B"].core.last_index()
     world.kill("A")
-    world["B"].follow(world["B"].term, None)
+    world["B"].elections.follow(world["B"].core.term, None)
     world.elect("B")
-    assert world["B"].position(PeerNode("A")) == last
+    assert world["B"].replication.position(PeerNode("A")) == last
 
 
 def test_a_member_that_was_never_heard_is_at_no_position() -> None:
@@ -55,33 +55,35 @@ def test_a_member_that_was_never_heard_is_at_no_position() -> None:
     world.kill("A")
     world.start("A")
     world.elect("B")
-    assert world["B"].position(PeerNode("C")) is None
-    assert world["B"].position(PeerNode("A")) == world["B"].last_index()
+    assert world["B"].replication.position(PeerNode("C")) is None
+    assert world["B"].replication.position(PeerNode("A")) == world["B"].core.last_index()
 
 
 def test_another_data_folder_has_not_the_position_of_the_one_before() -> None:
     world = working()
     world.kill("C")
-    world["A"].change_configuration(world["A"].history.current.without("C"), lambda _: None)
+    world["A"].change_configuration(world["A"].core.history.current.without("C"), lambda _: None)
     world.pump(rounds=2)
     world.join("C", 7)
     world["A"].on_join(PeerNode("C"), msg.Join(term=0, incarnation=7, peer="C:1", http="C:2"))
-    assert world["A"].history.current.members["C"].incarnation == 7
-    assert world["A"].position(PeerNode("C")) is None
+    assert world["A"].core.history.current.members["C"].incarnation == 7
+    assert world["A"].replication.position(PeerNode("C")) is None
 
 
 def test_a_silent_member_is_told_from_one_that_has_no_leader_either() -> None:
     """Connections stay when a cable is cut: C's to A and B do."""
     world = working()
-    assert world["C"].speaking() is None, "it has a leader"
+    assert world["C"].elections.speaking() is None, "it has a leader"
     world.cut("A", "C")
     world.cut("B", "C")
     for _ in range(10):
         world.tick("C", dt=0.1)
-    assert (world["C"].leader, world["C"].speaking()) == (None, None), "it has just begun to look"
+    assert (world["C"].core.leader, world["C"].elections.speaking()) == (None, None), (
+        "it has just begun to look"
+    )
     for _ in range(30):
         world.tick("C", dt=0.1)
-    assert world["C"].speaking() == frozenset()
+    assert world["C"].elections.speaking() == frozenset()
     world.connect("B", "C")
     world.hand("B", "C", msg.PreVoteRequest(term=0, next_term=1, last_term=0, last_index=0))
-    assert world["C"].speaking() == {"B"}
+    assert world["C"].elections.speaking() == {"B"}

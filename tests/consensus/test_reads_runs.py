@@ -28,14 +28,14 @@ def test_section_8_a_read_sees_what_was_acknowledged_before_it(through: str) -> 
     assert acknowledged(told) == ["value"]
     read = world.read(through)
     world.exchange(rounds=6)
-    assert read == [world["A"].commit]
-    assert world[through].applied >= read[0]
+    assert read == [world["A"].core.commit]
+    assert world[through].core.applied >= read[0]
     assert world.seen(through) == ["value"]
 
 
 def test_section_8_a_deposed_leader_serves_nothing() -> None:
     world = led_by_a()
-    before = world["A"].commit
+    before = world["A"].core.commit
     world.isolate("A")
     read = world.read("A")
     world.elect("B", "BC")
@@ -64,12 +64,14 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
     told = world.propose("C", "value")
     world.pump("BC", rounds=1)
     assert acknowledged(told) == ["value"]
-    world["A"].heard = dict.fromkeys(world["A"].heard, world.now)  # so that it goes on leading
+    world["A"].core.heard = dict.fromkeys(
+        world["A"].core.heard, world.now
+    )  # so that it goes on leading
     read = world.read("A")
     for answer in old:
         world.hand("B", "A", answer)
     world.tick("A")
-    assert world["A"].role == LEADER
+    assert world["A"].core.role == LEADER
     assert read == []
 
 
@@ -88,8 +90,10 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
     for _ in range(2):
         world.deliver("B", "C")
         world.deliver("C", "B")
-    assert world["B"].role == LEADER
-    assert world["B"].commit < world["B"].last().index - 1, "it does not know of the value"
+    assert world["B"].core.role == LEADER
+    assert world["B"].core.commit < world["B"].core.last().index - 1, (
+        "it does not know of the value"
+    )
     read = world.read("B")
     world.tick("B", dt=0.06)
     world.drop("B", "C")
@@ -97,7 +101,7 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
         "C",
         "B",
         msg.AppendAnswer(
-            term=world["B"].term,
+            term=world["B"].core.term,
             round=99,
             ok=True,
             index=0,
@@ -109,7 +113,7 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
     )
     assert read == []
     world.pump("BC", rounds=3)
-    assert read[0] >= world["B"].noop_index
+    assert read[0] >= world["B"].core.noop_index
     assert world.seen("B") == ["value"]
 
 
@@ -133,7 +137,7 @@ def test_section_8_a_follower_waits_until_it_applied() -> None:
     [answer] = sent(world, "A", "C", msg.ReadAnswer)
     world.hand("A", "C", answer)
     world.tick("C")
-    assert answer.index == world["A"].commit > world["C"].applied
+    assert answer.index == world["A"].core.commit > world["C"].core.applied
     assert read == [], "it knows the index, and has not got there"
     for append in appends:
         world.hand("A", "C", append)
@@ -147,10 +151,10 @@ def test_section_8_a_follower_waits_until_it_applied() -> None:
 def test_section_8_the_index_is_that_of_the_arrival() -> None:
     world = led_by_a()
     read = world.read("A")
-    arrived = world["A"].commit
+    arrived = world["A"].core.commit
     world.propose("A", "later")
     world.exchange()
-    assert world["A"].commit > arrived
+    assert world["A"].core.commit > arrived
     assert read == [arrived]
 
 
@@ -158,23 +162,23 @@ def test_one_round_serves_all_reads_of_a_turn() -> None:
     world = led_by_a()
     answers: list[int | None] = []
     for _ in range(100):
-        world["A"].read(answers.append)
+        world["A"].reads.read(answers.append)
     world.tick("A")
     assert [len(world.under_way("A", name)) for name in "BC"] == [1, 1]
     world.deliver("A", "B")
     world.deliver("B", "A")
-    assert answers == [world["A"].commit] * 100
+    assert answers == [world["A"].core.commit] * 100
 
 
 def test_one_question_stands_for_all_reads_of_a_followers_turn() -> None:
     world = led_by_a()
     answers: list[int | None] = []
     for _ in range(100):
-        world["B"].read(answers.append)
+        world["B"].reads.read(answers.append)
     world.tick("B")
     assert len(sent(world, "B", "A", msg.ReadRequest)) == 1
     world.exchange(rounds=4)
-    assert answers == [world["A"].commit] * 100
+    assert answers == [world["A"].core.commit] * 100
 
 
 def test_a_read_needs_a_majority_of_the_voters() -> None:
@@ -186,7 +190,7 @@ def test_a_read_needs_a_majority_of_the_voters() -> None:
     assert read == []
     world.deliver("A", "C")
     world.deliver("C", "A")
-    assert read == [world["A"].commit]
+    assert read == [world["A"].core.commit]
 
 
 def test_a_wiped_member_proves_nothing() -> None:
@@ -198,14 +202,14 @@ def test_a_wiped_member_proves_nothing() -> None:
     assert read == []
     world.connect("A", "B")
     world.pump("AB", rounds=1)
-    assert read == [world["A"].commit]
+    assert read == [world["A"].core.commit]
 
 
 def test_a_cluster_of_one_reads_by_itself() -> None:
     world = World("A")
     world.elect("A")
     world.tick("A")
-    assert world.read("A") == [world["A"].commit]
+    assert world.read("A") == [world["A"].core.commit]
 
 
 def test_nobody_can_tell_without_a_leader() -> None:
@@ -238,10 +242,10 @@ def test_a_question_to_one_that_does_not_lead_is_answered() -> None:
 
 def test_reads_write_nothing() -> None:
     world = led_by_a()
-    end, synced = world["A"].last(), [world[name].log.position for name in "ABC"]
+    end, synced = world["A"].core.last(), [world[name].core.log.position for name in "ABC"]
     for name in "ABC":
         read = world.read(name)
         world.exchange(rounds=4)
-        assert read == [world["A"].commit]
-    assert world["A"].last() == end
-    assert [world[name].log.position for name in "ABC"] == synced
+        assert read == [world["A"].core.commit]
+    assert world["A"].core.last() == end
+    assert [world[name].core.log.position for name in "ABC"] == synced

@@ -158,7 +158,7 @@ def test_who_has_no_vote_is_known() -> None:
     world.disks["D"].crash()
     world.start("D")
     learner = Member("D:1", "D:2", incarnation=7, voter=False)
-    wanted = world["A"].history.current.with_member("D", learner)
+    wanted = world["A"].core.history.current.with_member("D", learner)
     world["A"].change_configuration(wanted, lambda outcome: None)
     world.pump(rounds=4)
     world.kill("D")

@@ -8,8 +8,7 @@ import pytest
 
 from chaos.simulation.disk import Killed, kill_at
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.raft import snapshot_transfer as shipping
-from raftcoord.consensus.raft import snapshotter as packing
+from raftcoord.consensus.raft import snapshot_transfer, snapshotter
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.lockstep import SNAPSHOTS, Log, World, acknowledged, kinds
 from tests.consensus.lockstep_edges import Applied
@@ -18,7 +17,7 @@ from tests.consensus.lockstep_edges import Applied
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Several windows of chunks for a snapshot of some entries."""
-    monkeypatch.setattr(shipping, "CHUNK", 64)
+    monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
 
 
 VALUES = [f"value-{n:02}" for n in range(60)]
@@ -32,9 +31,9 @@ def behind(**core: int) -> World:
     world.isolate("C")
     world.propose("A", *VALUES)
     world.pump("AB", rounds=4)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
-    assert world["A"].log[0][1] > world["C"].last().index
+    assert world["A"].core.log[0][1] > world["C"].core.last().index
     world.heal("C")
     return world
 
@@ -47,7 +46,7 @@ def chunks(world: World) -> list[msg.SnapshotChunk]:
 def until_chunks(world: World, count: int) -> None:
     """Let C receive that many, one by one."""
     for _ in range(200):
-        if world["C"]._receiver._expected >= count * 64:
+        if world["C"].snapshotter._receiver._expected >= count * 64:
             return
         world.tick("A", dt=0.01)
         world.deliver("A", "C", 1)
@@ -66,10 +65,12 @@ def arrives(world: World, *, installs: int = 1) -> None:
     told = world.propose(leader, "later")
     world.pump(rounds=3)
     assert acknowledged(told) == ["later"]
-    assert world["C"].counters["installs"] == installs
+    assert world["C"].core.counters["installs"] == installs
     assert world.seen("C") == world.seen("A") == [*VALUES, "later"]
-    assert world["C"].machine.clock == world["A"].machine.clock
-    assert world["A"].match_index[PeerNode("C")] == world["A"].last().index or leader != "A"
+    assert world["C"].core.machine.clock == world["A"].core.machine.clock
+    assert (
+        world["A"].core.match_index[PeerNode("C")] == world["A"].core.last().index or leader != "A"
+    )
 
 
 def test_section_7_a_follower_that_misses_the_logs_front_gets_a_snapshot() -> None:
@@ -78,7 +79,7 @@ def test_section_7_a_follower_that_misses_the_logs_front_gets_a_snapshot() -> No
     for _ in range(60):
         world.tick("A", dt=0.005)
         sent += chunks(world)
-        assert len(chunks(world)) <= shipping.WINDOW, "bounded"
+        assert len(chunks(world)) <= snapshot_transfer.WINDOW, "bounded"
         world.exchange(rounds=1)
     assert [chunk.offset for chunk in sent] == list(range(0, sent[0].size, 64))
     assert all(len(chunk.data) <= 64 for chunk in sent)
@@ -106,7 +107,7 @@ def test_a_receiver_that_is_killed_in_the_middle_starts_again(at: int) -> None:
 def test_a_leader_that_is_killed_in_the_middle_is_followed_by_another_with_a_file(at: int) -> None:
     """B's own snapshot is the same file, or it still has the entries."""
     world = behind()
-    world["B"].take_snapshot()
+    world["B"].snapshotter.take_snapshot()
     until_chunks(world, at)
     world.kill("A")
     world.elect("B")
@@ -120,13 +121,13 @@ def test_an_older_leaders_chunk_is_refused() -> None:
     world.tick("A", dt=0.01)
     old = chunks(world)
     assert old
-    world["C"].follow(world["A"].term + 1, None)  # a campaign of B's reached it
-    expected = world["C"]._receiver._expected
+    world["C"].elections.follow(world["A"].core.term + 1, None)  # a campaign of B's reached it
+    expected = world["C"].snapshotter._receiver._expected
     assert old[0].offset == expected
     for chunk in old:
         world.hand("A", "C", chunk)
-    assert world["C"]._receiver._expected == expected
-    assert world["C"].leader is None
+    assert world["C"].snapshotter._receiver._expected == expected
+    assert world["C"].core.leader is None
 
 
 def damage(position: int) -> Callable[[msg.SnapshotChunk], msg.SnapshotChunk]:
@@ -158,9 +159,9 @@ def test_a_damaged_chunk_is_acknowledged_to_nobody(position: int) -> None:
         answers = world.under_way("C", "A")
         assert not [m for m in answers if isinstance(m, msg.SnapshotAnswer) and m.done]
         world.deliver("C", "A")
-    assert world["C"].applied == world["C"].commit
+    assert world["C"].core.applied == world["C"].core.commit
     assert world.seen("C") == []
-    assert world["A"].match_index[PeerNode("C")] == 0
+    assert world["A"].core.match_index[PeerNode("C")] == 0
     arrives(world)
 
 
@@ -180,8 +181,8 @@ def test_killed_after_every_operation_of_an_install(power: bool) -> None:
             assert number > 6
             return
         world.restart("C", power=power)
-        assert world["C"].applied in (0, world["A"].log.snapshot.index)
-        arrives(world, installs=int(world["C"].applied == 0))
+        assert world["C"].core.applied in (0, world["A"].core.log.snapshot.index)
+        arrives(world, installs=int(world["C"].core.applied == 0))
 
 
 def test_callers_of_entries_that_a_snapshot_covers_are_answered() -> None:
@@ -193,7 +194,7 @@ def test_callers_of_entries_that_a_snapshot_covers_are_answered() -> None:
     world.elect("A", "AB")
     world.propose("A", *VALUES)
     world.pump("AB", rounds=4)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
     world.heal("C")
     world.pump(rounds=20)
@@ -206,7 +207,7 @@ def test_a_read_that_waits_is_served_by_a_snapshot() -> None:
     world.pump(rounds=1)
     read = world.read("C")
     world.pump(rounds=20)
-    assert read == [world["A"].log.snapshot.index]
+    assert read == [world["A"].core.log.snapshot.index]
 
 
 def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
@@ -216,9 +217,9 @@ def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
     world.isolate("C")
     world.propose("A", *VALUES)
     world.pump("AB", rounds=4)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
-    assert world["A"].log.snapshot is not None
+    assert world["A"].core.log.snapshot is not None
     world.heal("C")
     arrives(world, installs=0)
 
@@ -229,11 +230,11 @@ def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
     for n in range(120):
         world.propose("A", f"{n:03}" + "x" * 100)
         world.tick("A")
-    taken = world["A"].counters["snapshots"]
+    taken = world["A"].core.counters["snapshots"]
     assert taken == 3, "behind 2,000 bytes, then each behind as much as the last one holds"
     snapshots = [n for n in world.disks["A"].list(SNAPSHOTS) if n.endswith(".snap")]
     assert len(snapshots) == 1, "older ones are removed"
-    assert world["A"].log[0][1] >= world["A"].log.snapshot.index - 2
+    assert world["A"].core.log[0][1] >= world["A"].core.log.snapshot.index - 2
     seen = world.seen("A")
     world.restart("A")
     world.elect("A")
@@ -248,16 +249,16 @@ def test_one_that_cannot_be_written_is_tried_again_later() -> None:
     world.tick("A")
     disk = world.disks["A"]
     disk.capacity = disk.used() + 10
-    world["A"].take_snapshot()
-    assert world["A"].log.snapshot is None
+    world["A"].snapshotter.take_snapshot()
+    assert world["A"].core.log.snapshot is None
     assert disk.list(SNAPSHOTS) == [], "nothing is left of it"
     disk.capacity = None
-    world["A"].take_snapshot()
-    assert world["A"].log.snapshot is None, "not at once again"
+    world["A"].snapshotter.take_snapshot()
+    assert world["A"].core.log.snapshot is None, "not at once again"
     world.tick("A", dt=6.0)
-    world["A"].take_snapshot()
+    world["A"].snapshotter.take_snapshot()
     world.tick("A")
-    assert world["A"].log.snapshot is not None
+    assert world["A"].core.log.snapshot is not None
     told = world.propose("A", "later")
     world.tick("A")
     assert acknowledged(told) == ["later"]
@@ -265,15 +266,15 @@ def test_one_that_cannot_be_written_is_tried_again_later() -> None:
 
 def test_many_small_entries_are_a_reason_for_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who starts applies them all anew, however few bytes they are."""
-    monkeypatch.setattr(packing, "REPLAYED", 50)
+    monkeypatch.setattr(snapshotter, "REPLAYED", 50)
     world = World()
     world.elect("A")
     world.propose("A", *VALUES[:40])
     world.pump(rounds=3)
-    assert world["A"].log.snapshot is None
+    assert world["A"].core.log.snapshot is None
     world.propose("A", *VALUES[40:])
     world.pump(rounds=3)
-    assert world["A"].log.snapshot is not None
+    assert world["A"].core.log.snapshot is not None
 
 
 class SlowLog(Log):
@@ -301,7 +302,7 @@ def test_entries_that_took_long_to_apply_are_a_reason_for_a_snapshot() -> None:
         world.propose("A", *part)
         for _ in part:
             world.tick("A")
-        taken.append(world["A"].counters["snapshots"])
+        taken.append(world["A"].core.counters["snapshots"])
     assert taken == [0, 1]
 
 
@@ -322,13 +323,13 @@ def test_a_members_own_snapshot_gives_way_to_a_newer_one_of_the_leaders() -> Non
     world = behind()
     edges = world.members["C"].edges
     edges.hold("fork")
-    world["C"].take_snapshot()
+    world["C"].snapshotter.take_snapshot()
     world.pump(rounds=20)
-    newest = world["C"].log.snapshot
+    newest = world["C"].core.log.snapshot
     assert newest.index > 2
     edges.let_go()
     world.tick("C")
-    assert world["C"].log.snapshot == newest
+    assert world["C"].core.log.snapshot == newest
     world.restart("C")
     assert world.seen("C") == VALUES
 
@@ -345,7 +346,7 @@ def test_the_end_of_an_install_is_told_when_it_is_durable() -> None:
         answers = [m for m in world.under_way("C", "A") if isinstance(m, msg.SnapshotAnswer)]
         assert not any(answer.done for answer in answers)
         world.deliver("C", "A")
-    assert world["C"].counters["installs"] == 1
+    assert world["C"].core.counters["installs"] == 1
     edges.let_go()
     answers = [m for m in world.under_way("C", "A") if isinstance(m, msg.SnapshotAnswer)]
     assert any(answer.done for answer in answers)

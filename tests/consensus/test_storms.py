@@ -76,7 +76,7 @@ class Storm:
             if a in up and b in up:
                 world.connect(a, b)
         elif draw < 0.981:
-            world[rng.choice(up)].take_snapshot()
+            world[rng.choice(up)].snapshotter.take_snapshot()
         elif draw < 0.984:
             world[rng.choice(up)].transfer(None, lambda moved: None)
         elif draw < 0.989 and self.members:
@@ -96,7 +96,7 @@ class Storm:
             asked.outcomes.append(outcome)
             self.acknowledged = max(self.acknowledged, outcome.index)
 
-        asked.member.raft.propose(value.encode(), told)
+        asked.member.raft.proposals.propose(value.encode(), told)
 
     def read(self, name: str) -> None:
         """A caller asks."""
@@ -106,9 +106,9 @@ class Storm:
         def told(index: int | None) -> None:
             looked.answers.append(index)
             if index is not None:
-                assert looked.acknowledged <= index <= looked.member.raft.applied
+                assert looked.acknowledged <= index <= looked.member.raft.core.applied
 
-        looked.member.raft.read(told)
+        looked.member.raft.reads.read(told)
 
     # Members come and go, one folder at a time.
 
@@ -116,7 +116,7 @@ class Storm:
         """Whether every voter runs on the folder it votes with, undamaged."""
         voters = [self.world[name] for name in self.world.members if name != "D"]
         return len(voters) == 3 and all(
-            raft.is_voter() and not raft.log.tail_cut for raft in voters
+            raft.core.is_voter() and not raft.core.log.tail_cut for raft in voters
         )
 
     def wipe(self, name: str) -> None:
@@ -148,10 +148,10 @@ class Storm:
             else:
                 self.hurt(name)
         for leader in world.leaders:
-            configuration = world[leader].history.current
+            configuration = world[leader].core.history.current
             new = configuration.without("D")
             if "D" not in configuration.members and "D" in world.members:
-                incarnation = world["D"].log.incarnation
+                incarnation = world["D"].core.log.incarnation
                 learner = Member("D:1", "D:2", incarnation, voter=False, promote=True)
                 new = configuration.with_member("D", learner)
             world[leader].change_configuration(new, lambda outcome: None)
@@ -160,7 +160,7 @@ class Storm:
     def ask_in(self) -> None:
         """What the driver of a node that lost its folder does a few times a second."""
         for name, member in self.world.members.items():
-            mine = member.raft.history.current.members.get(name)
+            mine = member.raft.core.history.current.members.get(name)
             incarnation = member.journal.incarnation
             if name != "D" and incarnation and (mine is None or mine.incarnation != incarnation):
                 for leader in self.world.leaders:
@@ -188,17 +188,19 @@ class Storm:
 
     def settled(self, leader: Raft) -> bool:
         """Whether nothing waits at the leader, and all members have applied all."""
-        members = leader.history.current.members
+        members = leader.core.history.current.members
         ready = (
-            leader.is_ready() and not leader.backlog()["queued"] and members.keys() >= set("ABC")
+            leader.proposals.is_ready()
+            and not leader.proposals.backlog()["queued"]
+            and members.keys() >= set("ABC")
         )
-        return ready and {self.world[n].applied for n in members} == {leader.last().index}
+        return ready and {self.world[n].core.applied for n in members} == {leader.core.last().index}
 
     def judge(self) -> None:
         """Hold what callers were told against what happened."""
         world = self.world
         seen = world.seen("A")
-        members = world[world.leaders].history.current.members
+        members = world[world.leaders].core.history.current.members
         for name in members:
             assert world.seen(name) == seen
         assert len(seen) == len(set(seen)), "executed twice"

@@ -6,7 +6,7 @@ from dataclasses import replace
 from chaos.simulation.disk import SimDisk
 from cluster.places import free_port
 from raftcoord.consensus.node import MemberAddress, Node
-from raftcoord.consensus.raft.core import CoreSettings
+from raftcoord.consensus.settings import CoreSettings
 from tests.consensus.lockstep import Log
 from tests.consensus.test_holes_node import LoopEdges, settings
 
@@ -45,9 +45,12 @@ class Pair:
     async def seconds_until_follower_stands(self) -> float:
         """Return how long it takes from now on."""
         loop, raft = asyncio.get_running_loop(), self.follower.raft
-        began, elections = loop.time(), raft.counters["elections"]
+        began, elections = loop.time(), raft.core.counters["elections"]
         async with asyncio.timeout(60):
-            while raft.counters["elections"] == elections and raft._pre_vote_term is None:
+            while (
+                raft.core.counters["elections"] == elections
+                and raft.elections._pre_vote_term is None
+            ):
                 await asyncio.sleep(0.01)
         return loop.time() - began
 

@@ -14,14 +14,8 @@ from dataclasses import replace
 
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import Environment
-from raftcoord.consensus.raft.core import (
-    CONFIGURATION,
-    HEADER,
-    KINDS,
-    REGULAR,
-    StateMachine,
-    time_of,
-)
+from raftcoord.consensus.raft.core import CONFIGURATION, HEADER, KINDS, REGULAR, time_of
+from raftcoord.consensus.raft.interfaces import StateMachine
 from raftcoord.consensus.rules.membership import EMPTY, Configuration, decode_configuration
 from raftcoord.consensus.settings import NodeSettings
 from raftcoord.consensus.storage import recovery

@@ -8,31 +8,39 @@ A message is sent either immediately or, if it promises durability (a vote, an a
 after the journal's next sync. Nothing here blocks: the driver (`node`) runs the disk work.
 """
 
+import logging
+import traceback
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import pysyncobj
 from pysyncobj import SyncObj, SyncObjConf
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.environment import Environment
+from raftcoord.consensus.raft.interfaces import Hooks, Host, StateMachine
 from raftcoord.consensus.rules.elections import LogEnd
-from raftcoord.consensus.rules.levels import Features
-from raftcoord.consensus.rules.membership import ConfigurationHistory, decode_configuration
+from raftcoord.consensus.rules.membership import (
+    Configuration,
+    ConfigurationHistory,
+    decode_configuration,
+)
 from raftcoord.consensus.rules.replication import Entry
+from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.transport.peers import PeerAddress, PeerNode, peer_node
-from raftcoord.errors import NodeError
+from raftcoord.errors import NodeError, NodeTooOld, UnknownFormat
 
 if TYPE_CHECKING:
     from raftcoord.consensus.transport.transport import PeerTransport
 
 if pysyncobj.version.VERSION != "0.3.17":
     raise ImportError(f"raftcoord needs pysyncobj 0.3.17, found {pysyncobj.version.VERSION}")
+
+_log = logging.getLogger("raftcoord.consensus")
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 REGULAR, NO_OP, CONFIGURATION = b"\0", b"\1", b"\2"
@@ -51,115 +59,6 @@ def time_of(command: bytes) -> int:
     A leader's no-op carries none. It yields 0, which stands for the time of the previous entry.
     """
     return int.from_bytes(command[1:HEADER], "big") if len(command) >= HEADER else 0
-
-
-class StateMachine(Protocol):
-    """The replicated state machine, as Raft sees it."""
-
-    @property
-    def clock(self) -> int:
-        """Cluster time in ms."""
-
-    @property
-    def level(self) -> int:
-        """The feature level of the log so far."""
-
-    @property
-    def revision(self) -> int:
-        """Number of commands applied. An entry without a command counts as one."""
-
-    def apply(self, index: int, term: int, time: int, payload: bytes) -> Any:
-        """Apply one entry; raises only CannotApply and MemoryError."""
-
-    def next_deadline(self) -> int | None:
-        """Return the cluster time in ms of the next timer, or None."""
-
-    def pack(self) -> Iterator[bytes]:
-        """Serialize the whole state."""
-
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state with a serialized one, atomically."""
-
-    def prepare(self, chunks: Iterable[bytes]) -> Iterator[Any]:
-        """Build a second machine in short steps. Yield None after each, and finally the machine."""
-
-    def become(self, prepared: Any) -> Iterator[None]:
-        """Adopt the state of a prepared machine. Return steps that free the old state."""
-
-    def digest(self) -> int:
-        """Return a digest of everything applied so far."""
-
-
-class Host(Protocol):
-    """The driver, as Raft sees it."""
-
-    def applied_entry(self, revision: int, applied: Any) -> None:
-        """Handle an applied entry, which brought the machine to `revision`."""
-
-    def installed(self) -> None:
-        """Handle the installation of the leader's snapshot, which skips entries."""
-
-    def leader_changed(self) -> None:
-        """Handle a change of leader, role or readiness."""
-
-    def wake(self) -> None:
-        """Schedule a call of `Raft.tick` before the loop sleeps."""
-
-    def has_waiters(self) -> bool:
-        """Return whether a client of this node waits for a change of the state."""
-
-
-@dataclass(frozen=True)
-class CoreSettings:
-    """Raft's tuning parameters and callbacks. Times are in seconds.
-
-    Attributes:
-        heartbeat: interval between heartbeats.
-        election_min: shortest election timeout. A follower campaigns after a random timeout without
-            contact from a leader.
-        election_max: longest election timeout. A leader steps down if no quorum responds for this
-            long.
-        stagger: delay between followers' campaigns after the leader's connection closes.
-        batch: bytes per append.
-        window: unacknowledged appends allowed per follower.
-        backlog: uncommitted entries at which proposals are rejected.
-        backlog_bytes: the same limit in bytes. Priority proposals may use twice as much.
-        deferral: how long appends to followers outside the quorum may wait (`raft.deferral`); 0
-            disables deferral.
-        trailing_entries: entries kept before the last snapshot, for lagging followers.
-        snapshot_bytes: log growth that triggers a snapshot, unless the last one is larger.
-        promote_within: entries by which a learner may lag when it is promoted.
-        transfer_timeout: how long a leadership transfer may pause writes.
-        forward_timeout: how long a follower waits for the response to a forwarded proposal.
-        advance: builds the command that only advances the clock, given the leader's term.
-        features: the feature levels of commands; None disables level checks.
-        merge: combines several commands proposed with `gather` into one.
-        slow: duration at which an operation is logged as slow; 0 disables this.
-        name: returns the request name of a payload, for log lines.
-        carried: called for each marked proposal that this leader appended and applied, with its
-            mark, seconds until appended, seconds until applied, and revision.
-    """
-
-    heartbeat: float = 0.05
-    election_min: float = 0.4
-    election_max: float = 0.7
-    stagger: float = 0.03
-    batch: int = 256 << 10
-    window: int = 16
-    backlog: int = 100_000
-    backlog_bytes: int = 64 << 20
-    deferral: float = 0.0
-    keep_behind: int = 10_000
-    snapshot_bytes: int = 8 << 20
-    promote_within: int = 1_000
-    transfer_patience: float = 1.0
-    forward_patience: float = 2.0
-    advance: Callable[[int], bytes] | None = None
-    features: Features | None = None
-    merge: Callable[[list[bytes]], bytes | None] | None = None
-    slow: float = 0.0
-    name: Callable[[bytes], str] | None = None
-    carried: Callable[[str, float, float, int], None] | None = None
 
 
 _LIBRARY_FIELDS: Final = {
@@ -220,6 +119,7 @@ class Core(SyncObj):
         machine: StateMachine,
         edges: Environment,
         host: Host,
+        hooks: Hooks,
         settings: CoreSettings,
     ) -> None:
         """Load the newest marked snapshot, and the journal's term, vote and log.
@@ -237,11 +137,16 @@ class Core(SyncObj):
         self.held: deque[tuple[int, PeerNode, msg.Message]] = deque()
         self.edges, self.host, self.net, self.snapshots = edges, host, transport, snapshots
         self.now = edges.monotonic
+        self.hooks = hooks
+        # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
+        self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
         self.needs = 0
+        """Journal position that must be synced before `send_durable` sends a message."""
         self.behind_snapshot = 0
         self.packed = (0, 0)
         """(index, revision) of the last snapshot."""
         self.deferred = False
+        """Whether this election deadline was already extended once, after a late wake-up."""
         self._peers: list[PeerNode] | None = None
         # The library's constructor reads all attributes before it sets this one.
         self.next_heartbeat_at = 0.0
@@ -256,7 +161,7 @@ class Core(SyncObj):
         )
         super().__init__(peer_node(me), [], conf, transport=transport)
         # Replace the library's empty in-memory log with the journal.
-        self.log, self._entries = journal, journal.entries
+        self.log, self.entries = journal, journal.entries
         self.term, self.voted_for = journal.getCurrentTerm(), journal.getVotedForNodeId()
         self.commit = journal.getRaftCommitIndex()
         self.noop_index = None
@@ -289,22 +194,22 @@ class Core(SyncObj):
 
     def last(self) -> LogEnd:
         """Return the term and index of the last entry."""
-        _, index, term = self._entries[-1]
+        _, index, term = self.entries[-1]
         return LogEnd(term, index)
 
     def last_index(self) -> int:
         """Return the index of the last entry."""
-        return self._entries[-1][1]
+        return self.entries[-1][1]
 
     def entry_at(self, index: int) -> Entry | None:
         """Return the entry at `index`, or None if it is outside the log."""
-        entries = self._entries
+        entries = self.entries
         at = index - entries[0][1]
         return entries[at] if 0 <= at < len(entries) else None
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if it is outside the log."""
-        entries = self._entries
+        entries = self.entries
         at = index - entries[0][1]
         return entries[at][2] if 0 <= at < len(entries) else None
 
@@ -355,6 +260,11 @@ class Core(SyncObj):
 
     # The configuration.
 
+    def is_in(self, configuration: Configuration) -> bool:
+        """Return whether `configuration` includes this incarnation."""
+        member = configuration.members.get(self.me)
+        return member is not None and member.incarnation == self.log.incarnation
+
     def is_voter(self) -> bool:
         """Return whether this incarnation is a voter in the current configuration."""
         member = self.history.current.members.get(self.me)
@@ -400,7 +310,7 @@ class Core(SyncObj):
             self.match_index.pop(node, None)
             self.heard.pop(node, None)
             self.net.drop_peer(node.id)
-            self.member_left(node)
+            self.hooks.member_left(node)
         for node, member in wanted.items():
             self.net.add_peer(node.id, PeerAddress.read(member.peer), member.incarnation)
             if node not in self.others:
@@ -410,9 +320,6 @@ class Core(SyncObj):
                 self.heard[node] = self.now()
             elif not self.same_folder(node):
                 self.match_index[node] = 0
-
-    def member_left(self, node: PeerNode) -> None:
-        """A node is no longer in the configuration."""
 
     # Services for the components.
 
@@ -425,6 +332,24 @@ class Core(SyncObj):
         text = reason.detail if isinstance(reason, NodeError) else str(reason)
         status = reason.exit_code if isinstance(reason, NodeError) else NodeError.exit_code
         self.edges.stop(f"{self.me} stops: {text}", status)
+
+    @contextmanager
+    def or_stop(self) -> Iterator[None]:
+        """Stop the process if the block raises: Raft's state may be half updated."""
+        try:
+            yield
+        except (NodeTooOld, UnknownFormat) as error:
+            self.stop_process(error)
+        except Exception:  # noqa: BLE001  # it ends the process, with the traceback
+            self.stop_process(traceback.format_exc())
+
+    def notify(self, done: Callable[[Any], None], result: Any) -> None:
+        """Run a caller's callback. Count and log its exceptions."""
+        try:
+            done(result)
+        except Exception:  # noqa: BLE001  # finding 12: a caller's fault is not the log's
+            self.counters["caller_errors"] += 1
+            _log.exception("a caller failed on its outcome")
 
     def rearm(self) -> None:
         """Set the election deadline to a random timeout from now."""
@@ -463,34 +388,34 @@ class Core(SyncObj):
 
     def _onTick(self, timeToWait: float = 0.0) -> None:
         """Replace the tick, which inlines commit and quorum rules (findings 10, 11, 13, 14)."""
-        self.tick()
+        self.hooks.tick()
 
     def _SyncObj__onMessageReceived(self, node: PeerNode, message: msg.Message) -> None:
         """Dispatch a typed, validated message with a term (findings 1-6, 14, 15, 17, 21)."""
-        self.receive(node, message)
+        self.hooks.receive(node, message)
 
     def _SyncObj__onNodeConnected(self, node: PeerNode) -> None:
         super()._SyncObj__onNodeConnected(node)
         self._peers = None
-        self.connected(node)
+        self.hooks.connected(node)
 
     def _SyncObj__onNodeDisconnected(self, node: PeerNode) -> None:
         """Report the loss: proposals forwarded over it have an unknown outcome (finding 16)."""
         super()._SyncObj__onNodeDisconnected(node)
         self._peers = None
-        self.disconnected(node)
+        self.hooks.disconnected(node)
 
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send windows of whole entries, never from before the match (findings 2, 5, 20, 21)."""
-        self.send_appends(beat=True)
+        self.hooks.send_appends(beat=True)
 
     def _SyncObj__onLeaderChanged(self) -> None:
         """Complete each request to the old leader exactly once (finding 16)."""
-        self.leader_lost()
+        self.hooks.leader_lost()
 
     def _SyncObj__applyLogEntries(self) -> bool:
         """Advance the applied index with every entry, even if a callback raises (finding 12)."""
-        self.apply_committed()
+        self.hooks.apply_committed()
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:
@@ -511,34 +436,6 @@ class Core(SyncObj):
     def setCodeVersion(self, newVersion: int, callback: Any = None) -> NoReturn:
         """Disable the library's code versions: commands carry their own (finding 23)."""
         self.stop_process("the library's code versions are not in use")
-
-    def tick(self) -> None:
-        """Do all that is due."""
-        raise AssertionError
-
-    def receive(self, node: PeerNode, message: msg.Message) -> None:
-        """A message came in."""
-        raise AssertionError
-
-    def connected(self, node: PeerNode) -> None:
-        """A member's connection was made."""
-        raise AssertionError
-
-    def disconnected(self, node: PeerNode) -> None:
-        """A member's connection was lost."""
-        raise AssertionError
-
-    def send_appends(self, *, beat: bool) -> None:
-        """Send the followers what they miss."""
-        raise AssertionError
-
-    def leader_lost(self) -> None:
-        """The leader is no longer the one that was known."""
-        raise AssertionError
-
-    def apply_committed(self) -> None:
-        """Hand committed entries to the machine."""
-        raise AssertionError
 
 
 for _ours, _private in _LIBRARY_FIELDS.items():

@@ -10,6 +10,10 @@ from collections.abc import Callable
 
 import msgspec
 
+from raftcoord.consensus import messages as msg
+from raftcoord.consensus.raft.core import LEADER, Core
+from raftcoord.consensus.transport.peers import PeerNode
+
 ReadDone = Callable[[int | None], None]
 """Called with the read index, or with None if no leader could confirm one."""
 
@@ -107,3 +111,68 @@ class AskedReads:
         dropped = [done for reads in self._asked.values() for done in reads] + self._fresh
         self._asked, self._fresh = {}, []
         return dropped
+
+
+class Reads:
+    """Read barriers on leader and followers: obtain a read index, then wait until it is applied.
+
+    Args:
+        rounds: the leader's read rounds, which `Replication` drives.
+        push_commit: `Replication.push_commit`.
+    """
+
+    def __init__(
+        self, core: Core, rounds: ReadRounds, push_commit: Callable[[PeerNode, int], None]
+    ) -> None:
+        self._core = core
+        self.rounds = rounds
+        self._push_commit = push_commit
+        self.asked_reads = AskedReads(core.run_id)
+        self._read_waits: list[tuple[int, ReadDone]] = []
+
+    def read(self, done: ReadDone) -> None:
+        """Call `done` with the read index once it is applied, or with None if there is none."""
+        if self._core.role == LEADER:
+            self.rounds.add(self._when_applied(done))
+        elif self._core.leader is None:
+            done(None)
+        else:
+            self.asked_reads.add(self._when_applied(done))
+
+    def _when_applied(self, done: ReadDone) -> ReadDone:
+        def reached(index: int | None) -> None:
+            if index is None or index <= self._core.applied:
+                self._core.notify(done, index)
+            else:
+                self._read_waits.append((index, done))
+
+        return reached
+
+    def on_read_request(self, node: PeerNode, m: msg.ReadRequest) -> None:
+        """Respond with a read index. One request may stand for many reads."""
+        core = self._core
+
+        def done(index: int | None) -> None:
+            core.send(node, msg.ReadAnswer(term=core.term, id=m.id, index=index))
+            if index is not None:
+                self._push_commit(node, index)
+            core.host.wake()
+
+        if core.role == LEADER:
+            self.rounds.add(done)
+        else:
+            done(None)
+
+    def on_read_answer(self, node: PeerNode, m: msg.ReadAnswer) -> None:
+        """Pass the leader's read index to the reads that are waiting for it."""
+        for done in self.asked_reads.answered(m.id):
+            done(m.index)
+
+    def serve_read_waits(self) -> None:
+        """Complete the reads that were waiting for an index that is now applied."""
+        core = self._core
+        if self._read_waits:
+            ready = [wait for wait in self._read_waits if wait[0] <= core.applied]
+            self._read_waits = [wait for wait in self._read_waits if wait[0] > core.applied]
+            for index, done in ready:
+                core.notify(done, index)

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from itertools import takewhile
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.raft.core import LEADER, REGULAR
+from raftcoord.consensus.raft.core import LEADER, REGULAR, Core
 from raftcoord.consensus.raft.deferral import DeferredAppends
-from raftcoord.consensus.raft.elections import Electing
+from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.reads import ReadRounds
 from raftcoord.consensus.rules import replication
 from raftcoord.consensus.rules.digests import Digests
@@ -22,13 +22,14 @@ from raftcoord.consensus.transport.peers import PeerNode, peer_node
 _log = logging.getLogger("raftcoord.consensus")
 
 
-class Replicating(Electing):
+class Replication:
     """Appends, acknowledgements and commits, on both leader and follower."""
 
-    ready_term: int = -1
-    """Last term in which this node caught up with the leader's commit index."""
-
-    def __init__(self, *args: object, **options: object) -> None:
+    def __init__(self, core: Core, elections: Elections) -> None:
+        self._core = core
+        self._elections = elections
+        self.ready_term = -1
+        """Last term in which this node caught up with the leader's commit index."""
         self.reads = ReadRounds()
         self.digests = Digests()
         self.owed: dict[str, int] = {}
@@ -44,55 +45,57 @@ class Replicating(Electing):
         self._round = 0
         self._recount = True
         self.deferred_appends = DeferredAppends(0.0)
-        super().__init__(*args, **options)
 
     def become_leader(self) -> None:
         """Reset the followers' progress and enter the leader role (§5.3)."""
-        for node in self.others:
-            self._note_position(node, self.match_index[node])
+        core = self._core
+        for node in core.others:
+            self._note_position(node, core.match_index[node])
         _, index, leader = self._matched
         if leader:
             self._note_position(peer_node(leader), index)
         self.owed, self.peer_full, self._in_flight = {}, {}, {}
         self._echoed, self._told, self._probing, self._kept = {}, {}, set(), {}
         self._recount = True
-        self.deferred_appends = DeferredAppends(self.settings.deferral)
-        self.lead_from_here()
-        self.host.leader_changed()
+        self.deferred_appends = DeferredAppends(core.settings.deferral)
+        core.lead_from_here()
+        core.host.leader_changed()
 
     def synced(self) -> None:
         """Handle a completed journal sync: recount copies or votes, and send held messages."""
+        core = self._core
         # The leader's copy alone commits nothing, unless the leader is the only voter.
-        if self.role == LEADER:
-            acknowledged = max(self.match_index.values(), default=0) > self.commit
-            self._recount = self._recount or acknowledged or len(self.voters) == 1
+        if core.role == LEADER:
+            acknowledged = max(core.match_index.values(), default=0) > core.commit
+            self._recount = self._recount or acknowledged or len(core.voters) == 1
         else:
-            self.count_votes()
-        self.release()
+            self._elections.count_votes()
+        core.release()
 
     # Leader.
 
     def count_copies(self) -> None:
         """Commit the entries that a majority of voters has synced (§5.3, §5.4.2)."""
+        core = self._core
         if not self._recount:
             return
         self._recount = False
-        if self.commit == self.last_index():
+        if core.commit == core.last_index():
             return
-        durable = {node.id: index for node, index in self.match_index.items()}
-        if self.is_voter():
-            durable[self.me] = self.log.synced_index
+        durable = {node.id: index for node, index in core.match_index.items()}
+        if core.is_voter():
+            durable[core.me] = core.log.synced_index
         commit = replication.committed_index(
             match=durable,
-            voters=self.voters,
-            commit=self.commit,
-            term=self.term,
-            term_at=self.term_at,
+            voters=core.voters,
+            commit=core.commit,
+            term=core.term,
+            term_at=core.term_at,
         )
-        if commit == self.commit:
+        if commit == core.commit:
             return
-        self.set_commit(commit)
-        self.deferred_appends.committed(commit, self.match_index, self.next_index, self.now())
+        core.set_commit(commit)
+        self.deferred_appends.committed(commit, core.match_index, core.next_index, core.now())
         # Followers with a waiting client need not wait for the next heartbeat (finding 24).
         for member, index in list(self.owed.items()):
             if index <= commit:
@@ -101,25 +104,28 @@ class Replicating(Electing):
 
     def has_room(self) -> bool:
         """Return whether this node and a majority of voters have disk space."""
+        core = self._core
         if True not in self.peer_full.values():
-            return not self.log.full
+            return not core.log.full
         full = {member for member, is_full in self.peer_full.items() if is_full}
-        return not self.log.full and is_quorum(self.voters - full, self.voters)
+        return not core.log.full and is_quorum(core.voters - full, core.voters)
 
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
-        if self._told.get(node.id, 0) < index and node in self.linked and node in self.next_index:
-            self._told[node.id] = self.commit
-            self.send(node, msg.Committed(term=self.term, commit=self.commit))
+        core = self._core
+        if self._told.get(node.id, 0) < index and node in core.linked and node in core.next_index:
+            self._told[node.id] = core.commit
+            core.send(node, msg.Committed(term=core.term, commit=core.commit))
 
     def hears_quorum(self) -> bool:
         """Return whether a majority has responded within `election_max` (finding 18)."""
-        return is_quorum([*self.answering(), self.me], self.voters)
+        return is_quorum([*self.answering(), self._core.me], self._core.voters)
 
     def answering(self) -> list[str]:
         """Return the peers that have responded to this leader within `election_max`."""
-        since = self.now() - self.settings.election_max
-        return [node.id for node, at in self.heard.items() if at > since]
+        core = self._core
+        since = core.now() - core.settings.election_max
+        return [node.id for node, at in core.heard.items() if at > since]
 
     def send_appends(self, *, beat: bool) -> None:
         """Send each follower its missing entries, as far as its window allows.
@@ -130,126 +136,125 @@ class Replicating(Electing):
         Args:
             beat: whether a heartbeat is due.
         """
-        reads = self.reads.fresh and self.noop_index is not None and self.commit >= self.noop_index
+        core = self._core
+        reads = self.reads.fresh and core.noop_index is not None and core.commit >= core.noop_index
         everybody = beat or reads
         if everybody:
             self._round += 1
         if reads:
-            self.reads.begin(self._round, self.commit)
+            self.reads.begin(self._round, core.commit)
             self._serve_reads()
-        last = self.last_index()
+        last = core.last_index()
         deferred = self.deferred_appends
-        if deferred.followers and self.now() >= deferred.until:
-            deferred.end_period(self.next_index)
+        if deferred.followers and core.now() >= deferred.until:
+            deferred.end_period(core.next_index)
         if not everybody and not self.has_unsent(last):
             return
         told = 0
-        for node in self.peers():
+        for node in core.peers():
             if everybody or node not in deferred.followers:
                 told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
-        if beat or told == len(self.peers()):
-            self.next_heartbeat_at = self.now() + self.settings.heartbeat
+        if beat or told == len(core.peers()):
+            core.next_heartbeat_at = core.now() + core.settings.heartbeat
 
     def has_unsent(self, last: int) -> bool:
         """Return whether a follower that is not deferred was not sent all entries up to `last`."""
         deferred = self.deferred_appends.followers
-        for node, following in self.next_index.items():
+        for node, following in self._core.next_index.items():
             if following <= last and node not in deferred:
                 return True
         return False
 
     def _send_what_is_due(self, node: PeerNode, last: int, *, beat: bool, everybody: bool) -> bool:
         """Return whether an append was sent. With `everybody`, send even without new entries."""
-        following = self.next_index[node]
-        if following <= self._entries[0][1]:
+        core = self._core
+        following = core.next_index[node]
+        if following <= core.entries[0][1]:
             if everybody:
-                self.send(
+                core.send(
                     node,
-                    msg.Heartbeat(term=self.term, round=self._round, time=self.leader_time()),
+                    msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
                 )
-            self.send_snapshot(node)
+            core.hooks.send_snapshot(node)
             return False
         full = self.peer_full.get(node.id, False)
         if following <= last and (beat or not full):
             # A follower with a full disk is retried once per heartbeat. After a rejection, a
             # follower gets one append at a time until the logs match.
             careful = full or node.id in self._probing
-            self._send_entries(node, last, 1 if careful else self.settings.window)
-        if self.next_index[node] > following:
+            self._send_entries(node, last, 1 if careful else core.settings.window)
+        if core.next_index[node] > following:
             return True
         if everybody:
             self._send_append(node, [])
         return everybody
 
     def _send_entries(self, node: PeerNode, last: int, window: int) -> None:
-        first = self._entries[0][1]
+        core = self._core
+        first = core.entries[0][1]
         while (
-            self.next_index[node] <= last
+            core.next_index[node] <= last
             and self._in_flight.get(node.id, 0) < window
-            and self.net.takes_more(node)
+            and core.net.takes_more(node)
         ):
-            start = self.next_index[node] - first
+            start = core.next_index[node] - first
             batch: list[tuple[int, bytes]] = []
             size = 0
-            for command, _, term in self._entries[start : start + 2048]:
+            for command, _, term in core.entries[start : start + 2048]:
                 size += len(command) + 16
-                if batch and size > self.settings.batch:
+                if batch and size > core.settings.batch:
                     break
                 batch.append((term, command))
             self._send_append(node, batch)
-            self.next_index[node] += len(batch)
+            core.next_index[node] += len(batch)
             self._in_flight[node.id] = self._in_flight.get(node.id, 0) + 1
 
     def _send_append(self, node: PeerNode, entries: list[tuple[int, bytes]]) -> None:
-        previous = self.entry_at(self.next_index[node] - 1)
+        core = self._core
+        previous = core.entry_at(core.next_index[node] - 1)
         if previous is None:
-            self.send(
-                node, msg.Heartbeat(term=self.term, round=self._round, time=self.leader_time())
+            core.send(
+                node,
+                msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
             )
             return
-        self._told[node.id] = self.commit
+        self._told[node.id] = core.commit
         append = msg.Append(
-            term=self.term,
+            term=core.term,
             round=self._round,
-            time=self.leader_time(),
-            commit=self.commit,
+            time=core.hooks.leader_time(),
+            commit=core.commit,
             prev_index=previous[1],
             prev_term=previous[2],
             entries=entries,
         )
-        self.send(node, append)
-
-    def leader_time(self) -> int:
-        """Cluster time in ms by this leader's clock; 0 before that has started."""
-        raise AssertionError
-
-    def send_snapshot(self, node: PeerNode) -> None:
-        """The follower misses what is no longer in the log."""
-        raise AssertionError
+        core.send(node, append)
 
     def restart_peer(self, node: PeerNode) -> None:
         """Treat the appends in flight as lost and resume after the follower's match index."""
+        core = self._core
         self._in_flight[node.id] = 0
         self.deferred_appends.exempt(node)
         self._probing.discard(node.id)
         self.digests.forget(node.id)
         self._told.pop(node.id, None)
-        if node not in self.next_index:
+        if node not in core.next_index:
             return
-        match = self.match_index[node]
-        if match and not self.same_folder(node):
+        match = core.match_index[node]
+        if match and not core.same_folder(node):
             self._kept[node.id] = self._folder_of(node), match
             self._note_position(node, match)
-            self.match_index[node] = match = 0
-        self.next_index[node] = match + 1 if match else self.last_index() + 1
+            core.match_index[node] = match = 0
+        core.next_index[node] = match + 1 if match else core.last_index() + 1
 
     def on_append_answer(self, node: PeerNode, m: msg.AppendAnswer) -> None:
         """Update a follower's progress, checking term and incarnation (findings 1, 2, 5, 6)."""
-        if m.term != self.term or self.role != LEADER or node not in self.next_index:
+        core = self._core
+        if m.term != core.term or core.role != LEADER or node not in core.next_index:
             return
-        known = self.same_folder(node)
+        known = core.same_folder(node)
         if known:
-            self.heard[node] = self.now()
+            core.heard[node] = core.now()
         self.peer_full[node.id] = m.full
         self._echoed[node.id] = max(m.round, self._echoed.get(node.id, 0))
         self._serve_reads()
@@ -273,15 +278,15 @@ class Replicating(Electing):
         match, following = replication.next_after_answer(
             ok=m.ok,
             index=m.index,
-            match=self.match_index[node],
-            next_index=self.next_index[node],
-            last=self.last_index(),
+            match=core.match_index[node],
+            next_index=core.next_index[node],
+            last=core.last_index(),
         )
-        self.next_index[node] = following
+        core.next_index[node] = following
         if not m.counts or not known:
             match = 0
-        self._recount = self._recount or match > self.match_index[node]
-        self.match_index[node] = match
+        self._recount = self._recount or match > core.match_index[node]
+        core.match_index[node] = match
 
     def _note_position(self, node: PeerNode, index: int) -> None:
         """Remember the highest position that the member's current incarnation has reached."""
@@ -294,15 +299,15 @@ class Replicating(Electing):
 
         For display only: a silent member may have lost that entry since.
         """
-        if match := self.match_index.get(node, 0):
+        if match := self._core.match_index.get(node, 0):
             return match
         folder, index = self._seen.get(node.id, (0, 0))
         if not index or folder != self._folder_of(node):
             return None
-        return min(index, self.last_index())
+        return min(index, self._core.last_index())
 
     def _folder_of(self, node: PeerNode) -> int:
-        member = self.history.current.members.get(node.id)
+        member = self._core.history.current.members.get(node.id)
         return 0 if member is None else member.incarnation
 
     def _look_back(self, node: PeerNode, missing: int) -> None:
@@ -323,24 +328,26 @@ class Replicating(Electing):
             )
 
     def _serve_reads(self) -> None:
+        core = self._core
         if not self.reads.waiting:
             return
 
         def quorum(ids: list[str]) -> bool:
-            return is_quorum(ids, self.voters)
+            return is_quorum(ids, core.voters)
 
-        echoed = {name: n for name, n in self._echoed.items() if self.votes_as(peer_node(name))}
-        for done, index in self.reads.serve(echoed, quorum, self.me):
+        echoed = {name: n for name, n in self._echoed.items() if core.votes_as(peer_node(name))}
+        for done, index in self.reads.serve(echoed, quorum, core.me):
             done(index)
 
     def _compare_digests(self, member: str, index: int, digest: int) -> None:
+        core = self._core
         if not self.digests.report(member, index, digest):
             return
-        for differs, at in list(self.digests.diverged(self.voters)):
-            if differs == self.me:
-                self.stop_process(f"its state differs from the majority's at entry {at}")
+        for differs, at in list(self.digests.diverged(core.voters)):
+            if differs == core.me:
+                core.stop_process(f"its state differs from the majority's at entry {at}")
             _log.critical("state of %s differs from the majority's at entry %d", differs, at)
-            self.send(peer_node(differs), msg.Diverged(term=self.term, index=at))
+            core.send(peer_node(differs), msg.Diverged(term=core.term, index=at))
             self.digests.forget(differs)
 
     # Follower.
@@ -356,25 +363,26 @@ class Replicating(Electing):
         carried: bool = False,
     ) -> None:
         """Send an `AppendAnswer` for round `number` once the log is durable."""
-        self.send_durable(
+        core = self._core
+        core.send_durable(
             node,
             msg.AppendAnswer(
-                term=self.term,
+                term=core.term,
                 round=number,
                 ok=ok,
                 index=index,
-                counts=not self.log.tail_cut,
-                full=self.log.full,
+                counts=not core.log.tail_cut,
+                full=core.log.full,
                 digest=self.digests.last,
                 matched=matched,
                 carried=carried,
-                idle=self.settings.deferral > 0 and not self.host.has_waiters(),
+                idle=core.settings.deferral > 0 and not core.host.has_waiters(),
             ),
         )
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match (finding 4)."""
-        if self.heed_leader(node, m.term):
+        if self._elections.heed_leader(node, m.term):
             self.heard_time = (m.term, m.time)
             self.answer(node, m.round, ok=True, index=0, matched=False)
         else:
@@ -382,30 +390,31 @@ class Replicating(Electing):
 
     def on_append(self, node: PeerNode, m: msg.Append) -> None:
         """Append entries. Truncate only on conflict, commit only matches (findings 1-4, 21)."""
-        if not self.heed_leader(node, m.term):
+        core = self._core
+        if not self._elections.heed_leader(node, m.term):
             self.answer(node, 0, ok=False, index=0, matched=False)
             return
         self.heard_time = (m.term, m.time)
         room = self._room_for(m)
         if room == 0 and m.entries:
-            if self.log.full:
+            if core.log.full:
                 # Acknowledge nothing more, but report the end of the log.
-                self.answer(node, m.round, ok=False, index=self.last_index() + 1)
+                self.answer(node, m.round, ok=False, index=core.last_index() + 1)
             else:
                 # The next file is being allocated. A later heartbeat brings the entries again.
                 self.answer(node, m.round, ok=True, index=0, matched=False)
             return
-        if m.prev_index <= self.commit:
-            mine = self.term_at(m.prev_index)
+        if m.prev_index <= core.commit:
+            mine = core.term_at(m.prev_index)
             if mine not in (None, m.prev_term):
                 theirs = f"{node.id} has {m.prev_term}"
-                self.broken(f"entry {m.prev_index} is committed in term {mine} and {theirs}")
+                core.broken(f"entry {m.prev_index} is committed in term {mine} and {theirs}")
         first = m.prev_index + 1
         plan = replication.plan_append(
-            first=self._entries[0][1],
-            last=self.last_index(),
-            term_at=self.term_at,
-            commit=self.commit,
+            first=core.entries[0][1],
+            last=core.last_index(),
+            term_at=core.term_at,
+            commit=core.commit,
             prev_index=m.prev_index,
             prev_term=m.prev_term,
             entries=[
@@ -413,10 +422,10 @@ class Replicating(Electing):
             ],
         )
         if plan.cut is not None:
-            self.cut_entries(plan.cut)
-            self.entries_cut(plan.cut)
+            core.cut_entries(plan.cut)
+            core.hooks.entries_cut(plan.cut)
         for command, index, term in plan.add:
-            self.add_entry(command, index, term)
+            core.add_entry(command, index, term)
         if plan.ok:
             if self._matched[0] != m.term or plan.index > self._matched[1]:
                 self._matched = (m.term, plan.index, node.id)
@@ -433,36 +442,34 @@ class Replicating(Electing):
         earlier terms, and the no-op that a new leader needs to serve any request.
         """
         entries: Iterable[tuple[int, bytes]] = m.entries
-        if self.log.full:
+        if self._core.log.full:
             entries = takewhile(lambda it: it[0] < m.term or it[1][:1] != REGULAR, entries)
-        return self.log.fitting([len(command) for _, command in entries])
+        return self._core.log.fitting([len(command) for _, command in entries])
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
         """Advance the commit index as far as the logs are known to match (finding 4)."""
-        if self.heed_leader(node, m.term) and self._matched[0] == m.term:
+        if self._elections.heed_leader(node, m.term) and self._matched[0] == m.term:
             self._learn_commit(min(m.commit, self._matched[1]))
 
-    def entries_cut(self, index: int) -> None:
-        """Callers may wait for entries that were deleted."""
-        raise AssertionError
-
     def _learn_commit(self, commit: int) -> None:
-        if commit > self.commit:
-            self.set_commit(commit)
+        if commit > self._core.commit:
+            self._core.set_commit(commit)
 
     def _holds_commit(self, m: msg.Append) -> None:
-        if self.term_at(m.commit) != m.term:
+        core = self._core
+        if core.term_at(m.commit) != m.term:
             return
         # The leader has committed in its own term, so its commit index covers every write ever
         # acknowledged, including any that this log lost through damage.
-        if self.log.tail_cut:
-            self.log.heal()
-            self.needs = self.log.position
+        if core.log.tail_cut:
+            core.log.heal()
+            core.needs = core.log.position
         if self.ready_term != m.term:
             self.ready_term = m.term
-            self.host.leader_changed()
+            core.host.leader_changed()
 
     def on_diverged(self, node: PeerNode, m: msg.Diverged) -> None:
         """Stop: the state differs from the majority's, so any response could be wrong."""
-        if m.term == self.term and node == self.leader:
-            self.stop_process(f"its state differs from the majority's at entry {m.index}")
+        core = self._core
+        if m.term == core.term and node == core.leader:
+            core.stop_process(f"its state differs from the majority's at entry {m.index}")

@@ -1,0 +1,139 @@
+"""Status reports of a member and its peers."""
+
+from dataclasses import dataclass, field, replace
+from typing import Literal
+
+from raftcoord.consensus.raft.core import CANDIDATE, LEADER, Core
+from raftcoord.consensus.raft.raft import Raft
+from raftcoord.consensus.rules.membership import Member
+from raftcoord.consensus.settings import MemberAddress
+from raftcoord.consensus.timing import Timing
+from raftcoord.consensus.transport.peers import peer_node
+
+Role = Literal["leader", "follower", "candidate", "learner"]
+
+
+@dataclass(frozen=True)
+class PeerStatus:
+    """A member as this node sees it. In general only the leader knows match, lag, full and answers.
+
+    Attributes:
+        match: last index that the member is known to have had; None if unknown.
+        lag: entries between `match` and the end of the leader's log; None if unknown.
+        level: highest feature level that it supports; None if it is not connected.
+        full: whether its disk is full.
+        answers: whether it responded within `election_max`. A node without a leader reports this
+            too, over three such timeouts.
+    """
+
+    connected: bool
+    voter: bool
+    peer: str
+    http: str
+    match: int | None = None
+    lag: int | None = None
+    level: int | None = None
+    full: bool | None = None
+    answers: bool | None = None
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """A node's view of itself and the cluster.
+
+    Attributes:
+        revision: number of commands applied.
+        ready: whether it knows the leader and has caught up with its commit index.
+        level: the log's feature level.
+        known: highest feature level that this node supports.
+        timings: durations of journal syncs ("sync") and of applying in one turn ("apply").
+        own: this node as a member; None if it is not in its own current configuration.
+        configured: addresses in the configuration file that have differed from the log's for a
+            while.
+    """
+
+    id: str
+    cluster: str
+    role: Role
+    leader: str | None
+    leader_http: str | None
+    term: int
+    revision: int
+    commit: int
+    last: int
+    ready: bool
+    full: bool
+    time: int
+    level: int
+    known: int
+    peers: dict[str, PeerStatus]
+    counters: dict[str, int]
+    timings: dict[str, Timing] = field(default_factory=dict)
+    own: PeerStatus | None = None
+    configured: dict[str, MemberAddress] = field(default_factory=dict)
+
+
+def node_status(
+    raft: Raft, cluster: str, syncs: Timing, configured: dict[str, MemberAddress]
+) -> NodeStatus:
+    """Return this node's view of itself and the cluster."""
+    core = raft.core
+    members = core.history.current.members
+    leader = core.leader.id if core.leader is not None else None
+    last = core.last_index()
+    peers = {name: _peer_status(raft, name, members[name]) for name in members}
+    own = peers.pop(core.me, None)
+    return NodeStatus(
+        id=core.me,
+        cluster=cluster,
+        role=role_of(core),
+        leader=leader,
+        leader_http=members[leader].http if leader in members else None,
+        term=core.term,
+        revision=core.machine.revision,
+        commit=core.commit,
+        last=last,
+        ready=raft.proposals.is_ready(),
+        full=core.log.full,
+        time=raft.proposals.cluster_time(),
+        level=core.machine.level,
+        known=core.settings.supported_level,
+        peers=peers,
+        counters={**core.counters, **raft.proposals.backlog(), **core.net.counters},
+        timings={"sync": syncs, "apply": raft.applying},
+        own=own if core.is_in(core.history.current) else None,
+        configured=configured,
+    )
+
+
+def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
+    core = raft.core
+    last = core.last_index()
+    status = PeerStatus(True, member.voter, member.peer, member.http)
+    if name == core.me:
+        lag = 0 if core.role == LEADER else None
+        return replace(
+            status, lag=lag, level=core.settings.supported_level, full=core.log.full, answers=True
+        )
+    link = core.net.connection(name)
+    level = None if link is None else link.level
+    status = replace(status, connected=name in core.net.connected, level=level)
+    if core.role != LEADER:
+        speaking = raft.elections.speaking()
+        return status if speaking is None else replace(status, answers=name in speaking)
+    match = raft.replication.position(peer_node(name))
+    lag = None if match is None else last - match
+    full, answers = (
+        raft.replication.peer_full.get(name, False),
+        name in raft.replication.answering(),
+    )
+    return replace(status, match=match, lag=lag, full=full, answers=answers)
+
+
+def role_of(core: Core) -> Role:
+    """Return the name of this node's role."""
+    if core.role == LEADER:
+        return "leader"
+    if not core.is_voter():
+        return "learner"
+    return "candidate" if core.role == CANDIDATE else "follower"
