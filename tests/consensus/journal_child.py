@@ -1,6 +1,6 @@
-"""A process that writes to a journal without end and says what is durable, to be killed.
+"""Child process that writes to a journal until it is killed.
 
-Each line on stdout: synced index, term, snapshot index. What it says was synced before.
+After each sync it prints one line: synced index, term, snapshot index.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""A journal on a simulated disk, beside a plain model of what it must remember.
+"""A journal on a simulated disk, checked against a simple model.
 
-Records are durable in the order they were appended, so after any crash the journal must stand
-where the model stood after some step: not before the last one whose sync was reported, and not
-after the last one that was taken.
+Records become durable in append order. So after any crash, the journal must equal the model at some
+step between the last reported sync and the last step executed.
 """
 
 from collections import deque
@@ -21,11 +20,11 @@ Step = tuple[Any, ...]
 
 
 class Stopped(Exception):
-    """The node ended its process."""
+    """Error raised in place of a process exit."""
 
 
 class DirectEdges:
-    """Edges whose jobs run at once, or, with `hold`, when the test lets them."""
+    """Environment that runs jobs immediately, or with `hold`, when the test releases them."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
@@ -47,7 +46,7 @@ class DirectEdges:
             self.let_go()
 
     def let_go(self) -> None:
-        """Run what was held."""
+        """Run the held jobs."""
         while self.held:
             job, done = self.held.popleft()
             try:
@@ -76,7 +75,7 @@ class NothingKept(Random):
 
 @dataclass
 class Model:
-    """What a journal must remember, as plainly as can be."""
+    """Reference model of a journal's state."""
 
     entries: list[Entry] = field(default_factory=lambda: [(b"\x01", 0, 0)])
     term: int = 0
@@ -104,7 +103,7 @@ class Model:
         self.commit = max(self.commit, index)
 
     def repaired(self) -> "Model":
-        """What an open makes of a snapshot that was marked before the log made way for it."""
+        """Return the state after `open` has completed an interrupted snapshot install."""
         copy = self.copy()
         marker = self.snapshot
         if marker is not None and all(e[1:] != (marker.index, marker.term) for e in self.entries):
@@ -114,7 +113,7 @@ class Model:
         return copy
 
     def matches(self, journal: Journal, floor: int) -> bool:
-        """Whether the journal says the same about all that was not forgotten."""
+        """Return whether the journal equals the model from index `floor` on."""
         floor = max(floor, self.entries[0][1])
         found = [e for e in journal[:] if e[1] >= floor]
         wanted = [e for e in self.entries if e[1] >= floor]
@@ -129,13 +128,13 @@ class Model:
 
 
 def outline(entries: Iterable[Entry], *rest: object) -> str:
-    """Short enough to read in a failure."""
+    """Summarize a state for a failure message."""
     log = " ".join(f"{index}:{term}({len(command)})" for command, index, term in entries)
     return f"[{log}] {rest}"
 
 
 class World:
-    """Runs steps on a journal and on the model, crashes, opens, compares."""
+    """Harness that runs steps on both journal and model, crashes, reopens and compares."""
 
     def __init__(self, segment_bytes: int = 2048) -> None:
         self.disk = SimDisk()
@@ -150,7 +149,6 @@ class World:
         self.journal: Any = None
 
     def create(self) -> None:
-        """A new journal."""
         self.journal = Journal.create(
             self.edges,
             FOLDER,
@@ -164,7 +162,6 @@ class World:
         self.boots = self.journal.boot
 
     def open(self) -> Journal:
-        """Read it."""
         self.journal = Journal.open(
             self.edges, FOLDER, cluster=CLUSTER, node=NODE, segment_bytes=self.segment_bytes
         )
@@ -173,14 +170,14 @@ class World:
         return self.journal
 
     def run(self, steps: Iterable[Step]) -> None:
-        """Each step: a name of a method of this class, and its arguments."""
+        """Run steps of the form (method name, *arguments)."""
         for name, *arguments in steps:
             getattr(self, name)(*arguments)
 
     def _did(self) -> None:
-        """A step was taken on the model and is now taken on the journal."""
+        """Record a step of the model, just before it runs on the journal."""
         self.history.append(self.model.copy())
-        # A commit record is durable only with a record behind it.
+        # A commit record becomes durable only with the next record.
         self.positions.append(self.journal.position + 1)
 
     def add(self, count: int, size: int = 20) -> None:
@@ -192,14 +189,14 @@ class World:
             self.journal.add(*entry)
 
     def cut(self, count: int) -> None:
-        """The last entries, as far as they are not committed and one stays."""
+        """Truncate up to `count` uncommitted entries."""
         keep = max(self.model.last - count, self.model.commit)
         del self.model.entries[keep - self.model.entries[0][1] + 1 :]
         self._did()
         self.journal.deleteEntriesFrom(keep - self.journal[0][1] + 1)
 
     def commit(self, behind: int = 0) -> None:
-        """Up to that many before the end."""
+        """Commit all but the last `behind` entries."""
         index = self.model.last - behind
         if index > self.model.commit:
             self.model.commit = index
@@ -218,12 +215,12 @@ class World:
         self.journal.mark_snapshot(marker)
 
     def mark(self) -> None:
-        """An own snapshot of what is committed."""
+        """Mark a local snapshot at the commit index."""
         if self.model.commit >= self.model.entries[0][1]:
             self._mark(*self.model.at(self.model.commit)[1:])
 
     def forget(self, behind: int = 0) -> None:
-        """Everything more than `behind` entries before the last durable snapshot."""
+        """Compact the log, keeping `behind` entries before the last durable snapshot."""
         marker = self.history[self.durable].snapshot
         if marker is None or marker.index - behind <= self.model.entries[0][1]:
             return
@@ -233,7 +230,7 @@ class World:
         self.journal.forget(index)
 
     def install(self, ahead: int) -> None:
-        """A leader's snapshot that ends that far behind the commit index, perhaps in the log."""
+        """Install a leader's snapshot that ends `ahead` entries after the commit index."""
         index = self.model.commit + ahead
         held = index <= self.model.last
         term = self.model.at(index)[2] if held else self.model.term
@@ -243,7 +240,7 @@ class World:
         self.journal.reset(index, term, held)
 
     def sync(self) -> None:
-        """Everything so far."""
+        """Write and sync the buffered records."""
         job = self.journal.take()
         if job is None:
             return
@@ -257,38 +254,38 @@ class World:
             assert not self.journal.dirty
             assert self.journal.synced == self.journal.position
             return
-        # Some of it waits for a file: durable is what stood before those records.
+        # Some records are waiting for a file; only the steps before them are durable.
         assert self.edges.hold or self.disk.capacity is not None
         while self.durable < upto and self.positions[self.durable + 1] <= self.journal.synced:
             self.durable += 1
 
     def hold(self) -> None:
-        """The bulk lane does nothing from here on."""
+        """Pause the bulk lane."""
         self.edges.hold = True
 
     def go(self) -> None:
-        """The bulk lane works again."""
+        """Resume the bulk lane."""
         self.edges.hold = False
         self.edges.let_go()
 
     def fill(self) -> None:
-        """The disk is full."""
+        """Fill the disk."""
         self.disk.capacity = self.disk.used()
 
     def empty(self) -> None:
-        """There is room again; the driver's timer notices."""
+        """Free the disk and retry the allocation, as the driver's timer does."""
         self.disk.capacity = None
         self.journal.retry_space()
 
     def crash(self, rng: Random | None = None) -> None:
-        """A kill, or, with `rng`, a power cut."""
+        """Simulate a kill, or with `rng`, a power cut."""
         self.edges.held.clear()
         self.edges.hold = False
         self.disk.capacity = None
         self.disk.crash(rng, power=rng is not None)
 
     def check(self) -> None:
-        """The opened journal stands where the model stood, somewhere it may."""
+        """Assert that the reopened journal equals the model at a permitted step."""
         allowed = range(len(self.history) - 1, self.durable - 1, -1)
         for step in allowed:
             stood = self.history[step].repaired()
@@ -310,7 +307,7 @@ class World:
 
 
 def killed(run: Callable[[], None]) -> bool:
-    """Whether the process was killed while it ran this."""
+    """Call `run` and return whether the simulated process was killed."""
     try:
         run()
     except Killed:

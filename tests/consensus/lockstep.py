@@ -1,11 +1,10 @@
-"""A cluster of real cores whose every message and every sync the test delivers by hand.
+"""A cluster of real `Raft` instances in which the test controls time, messages and syncs.
 
-Nothing moves unless the test says so: `tick` gives members a turn, `deliver` hands over messages
-of one link in order, and syncs of the journal are done at once unless the member's disk is held.
-Time is a number. The disks are simulated; the journals on them are the product's.
+`tick` gives members a turn, and `deliver` delivers the messages of one link in order. Syncs finish
+immediately unless the member's lane is held. Real journals run on simulated disks.
 
-A connection that is `cut` is silent and nobody is told, as when a machine or a cable dies; one
-that is closed (`close`, `kill`) is told to both sides, as when a process dies.
+`cut` silences a connection without notice, like a failed machine or cable. `close` and `kill`
+notify both sides, like a crashed process.
 """
 
 from collections import defaultdict, deque
@@ -42,12 +41,12 @@ class NothingKept(Random):
 
 
 def acknowledged(outcomes: list[Outcome]) -> list[str]:
-    """What callers were told to be applied."""
+    """Return the payloads of the applied proposals."""
     return [outcome.reply.decode() for outcome in outcomes if outcome.kind == "applied"]
 
 
 def kinds(outcomes: list[Outcome]) -> list[str]:
-    """In one word each, how they ended."""
+    """Return the kind of each outcome."""
     return [outcome.kind for outcome in outcomes]
 
 
@@ -77,12 +76,12 @@ class Running:
         self._job_out = False
 
     def turn(self) -> None:
-        """What the driver does once per turn of its loop."""
+        """Run one turn, as the driver does."""
         self.raft.tick()
         self.sync()
 
     def sync(self) -> None:
-        """Start a sync where one is due and none is out."""
+        """Start a sync if one is needed and none is running."""
         if self._job_out or not self.journal.dirty:
             return
         job = self.journal.take()
@@ -98,12 +97,12 @@ class Running:
 
 
 class World:
-    """Members, links, and a time that only the test moves.
+    """Members, links and a manual clock.
 
     Args:
-        names: who runs, one letter each.
-        voters: the first configuration, where it is not all of them.
-        core: settings of the core.
+        names: the members, one letter each.
+        voters: the initial configuration; all members by default.
+        core: fields of `CoreSettings`.
     """
 
     def __init__(
@@ -116,7 +115,7 @@ class World:
         **core: Any,
     ) -> None:
         self.now = 1000.0
-        self.chance: Callable[[], float] = lambda: 0.5  # elections happen when the test says so
+        self.chance: Callable[[], float] = lambda: 0.5  # tests start elections explicitly
         self.segment = segment
         self.machine = machine
         self.settings = CoreSettings(**core)
@@ -136,7 +135,7 @@ class World:
     # Members.
 
     def create(self, name: str, *, incarnation: int = 0) -> None:
-        """A new folder; with an incarnation it is a joiner's, else a first member's."""
+        """Create a data folder: for a joining node if `incarnation` is set, else a founder's."""
         disk = self.disks[name] = SimDisk()
         edges = StepEdges(self, disk)
         base = [(NO_OP, 0, 0)]
@@ -154,7 +153,7 @@ class World:
         )
 
     def start(self, name: str) -> Running:
-        """Run a member on its disk, linked with everybody from whom it is not cut."""
+        """Start a member on its disk and connect it, except over cut links."""
         self.members[name] = Running(self, name, self.disks[name])
         for other in sorted(self.members):
             if other != name and (name, other) not in self.cuts:
@@ -162,27 +161,26 @@ class World:
         return self.members[name]
 
     def join(self, name: str, incarnation: int) -> Running:
-        """Run a new, empty folder under this name; an old one is thrown away."""
+        """Start a member with a new, empty folder, discarding any old one."""
         if name in self.members:
             self.kill(name)
         self.create(name, incarnation=incarnation)
         return self.start(name)
 
     def kill(self, name: str, *, power: bool = False) -> None:
-        """End a member as SIGKILL does, or as losing power at the worst moment; its connections
-        close."""
+        """Simulate SIGKILL or a worst-case power cut, and close the member's connections."""
         del self.members[name]
         self.disks[name].crash(NothingKept(), power=power)
         for other in list(self.disks):
             self._unlink(name, other)
 
     def restart(self, name: str, *, power: bool = False) -> Running:
-        """Kill it and start it again."""
+        """Kill a member and start it again."""
         self.kill(name, power=power)
         return self.start(name)
 
     def damage(self, name: str, payload: str) -> None:
-        """Flip a bit of a payload where it lies in the journal of a member that is not running."""
+        """Flip a bit of `payload` in the journal of a stopped member."""
         disk = self.disks[name]
         for file in reversed(disk.list(JOURNAL)):
             at = disk.content(f"{JOURNAL}/{file}").rfind(payload.encode())
@@ -214,47 +212,47 @@ class World:
                 self.members[x].wire._onNodeDisconnected(PeerNode(y))
 
     def connect(self, a: str, b: str) -> None:
-        """A fresh connection between two members takes the place of the one there was."""
+        """Replace the connection between two members with a new one."""
         self._unlink(a, b)
         self._link(a, b)
 
     def close(self, a: str, b: str) -> None:
-        """The connection between two members ends; both see it."""
+        """Close a connection and notify both sides."""
         self._unlink(a, b)
 
     def cut(self, a: str, b: str) -> None:
-        """Silence both ways; nobody is told."""
+        """Silently drop messages in both directions."""
         for x, y in ((a, b), (b, a)):
             self.cuts.add((x, y))
             self.links[x, y].clear()
 
     def isolate(self, name: str) -> None:
-        """Cut one from everybody."""
+        """Cut all links of a member."""
         for other in list(self.disks):
             if other != name:
                 self.cut(name, other)
 
     def heal(self, name: str) -> None:
-        """Connect it with everybody again."""
+        """Reconnect a member with all others."""
         for other in sorted(self.members):
             if other != name:
                 self.connect(name, other)
 
     def drop(self, a: str, *others: str) -> None:
-        """Lose what is under way from a to the others."""
+        """Drop the messages in flight from `a` to `others`."""
         for b in others:
             self.links[a, b].clear()
 
     # Time and messages.
 
     def tick(self, *names: str, dt: float = 0.0) -> None:
-        """Let time pass, then give the members a turn."""
+        """Advance the clock, then give the members a turn."""
         self.now += dt
         for name in names or sorted(self.members):
             self.members[name].turn()
 
     def deliver(self, a: str, b: str, count: int | None = None) -> int:
-        """Hand over messages from a to b, in order."""
+        """Deliver messages from `a` to `b` in order and return their number."""
         queue, done = self.links[a, b], 0
         while queue and (count is None or done < count):
             done += 1
@@ -262,17 +260,17 @@ class World:
         return done
 
     def hand(self, a: str, b: str, message: Message) -> None:
-        """Hand over one message from a to b, wherever it comes from."""
+        """Deliver an arbitrary message to `b` as if `a` had sent it."""
         if b in self.members:
             self.members[b].wire._onMessageReceived(PeerNode(a), message)
             self.members[b].sync()
 
     def under_way(self, a: str, b: str) -> list[Message]:
-        """What was sent from a to b and not delivered yet."""
+        """Return the undelivered messages from `a` to `b`."""
         return list(self.links[a, b])
 
     def exchange(self, names: str | None = None, *, rounds: int = 3) -> None:
-        """Deliver everything among the named members, with turns between; no time passes."""
+        """Alternate deliveries and turns among the members, without advancing the clock."""
         chosen = sorted(names or self.members)
         for _ in range(rounds):
             for a in chosen:
@@ -282,13 +280,13 @@ class World:
             self.tick(*chosen)
 
     def pump(self, names: str | None = None, *, rounds: int = 10, dt: float = 0.06) -> None:
-        """Run the named members as a healthy component for a while."""
+        """Run the members as a healthy partition, advancing the clock each round."""
         for _ in range(rounds):
             self.tick(*sorted(names or self.members), dt=dt)
             self.exchange(names)
 
     def campaign(self, name: str) -> None:
-        """Let its election deadline be over; others have heard no leader for long."""
+        """Expire a member's election timer, late enough for the others to grant pre-votes."""
         self.now += self.settings.election_max + 0.01
         for other, member in self.members.items():
             if other != name:
@@ -297,15 +295,15 @@ class World:
         self.tick(name)
 
     def elect(self, name: str, among: str | None = None) -> None:
-        """Make it leader of the named component, and let it commit its first entry."""
+        """Make a member the leader of a partition and commit its no-op."""
         self.campaign(name)
         self.exchange(among, rounds=6)
         assert self[name].core.role == LEADER, f"{name} was not elected"
 
-    # What callers do and see.
+    # Client operations and observations.
 
     def propose(self, name: str, *payloads: str) -> list[Outcome]:
-        """Propose at a member; outcomes appear in the list as they come."""
+        """Propose at a member. Return a list that collects the outcomes."""
         outcomes: list[Outcome] = []
         for payload in payloads:
             self[name].proposals.propose(payload.encode(), outcomes.append)
@@ -313,25 +311,25 @@ class World:
         return outcomes
 
     def read(self, name: str) -> list[int | None]:
-        """Ask a member for a read; its answer appears in the list."""
+        """Start a read at a member. Return a list that collects the read index."""
         answers: list[int | None] = []
         self[name].reads.read(answers.append)
         self.tick(name)
         return answers
 
     def seen(self, name: str) -> list[str]:
-        """What a member's machine was given."""
+        """Return the payloads that a member has applied."""
         return [payload.decode() for payload in self.members[name].machine.seen]
 
     def terms(self, name: str) -> list[tuple[int, int]]:
-        """(index, term) of the entries of a member's log."""
+        """Return (index, term) for each entry in a member's log."""
         return [(index, term) for _, index, term in self[name].core.log[:]]
 
     def holds(self, name: str, payload: str) -> bool:
-        """Whether a member's log has an entry with this payload."""
+        """Return whether a member's log contains this payload."""
         return any(command[9:] == payload.encode() for command, _, _ in self[name].core.log[:])
 
     @property
     def leaders(self) -> str:
-        """Who leads, each of its own term."""
+        """Names of the members in the leader role, in any term."""
         return "".join(n for n in sorted(self.members) if self[n].core.role == LEADER)

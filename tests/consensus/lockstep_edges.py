@@ -1,4 +1,4 @@
-"""What stands around a core in a lockstep test: machine, edges, wire and host, all by hand."""
+"""Fake state machine, environment, transport and host for lockstep tests."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -21,8 +21,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(AnyMessage).decode
 
 
-class Stopped(BaseException):  # as os._exit, nothing in the product catches it
-    """A member ended its process with this exit status."""
+class Stopped(BaseException):  # like os._exit, the product cannot catch it
+    """Error raised in place of a process exit, with the exit status."""
 
     def __init__(self, reason: str, status: int) -> None:
         super().__init__(reason)
@@ -31,15 +31,17 @@ class Stopped(BaseException):  # as os._exit, nothing in the product catches it
 
 @dataclass
 class Applied:
-    """What the test's machine answers."""
+    """Result of applying an entry."""
 
     reply: Any
 
 
 class Log:
-    """A machine that remembers what it was given.
+    """State machine that records payloads.
 
-    unknown: a payload that it cannot apply. mistaken: one that it remembers wrongly.
+    Attributes:
+        unknown: a payload that it cannot apply.
+        mistaken: a payload that it records incorrectly.
     """
 
     def __init__(self) -> None:
@@ -51,7 +53,7 @@ class Log:
         self.mistaken: bytes | None = None
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Applied:
-        """Remember the payload; answer it."""
+        """Record the payload and return it as the reply."""
         if self.unknown is not None and payload == self.unknown:
             raise CannotApply(f"entry {index} is of a version unknown here")
         self.clock = max(self.clock, time)
@@ -61,21 +63,18 @@ class Log:
         return Applied(payload)
 
     def next_deadline(self) -> int | None:
-        """Nothing is ever due."""
         return None
 
     def pack(self) -> Iterator[bytes]:
-        """The payloads in chunks of two."""
+        """Yield the payloads in chunks of two."""
         for start in range(0, len(self.seen), 2):
             yield msgpack.packb([self.clock, self.revision, self.seen[start : start + 2]])
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Take them back."""
         *_, prepared = self.prepare(chunks)
         list(self.become(prepared))
 
     def prepare(self, chunks: Iterable[bytes]) -> Iterator["Log | None"]:
-        """The same by steps, aside."""
         fresh = Log()
         for chunk in chunks:
             fresh.clock, fresh.revision, part = msgpack.unpackb(chunk)
@@ -84,18 +83,16 @@ class Log:
         yield fresh
 
     def become(self, prepared: "Log") -> Iterator[None]:
-        """Take over what was prepared."""
         self.clock, self.seen = prepared.clock, prepared.seen
         self.revision = prepared.revision
         return iter([None])
 
     def digest(self) -> int:
-        """Changes with every payload."""
         return hash(tuple(self.seen)) & 0xFFFFFFFF
 
 
 class StepEdges:
-    """Edges whose blocking jobs run at once, or, in held lanes, when the test lets them."""
+    """Environment that runs jobs immediately unless their lane is held."""
 
     def __init__(self, world: "World", disk: SimDisk) -> None:
         self.disk = disk
@@ -105,31 +102,28 @@ class StepEdges:
         self._draw = 0
 
     def monotonic(self) -> float:
-        """The world's time."""
         return self._world.now
 
     def random(self) -> float:
-        """The world's chance."""
         return self._world.chance()
 
     def random_bytes(self, count: int) -> bytes:
-        """Different every time."""
+        """Return different bytes on each call."""
         self._draw += 1
         return self._draw.to_bytes(count, "big")
 
     def hold(self, *lanes: str) -> None:
-        """Run no job of these lanes (the journal's, where none is named) until `let_go`."""
+        """Hold the jobs of these lanes ("journal" by default) until `let_go`."""
         self.lanes.update(lanes or ("journal",))
 
     def run(self, job: Any, done: Any, *, lane: str = "journal") -> None:
-        """At once, unless held."""
         if lane in self.lanes:
             self.held.append((job, done))
         else:
             self._do(job, done)
 
     def let_go(self, count: int | None = None) -> None:
-        """Run what was held, or the first `count` of it; all of it ends the holding."""
+        """Run `count` held jobs, or run all and stop holding."""
         if count is None:
             self.lanes.clear()
         while self.held and count != 0:
@@ -144,11 +138,10 @@ class StepEdges:
         done(result, error)
 
     def fork(self, job: Callable[[], None], done: Callable[[int], None]) -> None:
-        """Here and now, unless the lane "fork" is held."""
+        """Run the job in this process, in the lane "fork"."""
         self.run(job, lambda _, error: done(0 if error is None else 1), lane="fork")
 
     def stop(self, reason: str, status: int = 70) -> NoReturn:
-        """The test sees why."""
         raise Stopped(reason, status)
 
 
@@ -163,7 +156,7 @@ class Link:
 
 
 class Wire(Transport):
-    """Stands where the peer transport stands."""
+    """In-memory replacement for `PeerTransport`."""
 
     def __init__(self, world: "World", me: str) -> None:
         super().__init__(None, None, [])
@@ -172,29 +165,28 @@ class Wire(Transport):
 
     @property
     def connected(self) -> set[str]:
-        """Everybody to whom a connection is open, silent or not."""
+        """Peers with an open connection, even a silent one."""
         return {other for me, other in self.world.ends if me == self.me}
 
     def connection(self, name: str) -> Link | None:
-        """Who is at the other end."""
         return self.world.ends.get((self.me, name))
 
     def add_peer(self, name: str, address: Any, incarnation: int) -> None:
-        """Links are the world's."""
+        """Do nothing: `World` manages the links."""
 
     def drop_peer(self, name: str) -> None:
-        """Links are the world's."""
+        """Do nothing: `World` manages the links."""
 
     def unreached(self) -> list[str]:
-        """Whoever is silent."""
+        """Return the peers with a cut link."""
         return sorted(other for me, other in self.world.cuts if me == self.me)
 
     def takes_more(self, node: PeerNode) -> bool:
-        """Whether the test lets long messages through."""
+        """Return False if the test has marked the link as congested."""
         return (self.me, node.id) not in self.world.crowded
 
     def send(self, node: PeerNode, message: Message) -> bool:
-        """Into the link's queue, as bytes would go."""
+        """Queue the message on the link, after encoding and decoding it."""
         pair = self.me, node.id
         if pair not in self.world.ends:
             return False
@@ -204,7 +196,7 @@ class Wire(Transport):
 
 
 class Host:
-    """Remembers what the core told."""
+    """Host that records Raft's callbacks."""
 
     def __init__(self) -> None:
         self.installs = 0
@@ -212,19 +204,16 @@ class Host:
         self.applied: list[int] = []
 
     def applied_entry(self, index: int, applied: Any) -> None:
-        """An entry was applied."""
         self.applied.append(index)
 
     def installed(self) -> None:
-        """A snapshot of the leader's was installed."""
         self.installs += 1
 
     def leader_changed(self) -> None:
-        """Not of interest here."""
+        """Ignore the change."""
 
     def wake(self) -> None:
-        """Turns come from the test."""
+        """Do nothing: the test runs the turns."""
 
     def has_waiters(self) -> bool:
-        """Return what the test has set."""
         return self.waiters

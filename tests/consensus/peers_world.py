@@ -1,4 +1,4 @@
-"""Peer transports on loopback, and strangers who call them with bytes of their own."""
+"""Real peer transports on loopback, and raw connections for sending arbitrary bytes to them."""
 
 import asyncio
 import inspect
@@ -24,13 +24,13 @@ from raftcoord.consensus.transport.transport import (
 HOST = "127.0.0.1"
 SECRET = b"only members know this one......"
 BOUND = 60.0
-"""Seconds after which a test says that what it waits for does not come."""
+"""Seconds after which a wait fails the test."""
 
 
 def on_each_loop(story: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Make a test of a coroutine that takes a World: once on asyncio's loop, once on uvloop.
+    """Turn a coroutine that takes a `World` into a test on both asyncio's loop and uvloop.
 
-    Whatever a loop's exception handler is told of fails the test.
+    Any call of the loop's exception handler fails the test.
     """
 
     def test(loop_name: str, **arguments: Any) -> None:
@@ -62,14 +62,14 @@ def on_each_loop(story: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
 
 
 class World:
-    """The peers of one test, and a bell that rings whenever one of them is told something."""
+    """The peers of one test, and an event that is set on any of their callbacks."""
 
     def __init__(self) -> None:
         self.bell = asyncio.Event()
         self.peers: list[Peer] = []
 
     async def peer(self, name: str, **options: Any) -> "Peer":
-        """A node that listens on a port of its own."""
+        """Start a peer on its own port."""
         host, port = options.pop("host", HOST), options.pop("port", 0)
         peer = Peer(self, name, **options)
         self.peers.append(peer)
@@ -77,20 +77,20 @@ class World:
         return peer
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Return when the condition holds; fail where it does not within BOUND."""
+        """Wait until the condition holds, for at most `BOUND` seconds."""
         async with asyncio.timeout(BOUND):
             while not condition():
                 await self.bell.wait()
                 self.bell.clear()
 
     def close(self) -> None:
-        """End all peers."""
+        """Close all peers."""
         for peer in self.peers:
             peer.net.close()
 
 
 class RingingTransport(PeerTransport):
-    """Rings the bell for what the core is not told, too."""
+    """Transport that also signals the events that Raft never sees."""
 
     bell: asyncio.Event
 
@@ -108,7 +108,7 @@ class RingingTransport(PeerTransport):
 
 
 class Peer:
-    """A transport and what it told: ("linked", id), ("lost", id), (id, message) in order."""
+    """Transport with a list of its events: ("linked", id), ("lost", id), (id, message)."""
 
     def __init__(
         self,
@@ -156,11 +156,11 @@ class Peer:
         return PeerAddress(HOST, self.net.port)
 
     def heard(self, name: str) -> list[Any]:
-        """The messages that came from a node."""
+        """Return the messages received from a node."""
         return [message for source, message in self.told if source == name]
 
     def knows(self, *others: "Peer") -> None:
-        """Add them as members."""
+        """Add the other peers as members."""
         for other in others:
             self.net.add_peer(other.name, other.address)
 
@@ -171,7 +171,7 @@ class Peer:
         return all(sent)
 
     def refused(self) -> dict[str, int]:
-        """The counters of refusals that are not zero."""
+        """Return the non-zero rejection counters by reason."""
         return {
             name.removeprefix("refused_"): value
             for name, value in self.net.counters.items()
@@ -194,10 +194,7 @@ class Caller:
 
     @classmethod
     async def member(cls, peer: Peer, name: str = "n9", **changes: Any) -> "Caller":
-        """Connect and pass the handshake, as another member would.
-
-        `heard` is called with all that the caller says.
-        """
+        """Connect and pass the handshake as a member. `heard` receives all bytes sent."""
         heard = changes.get("heard", lambda _: None)
         caller = await cls.call(peer)
         identity = Identity(
@@ -218,12 +215,12 @@ class Caller:
             said = dialer.receive(await caller.read(dialer.want))
 
     async def read(self, size: int) -> bytes:
-        """Exactly so many bytes."""
+        """Read exactly `size` bytes."""
         async with asyncio.timeout(BOUND):
             return await self.reader.readexactly(size)
 
     async def closed(self) -> bytes:
-        """Wait until the other side ends the connection; what it wrote before."""
+        """Wait until the peer closes the connection and return the bytes it sent."""
         got = b""
         async with asyncio.timeout(BOUND):
             try:
@@ -240,7 +237,7 @@ Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, 
 
 @asynccontextmanager
 async def rogue(world: World, handler: Handler) -> AsyncIterator[PeerAddress]:
-    """A listener that is no member; the world's peers are closed before it is."""
+    """Run a listener that is not a member. On exit, close the world's peers first."""
     tasks: list[asyncio.Task[None]] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -263,7 +260,7 @@ async def rogue(world: World, handler: Handler) -> AsyncIterator[PeerAddress]:
 
 
 def frame(*messages: Any) -> bytes:
-    """A frame, made without the product's writer."""
+    """Build a frame independently of `FrameWriter`."""
     body = msgpack.packb(list(messages))
     size = struct.pack("!I", len(body))
     return size + struct.pack("!II", zlib.crc32(size), zlib.crc32(body)) + body

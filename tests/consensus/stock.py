@@ -1,7 +1,7 @@
-"""The library's own class, unmodified, with its time and its messages in the test's hands.
+"""Lockstep cluster of unmodified ("stock") PySyncObj nodes.
 
-The words are those of `lockstep.World`, so that a scenario reads alike on both. The library's
-clock is a module global: it is replaced only inside `stock()`.
+The methods mirror `lockstep.World`, so a scenario reads the same on both. The library's clock is a
+module global, which is replaced only inside `stock()`.
 """
 
 import copy
@@ -22,11 +22,11 @@ from pysyncobj.transport import Transport
 __all__ = ["DISCARDED", "SUCCESS", "StockMember", "StockWorld", "stock"]
 
 SUCCESS, DISCARDED = FAIL_REASON.SUCCESS, FAIL_REASON.DISCARDED
-_NEVER = 1e9  # seconds: elections happen when the test says so
+_NEVER = 1e9  # seconds; tests start elections explicitly
 
 
 class StockWire(Transport):
-    """Stands where the library's TCP transport stands."""
+    """In-memory replacement for the library's TCP transport."""
 
     def __init__(self, world: "StockWorld", me: str, others: str) -> None:
         super().__init__(None, None, [])
@@ -34,22 +34,19 @@ class StockWire(Transport):
         self.nodes = {other: Node(other) for other in others}
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        """Into the link's queue."""
         if (self.me, node.id) not in self.world.cuts:
             self.world.links[self.me, node.id].append(copy.deepcopy(message))
         return True
 
     def addNode(self, node: Node) -> None:
-        """A member came."""
         self.nodes[node.id] = node
 
     def dropNode(self, node: Node) -> None:
-        """A member went."""
         self.nodes.pop(node.id, None)
 
 
 class StockMember(SyncObj):
-    """The library as it is, with one replicated method."""
+    """Unmodified `SyncObj` with one replicated method."""
 
     def __init__(self, wire: StockWire, conf: SyncObjConf) -> None:
         super().__init__(Node(wire.me), list(wire.nodes.values()), conf, transport=wire)
@@ -57,19 +54,18 @@ class StockMember(SyncObj):
 
     @replicated
     def put(self, value: Any) -> Any:
-        """Remember a value."""
         self.seen.append(value)
         return value
 
 
 class StockWorld:
-    """Members, links, and a time that only the test moves.
+    """Members, links and a manual clock.
 
     Args:
         names: the members, one letter each.
         kind: their class.
-        folder: where they keep journal and dump; in memory only where it is None.
-        conf: of the library.
+        folder: location of journals and dumps; None keeps them in memory.
+        conf: options for `SyncObjConf`.
     """
 
     def __init__(
@@ -87,12 +83,12 @@ class StockWorld:
         self.members: dict[str, StockMember] = {}
 
     def begin(self) -> None:
-        """Start all of them."""
+        """Start all members."""
         for name in self.names:
             self.start(name)
 
     def start(self, name: str, *, others: str | None = None) -> StockMember:
-        """Run a member, connected with everybody."""
+        """Start a member, connected to all others."""
         conf = dict(self.conf)
         if self.folder is not None:
             conf |= {
@@ -118,42 +114,41 @@ class StockWorld:
         return self.members[name]
 
     def wire(self, name: str) -> StockWire:
-        """A member's transport."""
+        """Return a member's transport."""
         return self.field(name, "transport")
 
     def field(self, name: str, field: str) -> Any:
-        """A private field of the library's."""
+        """Return a private field of the library."""
         return getattr(self.members[name], f"_SyncObj__{field}")
 
     def set_field(self, name: str, field: str, value: Any) -> None:
-        """Change one."""
+        """Set a private field of the library."""
         setattr(self.members[name], f"_SyncObj__{field}", value)
 
     # Connections.
 
     def cut(self, a: str, b: str) -> None:
-        """Silence both ways."""
+        """Silently drop messages in both directions."""
         for x, y in ((a, b), (b, a)):
             self.cuts.add((x, y))
             self.links[x, y].clear()
 
     def isolate(self, name: str) -> None:
-        """Cut one from everybody."""
+        """Cut all links of a member."""
         for other in self.members:
             if other != name:
                 self.cut(name, other)
 
     def heal(self, name: str) -> None:
-        """End that silence."""
+        """Restore all links of a member."""
         self.cuts = {pair for pair in self.cuts if name not in pair}
 
     def drop(self, a: str, *others: str) -> None:
-        """Lose what is under way from a to the others."""
+        """Drop the messages in flight from `a` to `others`."""
         for b in others:
             self.links[a, b].clear()
 
     def kill(self, name: str) -> None:
-        """End a member."""
         del self.members[name]
         for pair in list(self.links):
             if name in pair:
@@ -162,13 +157,13 @@ class StockWorld:
     # Time and messages.
 
     def tick(self, *names: str, dt: float = 0.0) -> None:
-        """Let time pass, then give the members a turn."""
+        """Advance the clock, then give the members a turn."""
         self.now += dt
         for name in names or sorted(self.members):
             self.members[name].doTick(0)
 
     def deliver(self, a: str, b: str, count: int | None = None) -> int:
-        """Hand over messages from a to b, in order."""
+        """Deliver messages from `a` to `b` in order and return their number."""
         queue, done = self.links[a, b], 0
         while queue and (count is None or done < count):
             done += 1
@@ -176,13 +171,13 @@ class StockWorld:
         return done
 
     def hand(self, a: str, b: str, message: dict[str, Any]) -> None:
-        """Hand over one message."""
+        """Deliver an arbitrary message to `b` as if `a` had sent it."""
         if b in self.members:
             wire = self.wire(b)
             wire._onMessageReceived(wire.nodes.get(a) or Node(a), message)
 
     def pump(self, names: str | None = None, *, rounds: int = 10, dt: float = 0.11) -> None:
-        """Run the named members as a healthy component for a while."""
+        """Run the members as a healthy partition, advancing the clock each round."""
         chosen = sorted(names or self.members)
         for _ in range(rounds):
             self.tick(*chosen, dt=dt)
@@ -190,20 +185,20 @@ class StockWorld:
                 self.deliver(a, b)
 
     def campaign(self, name: str) -> None:
-        """Let its election deadline be over."""
+        """Expire a member's election timer."""
         self.set_field(name, "raftElectionDeadline", self.now - 1)
         self.tick(name)
 
     def elect(self, name: str, among: str | None = None) -> None:
-        """Make it leader of the named component."""
+        """Make a member the leader of a partition."""
         self.campaign(name)
         self.pump(among, rounds=4)
         assert self.leads(name), f"{name} was not elected"
 
-    # What callers do and see.
+    # Client operations and observations.
 
     def put(self, name: str, *values: Any) -> list[tuple[Any, int]]:
-        """Call the replicated method; (result, error) of each call appear in the list."""
+        """Call the replicated method. Return a list that collects (result, error) pairs."""
         told: list[tuple[Any, int]] = []
         for value in values:
             self[name].put(value, callback=lambda *answer: told.append(answer))
@@ -211,23 +206,23 @@ class StockWorld:
         return told
 
     def leads(self, name: str) -> bool:
-        """Whether it thinks it does."""
+        """Return whether a member considers itself the leader."""
         return self[name]._isLeader()
 
     def last(self, name: str) -> int:
-        """The index of the last entry of its log."""
+        """Return a member's last log index."""
         return int(self.field(name, "raftLog")[-1][1])
 
     def log(self, name: str) -> list[tuple[bytes, int, int]]:
-        """(command, index, term) of the entries of its log."""
+        """Return a member's log as (command, index, term) tuples."""
         return list(self.field(name, "raftLog")[:])
 
     def holds(self, name: str, value: str) -> bool:
-        """Whether its log has an entry with this value."""
+        """Return whether a member's log contains this value."""
         return any(value.encode() in command for command, _, _ in self.log(name))
 
     def compact(self, name: str) -> None:
-        """Let it make a snapshot and cut its log."""
+        """Make a member take a snapshot and compact its log."""
         self[name].forceLogCompaction()
 
 
@@ -238,7 +233,7 @@ def stock(
     folder: Path | None = None,
     **conf: Any,
 ) -> Iterator[StockWorld]:
-    """A cluster of the library's own class, while the library's clock is the test's."""
+    """Yield a stock cluster, with the library's clock under the test's control."""
     world = StockWorld(names, kind, folder, **conf)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(pysyncobj.syncobj, "monotonicTime", lambda: world.now)

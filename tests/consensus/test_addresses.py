@@ -1,4 +1,4 @@
-"""Members that move: how the log learns their new addresses, and how they are found before that."""
+"""Address changes: how the log records them, and how members connect until then."""
 
 import asyncio
 import logging
@@ -26,7 +26,7 @@ def led_by_a(names: str = "ABC") -> World:
 
 
 def peer_of(world: World, at: str, name: str) -> str:
-    """The address that the log of member `at` has for `name`."""
+    """Return the peer address of `name` in the log of member `at`."""
     return world[at].core.history.current.members[name].peer
 
 
@@ -111,7 +111,7 @@ def test_a_removed_member_does_not_come_back_by_moving() -> None:
 
 
 def test_another_data_folder_does_not_move_a_member() -> None:
-    """It proved the cluster's secret and the member's name, and was not let in under it."""
+    """The node has the secret and the member's name, but another incarnation."""
     world = led_by_a()
     world.join("C", 7)
     world.hand("C", "A", MOVED)
@@ -119,11 +119,11 @@ def test_another_data_folder_does_not_move_a_member() -> None:
     assert peer_of(world, "A", "C") == "C:1"
 
 
-# What a node does by itself.
+# Announcements and warnings.
 
 
 def node(world: World, name: str, **changed: str) -> Addresses:
-    """The addresses of a member whose configuration has others than the log for some members."""
+    """Return the address monitor of a member configured with the `changed` peer addresses."""
     members = world[name].core.history.current.members
     return Addresses(
         name,
@@ -212,7 +212,7 @@ async def test_a_member_is_called_at_its_configured_address_too(world: PeerWorld
 async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
     world: PeerWorld, caplog: pytest.LogCaptureFixture
 ):
-    """The old machine comes back with its old data, and calls every member."""
+    """The old machine returns with its old data and dials every member."""
     n1, new = await world.peer("n1"), await world.peer("n2", incarnation=7)
     n1.net.add_peer("n2", new.address, 7)
     await world.until(lambda: "n2" in n1.net.connected)
@@ -230,7 +230,7 @@ async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
 
 
 class Resolver:
-    """Stands for the name service of a loop."""
+    """Fake DNS resolver for the running loop."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *found: str) -> None:
         self.found: tuple[str, ...] = found
@@ -249,7 +249,7 @@ class Resolver:
 def test_a_name_is_resolved_for_every_call(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         world = PeerWorld()
-        resolver = Resolver(monkeypatch, "127.0.0.2")  # nobody listens there
+        resolver = Resolver(monkeypatch, "127.0.0.2")  # has no listener
         n1, n2 = await world.peer("n1"), await world.peer("n2")
         try:
             port = n2.net.port

@@ -1,4 +1,4 @@
-"""A backup is whole, or it is refused."""
+"""Verification of backups, and snapshots on demand."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -21,7 +21,7 @@ def backup(tmp_path: Path) -> Path:
     file = RealFile(str(path), create=True)
     write_all(file, META, CHUNKS)
     file.close()
-    path.chmod(0o400)  # it may lie where nobody can write
+    path.chmod(0o400)  # a backup may be read-only
     return path
 
 
@@ -37,7 +37,7 @@ def taken(path: Path) -> list[bytes]:
 
 def test_it_is_read_and_says_what_it_is(backup: Path) -> None:
     assert taken(backup) == CHUNKS
-    found = backups.read(str(backup), next)  # whoever has enough does not end the check
+    found = backups.read(str(backup), next)  # stopping early must not skip verification
     assert (found.meta, found.size) == (META, backup.stat().st_size)
     with pytest.raises(DataMissing, match="there is no snapshot"):
         taken(backup.with_name("other"))

@@ -6,7 +6,7 @@ PERIOD = 0.02
 
 
 def with_slow_b(*, waiters: bool = False) -> World:
-    """Return a cluster whose leader A has just committed an entry without B."""
+    """Return a cluster in which leader A has just committed an entry without B."""
     world = World(deferral=PERIOD)
     world.members["B"].host.waiters = waiters
     world.elect("A")

@@ -1,4 +1,4 @@
-"""Members speak TLS with each other, and with nobody whose certificate does not name him."""
+"""TLS between members: a peer needs a valid certificate that names it."""
 
 import logging
 import ssl
@@ -46,7 +46,7 @@ async def test_nothing_of_it_is_plain(world: World, tmp_path: Path):
 async def test_a_member_with_anothers_certificate_is_refused(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ):
-    """It knows the secret, and its certificate is good: for n3."""
+    """The peer knows the secret and has a valid certificate, but for n3."""
     office = Office(tmp_path)
     n1 = await world.peer("n1", tls=make(office.files("n1")))
     thief = await world.peer("n2", tls=make(office.files("n3")))
@@ -61,7 +61,7 @@ async def test_a_member_with_anothers_certificate_is_refused(
 
 
 class Renewed:
-    """A certificate that is another one later."""
+    """TLS contexts that the test can replace."""
 
     def __init__(self, made: Made) -> None:
         self.now = made
@@ -119,7 +119,7 @@ async def test_who_has_no_certificate_is_refused(
     n2.knows(n1)
     await world.until(lambda: "tls" in n1.refused())
     assert "a caller was refused: it speaks no TLS" in caplog.text
-    # And a member without TLS takes nobody who speaks it.
+    # Conversely, a member without TLS rejects a TLS peer.
     n1.knows(n2)
     await world.until(lambda: "magic" in n2.refused())
     assert n1.told == n2.told == []

@@ -1,4 +1,4 @@
-"""Finding 11: a full disk is a SIGBUS to the library's mapped journal, and a refusal to ours."""
+"""Finding 11: a full disk kills the library's mapped journal with SIGBUS; ours detects it."""
 
 import os
 import signal
@@ -23,7 +23,7 @@ for index in range(1, 10_000):
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 256 KiB."""
+    """Mount a file system of 256 KiB."""
     if os.geteuid() != 0:
         pytest.skip("a small disk is mounted by root")
     mount = ["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(tmp_path)]

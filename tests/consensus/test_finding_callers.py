@@ -1,5 +1,4 @@
-"""Findings 12, 15, 16, 23: what callers are told and what is applied, on the library's own class
-and on ours in the same scenario."""
+"""Findings 12, 15, 16, 23: callbacks and applying, on stock PySyncObj and on raftcoord."""
 
 from pathlib import Path
 from typing import Any
@@ -26,7 +25,7 @@ def test_finding_12_stock_a_callers_exception_applies_twice() -> None:
         for _ in range(8):
             try:
                 world.pump(rounds=1)
-            except RuntimeError:  # out of the leader's turn
+            except RuntimeError:  # escapes from the leader's tick
                 continue
         assert world["A"].seen == ["money", "money"]
         assert world["B"].seen == ["money"]
@@ -48,11 +47,10 @@ def test_finding_12_a_callers_exception_applies_twice() -> None:
 
 
 class Half(StockMember):
-    """A method that fails when half of its work is done."""
+    """Member with a method that fails halfway."""
 
     @replicated
     def half(self, value: str) -> None:
-        """Half of it."""
         self.seen.append("half")
         raise KeyError(value)
 
@@ -67,7 +65,7 @@ def test_finding_12_stock_an_exception_in_apply_wedges_the_cluster() -> None:
             for name in "ABC":
                 try:
                     world.tick(name, dt=0.05)
-                except KeyError:  # every turn again
+                except KeyError:  # raised on every tick
                     continue
             for a, b in ("AB", "BA", "AC", "CA"):
                 world.deliver(a, b)
@@ -78,7 +76,7 @@ def test_finding_12_stock_an_exception_in_apply_wedges_the_cluster() -> None:
 def test_finding_12_an_exception_in_apply_wedges_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With the product's machine: the entry is undone and answered, the next one is applied."""
+    """The real machine rolls the entry back, replies with an error and applies the next one."""
     world = World(machine=Machine)
     world.elect("A")
 
@@ -117,7 +115,7 @@ def test_finding_15_stock_a_restarted_follower_takes_an_old_answer() -> None:
         world.put("F", "old")
         world.deliver("F", "L")
         entries = world.log("F")
-        world.start("F")  # what the journal would have kept:
+        world.start("F")  # then restore the state that a journal would have kept
         for entry in entries[1:]:
             world.field("F", "raftLog").add(*entry)
         world.set_field("F", "raftCurrentTerm", 1)
@@ -244,16 +242,14 @@ def test_finding_23_an_unknown_version_is_skipped() -> None:
 
 
 class Versions(StockMember):
-    """A method in two versions."""
+    """Member with two versions of one method."""
 
     @replicated
     def which(self) -> None:
-        """The old one."""
         self.seen.append("old")
 
     @replicated(ver=1)
     def which(self) -> None:  # noqa: F811  # so the library wants it
-        """The new one."""
         self.seen.append("new")
 
 
@@ -278,8 +274,7 @@ def test_finding_23_stock_a_snapshot_resets_the_versions(tmp_path: Path) -> None
 
 
 def test_finding_23_a_snapshot_resets_the_versions() -> None:
-    """A version belongs to the command (`Envelope.v`), so there is nothing to reset: the
-    library's own switch ends the process, and what a snapshot restores is what was packed."""
+    """Each command carries its version (`Envelope.v`), so a snapshot has nothing to reset."""
     world = World()
     world.elect("A")
     with pytest.raises(Stopped, match="code versions"):

@@ -1,5 +1,4 @@
-"""Findings 7, 10, 11, 25: what a node answers rests on its disk, on the library's own class and
-on ours in the same scenario. (test_journal_findings has the journal's part of them.)"""
+"""Findings 7, 10, 11, 25: responses must be backed by the disk. See also `test_journal`."""
 
 import itertools
 import struct
@@ -17,7 +16,7 @@ from tests.consensus.stock import SUCCESS, StockWorld, stock
 
 
 def lose_page(folder: Path, world: StockWorld, name: str, kept: int) -> None:
-    """Leave only the first entries of a member's journal, as a page that was never written does."""
+    """Keep only the first entries of a member's journal, as if a page had been lost."""
     end = 40 + sum(len(command) + 24 for command, _, _ in world.log(name)[:kept])
     with (folder / f"{name}.journal").open("r+b") as file:
         file.seek(36)
@@ -51,7 +50,7 @@ def test_finding_10_stock_answers_alone_after_the_end_was_lost(tmp_path: Path) -
 
 
 def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
-    """All three lose the batch that held their last entries: nobody leads, nobody answers."""
+    """All three nodes lose their last batch, so none may lead or acknowledge."""
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -75,7 +74,7 @@ def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
 
 
 def test_finding_10_a_log_that_ends_before_its_commit_refuses() -> None:
-    """The same page, lost after the commit index had gone to the disk behind it."""
+    """The damaged entry is followed on disk by a commit record that covers it."""
     world = World()
     world.elect("A")
     world.propose("A", "first")
@@ -127,7 +126,7 @@ def test_finding_11_a_single_node_answers_and_syncs_nothing() -> None:
 
 
 def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
-    """It sends before its own sync; with one follower's sync alone nothing is committed."""
+    """The leader sends before its own sync, but one follower's sync alone commits nothing."""
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -235,7 +234,7 @@ def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledge
 
 @pytest.mark.parametrize("power", [False, True])
 def test_finding_07_a_kill_between_dump_and_cut_loses_what_was_acknowledged(power: bool) -> None:
-    """Killed after every single operation on its disk from the snapshot on."""
+    """Kill the follower after each disk operation of the snapshot in turn."""
     for number in itertools.count(1):
         world = World("FGL", keep_behind=0)
         world.elect("L")

@@ -1,5 +1,4 @@
-"""Findings 9, 14, 17, 18: who leads, on the library's own class and on ours in the same
-scenario."""
+"""Findings 9, 14, 17, 18: elections, on stock PySyncObj and on raftcoord."""
 
 from pathlib import Path
 
@@ -12,7 +11,7 @@ from tests.consensus.stock import stock
 
 
 def stand(world: World, name: str, asked: str) -> None:
-    """Let it win the pre-votes of some members, and ask for their votes."""
+    """Let a member win pre-votes from some others and become a candidate."""
     world.campaign(name)
     for other in asked:
         world.deliver(name, other)
@@ -28,7 +27,7 @@ def test_finding_09_stock_two_leaders_in_one_term(tmp_path: Path) -> None:
         world.deliver("F", "A")
         assert world.leads("A")
         world.kill("F")
-        (tmp_path / "F.journal.meta").write_bytes(b"")  # what a rename without a sync may leave
+        (tmp_path / "F.journal.meta").write_bytes(b"")  # possible after an unsynced rename
         world.start("F")
         world.campaign("B")
         world.deliver("B", "F")
@@ -47,7 +46,7 @@ def test_finding_09_two_leaders_in_one_term() -> None:
     world.cut("A", "F")
     world.restart("F", power=True)
     assert (world["F"].core.term, world["F"].core.voted_for) == (1, "A")
-    for _ in range(2):  # the first time it hears of term 1
+    for _ in range(2):  # the first attempt only teaches B term 1
         world.campaign("B")
         world.exchange("BF")
     assert world["B"].core.role == LEADER
@@ -197,7 +196,7 @@ def test_finding_17_stock_a_removed_node_goes_on_campaigning() -> None:
         for _ in range(6):
             try:
                 world.pump(rounds=1)
-            except KeyError:  # answers of the removed node break the leader's turn
+            except KeyError:  # the removed node's responses break the leader's tick
                 continue
         world.campaign("C")
         world.deliver("C", "A")
@@ -208,7 +207,7 @@ def test_finding_17_a_removed_node_goes_on_campaigning() -> None:
     world = World()
     world.elect("A")
     world.pump()
-    world.isolate("C")  # so it does not hear that it is removed
+    world.isolate("C")  # C does not learn of its removal
     told: list = []
     new = world["A"].core.history.current.without("C")
     world["A"].change_configuration(new, told.append)

@@ -1,5 +1,4 @@
-"""Findings 1, 2, 3, 20, 21, 24: the log on its way from leader to followers, on the library's
-own class and on ours in the same scenario."""
+"""Findings 1, 2, 3, 20, 21, 24: replication, on stock PySyncObj and on raftcoord."""
 
 import pytest
 
@@ -72,7 +71,7 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
     assert world["L"].core.match_index[PeerNode("F")] < 5
     world.kill("L")
     world.kill("D")
-    world.tick("C", dt=1.0)  # it has led term 2 and heard of no other
+    world.tick("C", dt=1.0)  # C still leads term 2 and must step down
     world.elect("E")
     world.pump()
     assert world.seen("E") == world.seen("F") == []
@@ -86,7 +85,7 @@ def test_finding_02_stock_a_resend_truncates_what_was_acknowledged() -> None:
         world.tick("L", dt=0.2)
         world.drop("L", "G")
         world.deliver("L", "F")
-        world.deliver("F", "L", 2)  # two of the answers: the next index falls back to there
+        world.deliver("F", "L", 2)  # two responses, which move the next index back
         world.tick("L", dt=0.2)
         world.drop("L", "G")
         world.deliver("F", "L")
@@ -117,7 +116,7 @@ def test_finding_02_a_resend_truncates_what_was_acknowledged() -> None:
     world.tick("L")
     assert acknowledged(told) == values
     world.deliver("L", "F", 1)
-    for message in (*resent, *sent):  # as late and as often as a network can
+    for message in (*resent, *sent):  # late duplicates
         world.hand("L", "F", message)
     world.kill("L")
     world.elect("F")
@@ -179,7 +178,7 @@ def test_finding_03_a_message_of_the_old_socket_truncates() -> None:
     world.deliver("F", "L")
     world.tick("L")
     assert acknowledged(told) == ["value"]
-    world.hand("L", "F", old)  # the transport drops it; the core does not rest on that
+    world.hand("L", "F", old)  # the transport would drop it, but Raft must not rely on that
     world.kill("L")
     world.elect("F")
     world.pump()
@@ -187,7 +186,7 @@ def test_finding_03_a_message_of_the_old_socket_truncates() -> None:
 
 
 def test_finding_20_cuts_a_big_entry_by_the_wrong_length() -> None:
-    """Here no entry is cut at all; test_transport_findings shows the library's fault."""
+    """Entries are never split. `test_transport` shows the library's defect."""
     world = World("FL", batch=100)
     world.elect("L")
     values = ["z" * size for size in range(190, 330)]
@@ -227,7 +226,7 @@ def test_finding_21_sends_no_previous_index_for_ever() -> None:
 
 
 def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
-    """It is behind the leader's end that its log goes on; the leader has nothing to add."""
+    """The follower's log is longer than the leader's, and the leader has nothing to add."""
     world = World()
     world.elect("A")
     world.pump()
@@ -244,7 +243,7 @@ def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
 
 
 def test_finding_21_refusals_of_appends_under_way_at_once_do_not_take_turns() -> None:
-    """A's own entry conflicts with the first of them; the later ones begin behind A's end."""
+    """The first append conflicts with A's entry; later ones start after the end of A's log."""
     world = World(batch=100)
     world.elect("A")
     world.pump(rounds=2)
@@ -303,7 +302,7 @@ def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
     pushed = [m for m in world.under_way("L", "F") if isinstance(m, msg.Committed)]
     assert len(pushed) == 1
     world.drop("L", "F")
-    world.hand("L", "F", pushed[0])  # nothing of it has come
+    world.hand("L", "F", pushed[0])  # the entry has not arrived yet
     assert world["F"].core.commit == before
     for message in append:
         world.hand("L", "F", message)
@@ -314,7 +313,7 @@ def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
 
 @pytest.mark.parametrize("through", ["L", "F"])
 def test_finding_24_one_round_trip_is_enough(through: str) -> None:
-    """Forward, append with its answer, and the commit, each once; no beat is waited for."""
+    """One forward, append, response and commit message suffice, without a heartbeat."""
     world = World("FGL")
     world.elect("L")
     world.pump()

@@ -1,4 +1,4 @@
-"""Findings 13, 22: membership, on the library's own class and on ours in the same scenario."""
+"""Findings 13, 22: membership, on stock PySyncObj and on raftcoord."""
 
 from pysyncobj.node import Node
 

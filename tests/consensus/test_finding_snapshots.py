@@ -1,5 +1,4 @@
-"""Findings 4, 5, 6: snapshots between members, on the library's own class and on ours in the same
-scenario."""
+"""Findings 4, 5, 6: snapshot transfer, on stock PySyncObj and on raftcoord."""
 
 import msgspec
 import pytest
@@ -14,12 +13,12 @@ from tests.consensus.stock import SUCCESS, stock
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Several chunks for a snapshot of a few entries."""
+    """Split even a small snapshot into several chunks."""
     monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
 
 
 def behind(world: World, name: str = "A", *mine: str) -> list:
-    """B leads C and has a snapshot; `name` led before, was cut off, and lacks all of it."""
+    """Isolate the leader `name`, then let B lead and take a snapshot that `name` lacks."""
     world.elect(name)
     world.pump(rounds=2)
     world.isolate(name)
@@ -34,7 +33,7 @@ def behind(world: World, name: str = "A", *mine: str) -> list:
 
 
 def ship(world: World, a: str = "B", b: str = "A") -> list[msg.SnapshotChunk]:
-    """Let a's snapshot travel to b; the chunks that did."""
+    """Transfer the snapshot from `a` to `b` and return its chunks."""
     chunks: list[msg.SnapshotChunk] = []
     for _ in range(100):
         chunks += [m for m in world.under_way(a, b) if isinstance(m, msg.SnapshotChunk)]
@@ -84,7 +83,7 @@ def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
             break
         world.deliver("A", "B")
     assert world["A"].snapshotter._receiver._marker is not None, "a transfer is under way"
-    for _ in range(3):  # beats meanwhile
+    for _ in range(3):  # heartbeats during the transfer
         world.tick("B", dt=0.06)
         beats = [m for m in world.under_way("B", "A") if not isinstance(m, msg.SnapshotChunk)]
         for beat in beats:
@@ -121,7 +120,7 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
         prev_term=common.term,
         entries=[],
     )
-    world.hand("B", "A", beat)  # so far they match, and no further
+    world.hand("B", "A", beat)  # the logs match only up to here
     world.hand("B", "A", pushed)
     world.tick("A")
     assert world["A"].core.commit == common.index
@@ -160,7 +159,7 @@ def test_finding_05_stock_a_second_snapshot_clears_what_was_acknowledged() -> No
         world.heal("A")
         world.tick("B", dt=0.2)
         world.tick("B", dt=0.2)
-        world.deliver("B", "A")  # two beats, two answers that ask for a snapshot
+        world.deliver("B", "A")  # two heartbeats, so two requests for a snapshot
         world.deliver("A", "B", 1)
         world.tick("B", dt=0.2)
         world.cut("B", "C")
@@ -207,7 +206,7 @@ def test_finding_05_a_second_snapshot_clears_what_was_acknowledged() -> None:
 
 
 def test_finding_05_entries_behind_the_snapshot_that_match_are_kept() -> None:
-    """A follower that holds and acknowledged more than it knows to be committed."""
+    """The follower has acknowledged entries beyond its commit index."""
     world = World("ABC", keep_behind=0)
     world.elect("B")
     world.pump(rounds=2)

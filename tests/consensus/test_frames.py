@@ -1,4 +1,4 @@
-"""Frames without a socket: what goes in comes out, whatever the cuts; what is none is named."""
+"""Frame encoding and parsing: round trips at any split, and rejection of invalid frames."""
 
 import struct
 import tracemalloc
@@ -175,7 +175,7 @@ def test_every_flipped_bit_is_noticed():
 
 
 def test_a_damaged_length_is_noticed_before_a_byte_more_is_read():
-    """Believed, it took what followed for the body of this one: an idle link's next hour."""
+    """Trusting the length could swallow an hour of an idle link's traffic as the body."""
     data = pack(*MESSAGES)[: HEADER.size]
     for position in range(64):
         damaged = bytearray(data)
@@ -251,7 +251,7 @@ def test_with_a_shape_structs_come_out():
 
 
 def test_kinds_of_a_newer_build_are_passed_over():
-    """Members of two builds keep their connection, and what both know arrives."""
+    """Members of different builds stay connected and exchange the messages that both know."""
     beat = Heartbeat(term=3, round=2)
     news, wrong = {"type": "embrace", "warmth": [1, {"a": b""}]}, {"type": "heartbeat", "term": -1}
     reader = FrameReader(AnyMessage)

@@ -1,5 +1,4 @@
-"""What is proposed to be gathered becomes one entry with others, and never comes too late for it;
-and who has nothing to say writes nothing."""
+"""Keepalives are merged without missing a deadline, and an idle cluster writes nothing."""
 
 import pytest
 
@@ -50,7 +49,7 @@ def test_others_do_not_wait_with_it() -> None:
 
 
 def test_it_waits_for_nobody_where_something_is_due() -> None:
-    """Or whom it keeps alive would end while it waits."""
+    """Otherwise the session would expire while its keepalive waits."""
     world = merging()
     machine, raft = world.members["A"].machine, world["A"]
     due = raft.proposals.cluster_time() + 10

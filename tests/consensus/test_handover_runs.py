@@ -1,4 +1,4 @@
-"""Leadership that moves on purpose, full disks, and states that differ, in runs of real cores."""
+"""Leadership transfer, full disks and diverged states."""
 
 from collections import deque
 from random import Random
@@ -17,7 +17,7 @@ from tests.consensus.lockstep import Stopped, World, acknowledged, kinds
 
 
 def led_by_a(names: str = "ABC", **core: Any) -> World:
-    """A leads, everybody has heard of it."""
+    """Return a cluster in which all members know A as the leader."""
     world = World(names, **core)
     world.elect("A")
     world.pump(rounds=2)
@@ -25,7 +25,7 @@ def led_by_a(names: str = "ABC", **core: Any) -> World:
 
 
 def decided(world: World, name: str, payload: str) -> list[Outcome]:
-    """Propose, and let it be decided."""
+    """Propose a payload and exchange messages until it has an outcome."""
     told = world.propose(name, payload)
     world.exchange(rounds=6)
     return told
@@ -164,7 +164,7 @@ def test_section_3_10_only_the_leader_may_say_so() -> None:
     world.tick("C")
     assert world["C"].core.term == 1
     world.hand("A", "C", msg.TimeoutNow(term=1))
-    world.hand("A", "C", msg.Heartbeat(term=1, round=1))  # a beat behind it changes nothing
+    world.hand("A", "C", msg.Heartbeat(term=1, round=1))  # a later heartbeat has no effect
     world.tick("C")
     assert world["C"].core.term == 2
 
@@ -173,12 +173,12 @@ def test_section_3_10_only_the_leader_may_say_so() -> None:
 
 
 def fill(world: World, name: str) -> None:
-    """Leave its disk no room for another file."""
+    """Leave no space for another file on a member's disk."""
     world.disks[name].capacity = world.disks[name].used()
 
 
 def write_until_full(world: World, name: str, through: str = "A") -> int:
-    """Write until the member says that it is full; how many writes were acknowledged."""
+    """Write until the member reports a full disk. Return the number of acknowledged writes."""
     told = []
     for n in range(200):
         if world[name].core.log.full:
@@ -189,13 +189,13 @@ def write_until_full(world: World, name: str, through: str = "A") -> int:
 
 
 def chores(world: World) -> None:
-    """What the driver does a few times a second."""
+    """Retry failed allocations, as the driver does periodically."""
     for member in world.members.values():
         member.journal.retry_space()
 
 
 def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> None:
-    """What cannot be written must not stand in the way of votes and answers."""
+    """Entries that cannot be written must not block votes and responses."""
     world = led_by_a(segment=1 << 15)
     for name in "ABC":
         fill(world, name)
@@ -222,7 +222,7 @@ def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> N
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_leader_whose_tail_finds_no_room_leaves_it_to_others(seed: int) -> None:
-    """It had taken a burst before it heard that all other disks are full, and is started anew."""
+    """The leader appends a burst before it learns that the other disks are full, then restarts."""
     world = led_by_a(segment=1 << 15)
     for name in "BC":
         fill(world, name)
@@ -338,17 +338,17 @@ def test_what_was_acknowledged_before_the_disk_was_full_survives_power_cuts() ->
     assert len(world.seen("C")) >= count > 10
 
 
-# States that differ.
+# Diverged states.
 
 
 @pytest.fixture
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compare every ten entries."""
+    """Compare digests every ten entries."""
     monkeypatch.setattr(proposals, "CHECKPOINT", 10)
 
 
 def apply_wrongly(world: World, name: str, *, rounds: int = 4) -> None:
-    """One member's machine gets an entry wrong; write past the next checkpoint."""
+    """Make one member misapply an entry, and write past the next checkpoint."""
     world.members[name].machine.mistaken = b"7"
     world.propose("A", *map(str, range(20)))
     world.pump(rounds=rounds)
@@ -368,7 +368,7 @@ def test_a_member_whose_state_differs_stops(name: str) -> None:
     told = world.propose(leader, "value")
     world.pump(rounds=2)
     assert acknowledged(told) == ["value"], "the majority goes on"
-    world.start(name)  # from its log, correctly this time
+    world.start(name)  # replays its log, correctly this time
     world.pump(rounds=4)
     assert world.seen(name) == world.seen(leader)
 
@@ -402,7 +402,7 @@ def test_equal_states_stop_nobody() -> None:
 @pytest.mark.usefixtures("often")
 @pytest.mark.parametrize("name", ["A", "C"])
 def test_below_level_2_no_states_are_compared(name: str) -> None:
-    """An older build may word what it stores differently."""
+    """An older build may store error messages with different wording."""
     world = led_by_a()
     for member in world.members.values():
         member.machine.level = 1

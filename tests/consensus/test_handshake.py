@@ -1,4 +1,4 @@
-"""The handshake without a socket: who is believed, who is not, and what a stranger gets to see."""
+"""The handshake without sockets: authentication, rejections and information leaks."""
 
 from itertools import count
 
@@ -21,7 +21,7 @@ N2 = Identity("blue", "n2", 2**64 - 1, 0, origin=7)
 
 
 class Nonces:
-    """Every nonce another, and the same in every run."""
+    """Deterministic source of distinct nonces."""
 
     def __init__(self, start: int = 1) -> None:
         self._numbers = count(start)
@@ -43,7 +43,7 @@ def acceptor(me: Identity = N2, secret: bytes = SECRET) -> Acceptor:
 
 
 def give(side: Handshake, data: bytes) -> bytes:
-    """Hand over data as a connection does, in the parts that are wanted; all answers."""
+    """Feed data in the requested part sizes, as a connection does. Return all responses."""
     answers = b""
     while data:
         part, data = data[: side.want], data[side.want :]
@@ -54,7 +54,7 @@ def give(side: Handshake, data: bytes) -> bytes:
 
 
 def converse(caller: Dialer, called: Acceptor) -> tuple[list[bytes], list[bytes]]:
-    """What each side says, in order, until both believe or one refuses."""
+    """Run a handshake and return the parts that each side sent."""
     said: tuple[list[bytes], list[bytes]] = ([caller.open()], [])
     while called.peer is None:
         said[1].append(give(called, said[0][-1]))
@@ -70,7 +70,7 @@ def reason(side: Handshake, data: bytes) -> str:
 
 
 def flip(data: bytes, position: int) -> bytes:
-    """The same with one bit turned over."""
+    """Return the data with one bit flipped."""
     damaged = bytearray(data)
     damaged[position // 8] ^= 1 << position % 8
     return bytes(damaged)
@@ -184,7 +184,7 @@ def test_a_dialer_is_not_convinced_by_its_own_words():
 
 
 def test_a_node_is_not_convinced_by_its_own_words():
-    """A caller sends back to n2 what n2 itself says when it calls."""
+    """The bytes that n2 sends as a dialer are reflected to it as an acceptor."""
     mirror = dialer(N2, "n1")
     called = acceptor(N2)
     challenge = give(called, mirror.open())
@@ -200,7 +200,7 @@ def test_a_proof_for_one_role_is_none_for_the_other():
 
 
 def test_what_was_said_to_one_member_does_not_open_another():
-    """A rogue n2 passes n1's words on to n3."""
+    """A rogue n2 relays n1's handshake to n3."""
     caller, third = dialer(N1, "n2"), acceptor(Identity("blue", "n3", 1, 1))
     challenge = give(third, caller.open())
     assert reason(third, give(caller, challenge)) == "target"
@@ -216,7 +216,7 @@ def test_the_acceptor_says_nothing_of_itself_before_it_believes():
 
 def test_a_name_with_rubbish_behind_it_is_malformed():
     hello = bytearray(dialer().open())
-    hello[8 + 2 + 64] = 1  # the last byte of the cluster's field, behind its name
+    hello[8 + 2 + 64] = 1  # the last padding byte of the cluster field
     assert reason(acceptor(), bytes(hello)) == "malformed"
 
 

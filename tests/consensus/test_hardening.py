@@ -1,4 +1,4 @@
-"""What a hostile reader of the code found, each in the schedule that showed it."""
+"""Edge cases of Raft, each with a schedule that triggers it."""
 
 from copy import deepcopy
 from typing import Any
@@ -26,7 +26,7 @@ def with_member(world: World, name: str, member: Member) -> list[Outcome]:
 
 
 def test_a_request_of_a_wiped_folder_is_not_taken_for_one_of_the_old() -> None:
-    """Finding 15: boots are counted anew in a new folder."""
+    """Finding 15: the boot count restarts in a new folder."""
     world = led_by_a("ABCDE")
     world.cut("A", "C")
     world.propose("A", "other")
@@ -241,7 +241,7 @@ def test_a_committed_entry_that_the_leader_contradicts_stops_the_node() -> None:
         )
 
 
-# Time (ARCHITECTURE, rule 2).
+# Cluster time.
 
 
 def test_time_goes_on_over_an_idle_leader_s_death() -> None:
@@ -258,7 +258,7 @@ def test_time_goes_on_over_an_idle_leader_s_death() -> None:
 
 
 def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None:
-    """C hears time from A only; B, elected meanwhile, may have granted something at another."""
+    """C knows only A's clock. B, elected meanwhile, may have granted leases by another."""
     world = led_by_a("ABCDE")
     for a in "AC":
         for b in "BDE":
@@ -283,7 +283,7 @@ def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None
 
 
 def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() -> None:
-    """It ends nobody who was in time, as the machine's stories say."""
+    """A session that was renewed in time must not expire."""
     world = led_by_a()
     machine = world.members["A"].machine
     raft = world["A"]
@@ -292,7 +292,7 @@ def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() ->
     told: list[Outcome] = []
     raft.proposals.propose(b"other", told.append)
     raft.proposals.propose(b"keepalive", told.append, priority=True)
-    world.now += 0.45  # the leader was not run meanwhile
+    world.now += 0.45  # the leader was suspended
     world.tick("A")
     first, second = raft.core.log[-2][0], raft.core.log[-1][0]
     assert (first[9:], second[9:]) == (b"keepalive", b"other")
@@ -300,7 +300,7 @@ def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() ->
 
 
 def test_an_older_copy_of_a_folder_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
-    """A machine was set back to an older image: what it acknowledged since is not there."""
+    """A machine is restored from an old image and lacks entries that it acknowledged."""
     world = led_by_a()
     world.kill("C")
     old = deepcopy(world.disks["C"])

@@ -1,4 +1,4 @@
-"""What must hold beyond the findings: elections, damaged ends, lost folders, dead leaders."""
+"""Failure handling: pre-vote, failover, damaged log tails and wiped members."""
 
 from random import Random
 
@@ -29,7 +29,7 @@ def test_prevote_a_refusal_carries_the_term() -> None:
     told = world.propose("A", *(f"mine-{n}" for n in range(3)))
     world.campaign("B")
     world.deliver("B", "C")
-    world.deliver("C", "B")  # C would vote for B in term 2; B stands
+    world.deliver("C", "B")  # C grants the pre-vote; B campaigns in term 2
     world.kill("C")
     assert (world["B"].core.term, world["A"].core.term) == (2, 1)
     assert world["A"].core.last() > world["B"].core.last()
@@ -59,11 +59,11 @@ def test_prevote_is_refused_while_a_leader_is_heard() -> None:
     assert not answer.granted, "B hears A"
 
 
-# A leader that dies, and one that falls silent.
+# Crashed and silent leaders.
 
 
 def next_leader(world: World, step: float) -> float:
-    """Seconds until the members that run have a leader that may write, `step` at a time."""
+    """Advance in steps until a leader is ready, and return the elapsed seconds."""
     since = world.now
     while not any(world[name].proposals.is_ready() for name in world.leaders):
         assert world.now - since < 2.0
@@ -108,13 +108,13 @@ def test_followers_of_a_dead_leader_do_not_split_the_vote() -> None:
     assert stood == ["A"], "the lowest id first, the others a little later"
 
 
-# A log whose end was damaged.
+# Damaged log tails.
 
 
 def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
-    """A leads with F's acknowledgements, C was cut off; F lost the end of what it acknowledged.
+    """Return a cluster in which F has lost entries that only it and leader A had acknowledged.
 
-    A is down as well, and knows of less that is committed than it told its callers.
+    A has restarted too, with a commit index below the writes that it confirmed to clients.
     """
     values = [f"value-{n}" for n in range(4)]
     world = World("ACF", segment=segment, batch=1)
@@ -123,7 +123,7 @@ def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
     world.isolate("C")
     told = world.propose("A", *values)
     edges = world.members["F"].edges
-    edges.hold()  # the first entry goes in one write, the others gather for the next
+    edges.hold()  # one write for the first entry, and a second for the rest
     world.deliver("A", "F")
     edges.let_go()
     world.deliver("F", "A")
@@ -142,7 +142,7 @@ def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
 
 
 def elected_by_c_alone(world: World) -> None:
-    """A leads with C's vote; C hears nothing more, and F counts for nothing."""
+    """Elect A with C's vote, then cut C off. F does not count."""
     world.connect("A", "C")
     world.campaign("A")
     for _ in range(2):
@@ -189,8 +189,10 @@ def test_tail_cut_gives_no_vote_to_whoever_asks() -> None:
 
 
 def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term() -> None:
-    """A's commit index is older than what it told its callers. F holds that much again; but were
-    it whole now, it would be elected with C's vote, without the rest of what it acknowledged."""
+    """F reaches A's stale commit index but still lacks entries that it acknowledged.
+
+    If that healed F, it could be elected with C's vote and lose them.
+    """
     world, values = damaged()
     elected_by_c_alone(world)
     for _ in range(30):
@@ -222,7 +224,7 @@ def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term()
 
 
 def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
-    """What was never synced was never acknowledged."""
+    """Unsynced entries were never acknowledged."""
     world = led_by_a()
     world.members["B"].edges.hold()
     world.propose("A", "value")
@@ -233,11 +235,11 @@ def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
     assert world.seen("B") == ["value"]
 
 
-# A folder that was lost.
+# Wiped members.
 
 
 def wiped(world: World, name: str = "C") -> None:
-    """The member loses its folder and starts empty under a new incarnation."""
+    """Restart a member empty, with a new incarnation."""
     world.join(name, 9)
     world.pump(rounds=1)
 
@@ -275,12 +277,12 @@ def test_a_wiped_member_does_not_vote() -> None:
 
 
 def test_a_wiped_members_vote_is_not_counted() -> None:
-    """It gives one, as its log is empty; the candidate knows which folder it asked for."""
+    """The empty node grants its vote, but the candidate checks the incarnation."""
     world = led_by_a()
     world.isolate("A")
     world.campaign("B")
     world.deliver("B", "C")
-    world.deliver("C", "B")  # C itself, by a pre-vote
+    world.deliver("C", "B")  # pre-vote from C's original incarnation
     assert world["B"].core.role == CANDIDATE
     world.join("C", 9)
     world.hand("B", "C", msg.VoteRequest(term=2, last_term=1, last_index=2))
@@ -297,14 +299,14 @@ def test_a_wiped_member_comes_back_as_a_learner_and_is_promoted(killed: str) -> 
     world.join("C", 9)
     join = msg.Join(term=0, incarnation=9, peer="C:1", http="C:2")
     world.hand("C", "A", join)
-    world.hand("C", "A", join)  # asked again before the answer
+    world.hand("C", "A", join)  # a retry
     assert world["A"].core.voters == {"A", "B"}
     assert not world["A"].core.history.current.members["C"].voter
     world.pump(rounds=6)
     assert world["A"].core.voters == set("ABC")
     assert world["C"].core.history.current.members["C"] == Member("C:1", "C:2", incarnation=9)
     assert world["C"].core.is_voter()
-    world.hand("C", "A", join)  # it had asked once more
+    world.hand("C", "A", join)  # a late retry
     assert world["A"].core.voters == set("ABC")
     world.kill(killed)
     other = "B" if killed == "A" else "A"

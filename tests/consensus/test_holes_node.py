@@ -1,4 +1,4 @@
-"""What must hold beyond the findings, at the node's own face: its data folder, its answers."""
+"""`Node` on a real event loop: startup, the data folder and the order of the driver's work."""
 
 import asyncio
 import socket
@@ -16,7 +16,7 @@ from tests.consensus.lockstep import Log, NothingKept, Stopped
 
 
 class LoopEdges:
-    """Edges of a process on a simulated disk, in a real loop."""
+    """Environment with a simulated disk on a real loop."""
 
     def __init__(self, disk: SimDisk, chance: float = 0.5) -> None:
         self.disk = disk
@@ -51,7 +51,7 @@ class LoopEdges:
 
 
 def settings(start: str = "normal", *, node: str = "n1", cluster: str = "c") -> NodeSettings:
-    """One member of a cluster of one."""
+    """Return the settings for a single-node cluster."""
     return NodeSettings(
         id=node,
         cluster=cluster,
@@ -66,7 +66,7 @@ def settings(start: str = "normal", *, node: str = "n1", cluster: str = "c") -> 
 
 
 async def proposed(node: Node, *payloads: bytes) -> list[Outcome]:
-    """How they ended."""
+    """Propose the payloads and wait for their outcomes."""
     outcomes: list[Outcome] = []
     all_told = asyncio.Event()
 
@@ -83,14 +83,14 @@ async def proposed(node: Node, *payloads: bytes) -> list[Outcome]:
 
 
 async def leads(node: Node) -> None:
-    """Wait until it does."""
+    """Wait until the node is a ready leader."""
     async with asyncio.timeout(60):
         while not (node.status().ready and node.status().role == "leader"):
             await asyncio.sleep(0)
 
 
 def run(disk: SimDisk, chosen: NodeSettings, *payloads: bytes) -> Log:
-    """Start a node, propose, and stop it; what its machine has then."""
+    """Start a node, propose the payloads, stop it and return its machine."""
 
     async def life() -> Log:
         machine = Log()
@@ -139,7 +139,7 @@ def test_a_folder_with_data_is_taken_up_however_the_node_is_started(start: str) 
 
 
 def test_what_a_new_node_answered_survives_a_power_cut() -> None:
-    """Also the folder itself: it was made a moment ago."""
+    """The newly created folder must be durable too."""
     disk = SimDisk()
     run(disk, settings("init"), b"one", b"two")
     disk.crash(NothingKept(), power=True)
@@ -163,7 +163,7 @@ def test_a_folder_in_use_refuses() -> None:
 
 
 def test_an_address_that_cannot_be_had_yet_is_worth_another_start() -> None:
-    """A private network may come up after the node; who starts it goes on for 75, not for 78."""
+    """A private network may come up late. Supervisors restart on status 75, but not on 78."""
     with pytest.raises(CannotListen) as refused:
         run(SimDisk(), replace(settings("init"), host="192.0.2.1"))
     assert refused.value.exit_code == 75
@@ -174,7 +174,7 @@ def test_an_address_that_cannot_be_had_yet_is_worth_another_start() -> None:
 
 
 class Order(LoopEdges, Log):
-    """Edges and a machine in one: what a node began first, a sync or to apply an entry."""
+    """Combined environment and machine that records the order of syncs and applies."""
 
     def __init__(self, chance: float) -> None:
         LoopEdges.__init__(self, SimDisk(), chance)
@@ -195,7 +195,7 @@ class Order(LoopEdges, Log):
 
 
 def test_a_follower_syncs_what_comes_before_it_applies_what_is_committed() -> None:
-    """Its leader waits for the one, and nobody for the other."""
+    """The leader is waiting for the sync, whereas applying is not urgent."""
     port = free_port(2)
     ports = {"n1": port, "n2": port + 1}
     both = {name: MemberAddress(f"127.0.0.1:{at}", "127.0.0.1:1") for name, at in ports.items()}
@@ -219,7 +219,7 @@ def test_a_follower_syncs_what_comes_before_it_applies_what_is_committed() -> No
                 leader, follower = sorted(nodes, key=lambda name: nodes[name].status().role)[::-1]
                 began = orders[follower].began
                 before: list[str] = []
-                for turn in range(20):  # between the two a heartbeat may say that one is committed
+                for turn in range(20):  # retry, since a heartbeat may commit the first entry early
                     for payload in (f"a{turn}", f"b{turn}"):
                         await proposed(nodes[leader], payload.encode())
                     while f"b{turn}" not in began:
@@ -248,7 +248,7 @@ def test_members_find_each_other_by_addresses_in_brackets(start: str) -> None:
 
     def member(name: str, start: str, members: dict[str, MemberAddress]) -> Node:
         chosen = replace(settings(start, node=name), host="::1", port=ports[name], members=members)
-        # Nodes of equal chances may stand for each election at the same moment, for ever.
+        # With equal timeouts, the nodes could split the vote forever.
         return Node(chosen, Log(), LoopEdges(SimDisk(), 0.1 if name == "n1" else 0.9), None)
 
     async def life() -> None:
@@ -282,14 +282,14 @@ def test_a_damaged_folder_refuses() -> None:
 
 
 def content(disk: SimDisk, name: str) -> bytes:
-    """A journal file's bytes."""
+    """Return the bytes of a journal file."""
     return disk.content(f"data/n1/journal/{name}")
 
 
 def test_what_follows_a_turn_comes_behind_its_messages(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Responses must not delay what the other members wait for, and a bug in one is no bug here."""
+    """Client responses must not delay peer messages, and their errors must not stop Raft."""
     seen: list[str] = []
 
     async def life() -> None:

@@ -1,4 +1,4 @@
-"""A leader's snapshot becomes the state bit by bit, and the node takes part meanwhile."""
+"""A snapshot is installed in slices, while the node keeps taking part in the cluster."""
 
 import pytest
 
@@ -10,12 +10,12 @@ from tests.consensus.test_snapshots_runs import VALUES, arrives, behind, until_c
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Thirty turns for a state of sixty entries."""
+    """Spread a state of sixty entries over thirty turns."""
     monkeypatch.setattr(snapshotter, "STEPS", 1)
 
 
 def begun(*, steps: int = 5) -> World:
-    """C has the leader's file, and some of it in a state aside."""
+    """Return a cluster in which C has received the snapshot and partly loaded it."""
     world = behind()
     for _ in range(200):
         if world["C"].snapshotter._coming is not None:
@@ -44,7 +44,7 @@ def test_the_former_state_stays_until_the_new_one_is_whole() -> None:
 def test_a_node_that_installs_hears_its_leader() -> None:
     world = begun()
     term = world["C"].core.term
-    for _ in range(15):  # longer together than anybody waits for a leader
+    for _ in range(15):  # longer than the election timeout in total
         world.tick("A", dt=0.05)
         world.deliver("A", "C")
         world["C"].elections.elect()

@@ -1,4 +1,4 @@
-"""The journal's face: what the library and the driver see."""
+"""The journal's interface for the library and the driver."""
 
 import time
 

@@ -1,7 +1,7 @@
-"""A journal killed, or cut from power, at every operation on its disk.
+"""Kills and power cuts at every disk operation of a journal.
 
-After each: everything whose sync was reported is there, in order, term and vote among it; nothing
-is there that was not written; and the node is not told that something was damaged.
+After each, all synced records (including term and vote) are present and in order, no record is
+invented, and no damage is reported.
 """
 
 from random import Random
@@ -108,7 +108,7 @@ STORIES: dict[str, list[Step]] = {
 
 
 def operations(steps: list[Step]) -> tuple[int, int]:
-    """Numbers of the first and the last disk operation that the steps cause."""
+    """Return the numbers of the first and last disk operation that the steps cause."""
     world = World()
     world.create()
     before = world.disk.operations

@@ -1,4 +1,4 @@
-"""What is refused, what is cut, and what the node is told about it."""
+"""Journal corruption: when recovery fails, drops the tail silently, or sets `tail_cut`."""
 
 from collections.abc import Callable
 from random import Random
@@ -167,7 +167,7 @@ def test_a_damaged_header_of_an_unmarked_file_is_cut_and_told() -> None:
 
 @pytest.mark.parametrize("adds", [2, 12])
 def test_damage_is_told_though_the_open_was_killed(adds: int) -> None:
-    """Adds enough for one batch in the first file, or for one that begins the second."""
+    """The damaged batch is either in the first file or at the start of the second."""
 
     def damage() -> World:
         world = made(("add", 1), ("sync",), ("add", adds, 300), ("sync",))
@@ -343,7 +343,7 @@ def test_zeros_in_a_command_are_not_taken_for_an_unfinished_write() -> None:
 
 @pytest.mark.parametrize("offset", [40, SECTOR - 30, SECTOR - 13, SECTOR - 1])
 def test_no_flipped_bit_makes_a_whole_record_look_unfinished(offset: int) -> None:
-    """Found by seed 2309: the highest bit of a length made an acknowledged entry be forgotten."""
+    """A flip of the length's highest bit must not silently drop an entry (seed 2309)."""
     start = records.seed(CLUSTER, NODE, 1)
     for kind, payload in (
         (Kind.COMMIT, records.number(208)),

@@ -1,4 +1,4 @@
-"""The storage findings, each shown on the library's own class and absent in ours."""
+"""Storage findings, on the library's journal and on ours."""
 
 import logging
 import os
@@ -24,7 +24,7 @@ FILE = f"{FOLDER}/journal-00000001.log"
 
 
 class Quiet(Transport):
-    """Nobody is there."""
+    """Transport without peers."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -34,7 +34,7 @@ class Quiet(Transport):
 
 
 class Stock(SyncObj):
-    """The library as it is: one member, a journal and a dump on disk."""
+    """Unmodified single-node `SyncObj` with a journal and a dump on disk."""
 
     def __init__(self, folder: Path) -> None:
         conf = SyncObjConf(
@@ -57,7 +57,7 @@ class Stock(SyncObj):
 
 
 class Ticker:
-    """A clock that moves when told."""
+    """Manual clock."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -169,7 +169,7 @@ def test_finding_08_the_library_cannot_rewrite_ours() -> None:
 def test_finding_09_stock_forgets_its_vote(tmp_path: Path) -> None:
     path = str(tmp_path / "journal")
     FileJournal(path).setCurrentTerm(7, "A")
-    Path(f"{path}.meta").write_bytes(b"")  # what a rename without a sync may leave
+    Path(f"{path}.meta").write_bytes(b"")  # possible after an unsynced rename
     stock = FileJournal(path)
     assert (stock.getCurrentTerm(), stock.getVotedForNodeId()) == (0, None)
 

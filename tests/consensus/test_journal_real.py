@@ -68,7 +68,7 @@ def test_a_forked_child_says_what_ended_it() -> None:
 def test_a_forked_child_holds_nothing_of_its_parents(tmp_path: Path) -> None:
     def listed() -> None:
         open_ = [f"/dev/fd/{one}" for one in os.listdir("/dev/fd") if int(one) > 2]
-        found = [os.readlink(one) for one in open_ if os.path.islink(one)]  # the list's own is not
+        found = [os.readlink(one) for one in open_ if os.path.islink(one)]  # skip listdir's own
         (tmp_path / "found").write_text("\n".join(found), encoding="utf-8")
 
     async def life() -> int:
@@ -165,7 +165,7 @@ def test_a_snapshot_on_a_real_disk(tmp_path: Path) -> None:
 
 
 def test_killed_while_it_writes(tmp_path: Path) -> None:
-    """SIGKILL at no particular moment, again and again on the same files."""
+    """Send SIGKILL at random moments, repeatedly on the same files."""
     rng = Random(9)
     floor = 0
     for life in range(6):

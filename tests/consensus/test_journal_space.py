@@ -1,4 +1,4 @@
-"""Room on the disk: files made ahead, a full disk met early, entries larger than a file."""
+"""Journal disk space: preallocation, full disks, oversized entries and compaction."""
 
 import errno
 
@@ -111,7 +111,7 @@ def test_what_has_no_room_waits_in_memory() -> None:
     is_spare=st.booleans(),
 )
 def test_behind_what_fits_a_vote_fits_too(sizes: list[int], before: int, is_spare: bool) -> None:
-    """On a disk that has no room for anything more."""
+    """The reserve must suffice on a completely full disk."""
     world = made(4096)
     world.run([("add", before, 300), ("sync",)])
     if not is_spare:
@@ -187,7 +187,7 @@ def test_an_entry_larger_than_a_file_on_a_full_disk() -> None:
 
 def test_a_disk_that_fails_otherwise_ends_the_node() -> None:
     world = made()
-    world.disk.fail_next_sync = True  # of the next file ahead, as it is made
+    world.disk.fail_next_sync = True  # fails the allocation of the spare file
     with pytest.raises(Stopped, match="journal file"):
         world.run([("add", 5, 400)])
 
@@ -207,14 +207,14 @@ def test_a_failed_sync_is_fatal_and_not_repeated() -> None:
 
 
 def test_what_a_failed_sync_left_is_durable_once_it_was_read() -> None:
-    """Rebello et al., ATC 2020: after a failed sync the system takes lost pages for written."""
+    """After a failed sync, the kernel treats lost pages as clean (Rebello et al., ATC 2020)."""
     world = made()
     world.run([("add", 3), ("sync",), ("add", 2), ("vote",)])
     job = world.journal.take()
     world.disk.fail_next_sync = True
     with pytest.raises(OSError):
         job()
-    world.crash()  # the process ended; the page cache did not
+    world.crash()  # the page cache survives the process
     world.open()
     read, term = world.journal[:], world.journal.getCurrentTerm()
     world.crash(NothingKept())
@@ -281,7 +281,7 @@ def test_what_a_snapshot_of_the_leader_replaced_is_removed() -> None:
     world.run([("add", 30, 400), ("sync",), ("install", 90), ("sync",)])
     old = set(files(world))
     world.journal.forget(90)
-    assert len(old - set(files(world))) == len(old) - 2  # the file in use and the one ahead stay
+    assert len(old - set(files(world))) == len(old) - 2  # the current file and the spare stay
     world.crash(NothingKept())
     assert [e[1] for e in world.open()[:]] == [90]
 

@@ -1,5 +1,4 @@
-"""What a leader tells of single proposals: in the log of those that it cannot get through, or does
-not take; and to who follows a request from node to node."""
+"""Diagnostics: missing leaders, stalled and rejected proposals, and tracing by mark."""
 
 from typing import Any
 
@@ -17,7 +16,7 @@ def told(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
 
 
 def led_by_a(**core: Any) -> World:
-    """A leads, everybody has heard of it, and payloads are the names of their requests."""
+    """Return a cluster led by A that uses payloads as request names."""
     world = World(slow=SLOW, name=bytes.decode, **core)
     world.elect("A")
     world.pump(rounds=2)
@@ -25,7 +24,7 @@ def led_by_a(**core: Any) -> World:
 
 
 def mark(world: World, name: str, payload: bytes, called: str) -> list[Outcome]:
-    """Propose at a member what its caller has a name for."""
+    """Propose a marked payload at a member."""
     outcomes: list[Outcome] = []
     world[name].proposals.propose(payload, outcomes.append, mark=called)
     world.tick(name)

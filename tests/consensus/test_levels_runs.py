@@ -1,4 +1,4 @@
-"""Feature levels in clusters of old and new builds: real cores, the real machine."""
+"""Feature levels in clusters of old and new builds, with the real state machine."""
 
 import dataclasses
 from typing import Any
@@ -19,13 +19,13 @@ OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest
 
 
 def build(world: World, levels: Levels) -> None:
-    """Members that are started from now on are of this build."""
+    """Use this build for members started from now on."""
     world.machine = lambda: Machine(levels)
     world.settings = dataclasses.replace(world.settings, features=features(levels))
 
 
 def mixed(names: str = "ABC") -> World:
-    """A cluster of old builds, led by A."""
+    """Return a cluster of old builds, led by A."""
     world = World(names, machine=lambda: Machine(OLD), features=features(OLD))
     world.elect("A")
     world.pump()
@@ -38,7 +38,7 @@ def upgrade(world: World, name: str, levels: Levels = NEW) -> Running:
 
 
 def ask(world: World, name: str, command: Any) -> list[Outcome]:
-    """A caller of this member sends a command, in the version that its gateway would choose."""
+    """Propose a command at a member, in the version that its gateway would choose."""
     machine = world.members[name].machine
     version = machine.levels.version(command, machine.level)
     told: list[Outcome] = []
@@ -97,7 +97,7 @@ def test_nothing_above_the_level_is_in_any_log_and_one_entry_raises_it() -> None
 
 
 def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
-    """It makes one entry of several, and has to read them for that."""
+    """The leader has to decode keepalives in order to merge them."""
     world = World(
         "ABC", machine=lambda: Machine(OLD), features=features(OLD), merge=merge_keepalives
     )
@@ -115,7 +115,7 @@ def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
 
 
 def test_a_leader_that_has_not_applied_the_raise_takes_what_it_allows() -> None:
-    """A follower may have applied it first, and sends what the new level allows."""
+    """A follower may apply the raise first and forward commands of the new level."""
     world = upgraded()
     leader = world.leaders
     machine = world.members[leader].machine

@@ -1,4 +1,4 @@
-"""Membership, in runs of real cores (Ongaro's dissertation, chapter 4)."""
+"""Membership changes (Ongaro's dissertation, chapter 4)."""
 
 import itertools
 
@@ -11,7 +11,7 @@ from tests.consensus.lockstep import World, acknowledged, kinds
 
 
 def change(world: World, leader: str, new: Configuration) -> list[Outcome]:
-    """Ask a leader to change the configuration."""
+    """Request a configuration change. Return a list that collects the outcome."""
     told: list[Outcome] = []
     world[leader].change_configuration(new, told.append)
     world.tick(leader)
@@ -19,12 +19,11 @@ def change(world: World, leader: str, new: Configuration) -> list[Outcome]:
 
 
 def present(world: World, name: str) -> Configuration:
-    """The configuration in force at a member."""
+    """Return a member's current configuration."""
     return world[name].core.history.current
 
 
 def learner(name: str, incarnation: int, *, promote: bool = False) -> Member:
-    """A member without a vote."""
     return Member(f"{name}:1", f"{name}:2", incarnation=incarnation, voter=False, promote=promote)
 
 
@@ -48,7 +47,7 @@ def test_section_4_1_in_force_at_append_on_every_node() -> None:
 
 
 def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
-    """A and B may have committed alone that C is out, so B and C must not decide anything."""
+    """A and B alone may have committed C's removal, so B and C must not form a quorum."""
     world = led_by_a()
     world.cut("A", "C")
     told = change(world, "A", present(world, "A").without("C"))
@@ -110,7 +109,7 @@ def test_section_4_1_a_snapshot_brings_its_configuration() -> None:
 
 
 def test_section_4_1_a_snapshot_brings_back_what_the_log_had_changed() -> None:
-    """A leader that was cut off had a change of its own behind the snapshot's end."""
+    """An isolated leader has an uncommitted change, which the snapshot must undo."""
     world = World(keep_behind=0)
     world.elect("A")
     world.pump(rounds=2)
@@ -182,8 +181,7 @@ def test_not_before_an_entry_of_the_own_term_is_committed() -> None:
 
 
 def test_two_overlapping_changes_commit_one_index_once() -> None:
-    """The scenario of "What must hold beyond the findings": with configurations that take effect
-    at another moment on each node, B and C elect a leader beside A, D, E."""
+    """If nodes adopted configurations at different points, B and C could elect a second leader."""
     world = led_by_a()
     world.isolate("B")
     world.join("D", 7)
@@ -214,7 +212,7 @@ def test_two_overlapping_changes_commit_one_index_once() -> None:
         assert world[name].core.role == FOLLOWER, "B and C are no majority of A, B, C, D"
     for a, b in itertools.combinations("ABCDE", 2):
         world.connect(a, b)
-    world.tick("A", dt=1.0)  # it heard only D for too long
+    world.tick("A", dt=1.0)  # A steps down, having heard only from D
     world.elect("A")
     world.pump(rounds=8)
     assert [world.seen(name) for name in "ABCDE"] == [["X"]] * 5
@@ -246,8 +244,7 @@ def test_section_4_2_2_a_leader_that_removes_itself() -> None:
 
 
 def test_section_4_2_2_a_leader_whose_removal_is_not_committed_is_still_needed() -> None:
-    """B lacks the entry and needs A's vote, which the longer log refuses: so A has to stand,
-    though it neither votes nor counts by what it appended."""
+    """B lacks the entry, so A rejects B's candidacy. A must campaign although it is no voter."""
     world = led_by_a("AB")
     world.isolate("A")
     change(world, "A", present(world, "A").without("A"))
@@ -274,7 +271,7 @@ def test_section_4_2_3_a_removed_member_that_does_not_know_disturbs_nobody() -> 
     change(world, "A", present(world, "A").without("D"))
     world.pump("ABC", rounds=2)
     world.heal("D")
-    world.kill("A")  # now there is no leader that would be heard
+    world.kill("A")  # no live leader blocks pre-votes now
     for _ in range(3):
         world.campaign("D")
         world.exchange()
@@ -292,7 +289,7 @@ def test_who_is_taken_out_while_it_asks_in_stays_out() -> None:
     assert "D" in present(world, "A").members
     change(world, "A", present(world, "A").without("D"))
     world.pump("ABC", rounds=2)
-    world.hand("D", "A", join)  # it has heard of neither
+    world.hand("D", "A", join)  # D has learned of neither change
     assert "D" not in present(world, "A").members
     world.hand("D", "A", msg.Join(term=0, incarnation=10, peer="D:1", http="D:2"))
     assert "D" in present(world, "A").members, "with new data it may"

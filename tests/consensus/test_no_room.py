@@ -1,4 +1,4 @@
-"""Two members of three, both with full disks: what they can still do, and what comes back."""
+"""Availability and recovery when two of three members remain, both with full disks."""
 
 from tests.consensus.lockstep import World, acknowledged
 from tests.consensus.test_handover_runs import chores, decided, fill, led_by_a, write_until_full
@@ -30,8 +30,10 @@ def test_they_have_a_leader_that_answers_reads_after_many_elections() -> None:
 
 
 def test_what_one_has_and_the_other_cannot_take_waits_for_room() -> None:
-    """The third may have taken it too, and told a caller: nobody may lead without it. So there is
-    no leader that could answer, until there is room; then there is one, without any help."""
+    """The third member may have helped to commit these entries, so a leader must have them.
+
+    No leader can become ready until space is freed. Then one does, without intervention.
+    """
     world = led_by_a(segment=1 << 15)
     for name in "BC":
         fill(world, name)

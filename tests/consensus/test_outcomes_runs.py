@@ -1,5 +1,4 @@
-"""What a caller is told, on every way a proposal can go: applied, refused (never executed), or
-unknown; and always once."""
+"""Every proposal gets exactly one outcome: applied, refused (never executed) or unknown."""
 
 import pytest
 
@@ -190,7 +189,7 @@ def test_applied_though_leadership_was_lost_meanwhile() -> None:
 def test_unknown_where_the_leader_is_silent() -> None:
     world = led_by_a()
     told = world.propose("B", "value")
-    world.drop("B", "A")  # nobody notices
+    world.drop("B", "A")  # lost silently
     world.pump(rounds=int(world.settings.forward_patience / 0.06) - 1)
     assert not told
     world.pump(rounds=3)

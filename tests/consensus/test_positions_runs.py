@@ -1,4 +1,4 @@
-"""How far a member is that does not answer: by what was heard of it last, or not known."""
+"""The reported log position of a member that does not respond."""
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.transport.peers import PeerNode
@@ -6,7 +6,7 @@ from tests.consensus.lockstep import World
 
 
 def working(names: str = "ABC") -> World:
-    """A leads, and its log has some entries that everybody has."""
+    """Return a cluster led by A with a few fully replicated entries."""
     world = World(names)
     world.elect("A")
     world.propose("A", "1", "2", "3")
@@ -71,7 +71,7 @@ def test_another_data_folder_has_not_the_position_of_the_one_before() -> None:
 
 
 def test_a_silent_member_is_told_from_one_that_has_no_leader_either() -> None:
-    """Connections stay when a cable is cut: C's to A and B do."""
+    """C's connections to A and B stay open, as they do when a cable is cut."""
     world = working()
     assert world["C"].elections.speaking() is None, "it has a leader"
     world.cut("A", "C")

@@ -1,4 +1,4 @@
-"""Linearizable reads, in runs of real cores (Raft paper §8; dissertation §6.4)."""
+"""Linearizable reads (Raft paper §8; dissertation §6.4)."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def led_by_a(names: str = "ABC") -> World:
 
 
 def sent(world: World, a: str, b: str, kind: type) -> list:
-    """The messages of one kind that are under way."""
+    """Return the in-flight messages of one type."""
     return [m for m in world.under_way(a, b) if isinstance(m, kind)]
 
 
@@ -53,7 +53,7 @@ def test_section_8_a_deposed_leader_serves_nothing() -> None:
 
 
 def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
-    """B's answers to what A sent before the read are still under way when B elects C."""
+    """B's responses from before the read are still in flight when B elects C."""
     world = led_by_a()
     world.tick("A", dt=0.06)
     world.deliver("A", "B")
@@ -66,7 +66,7 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
     assert acknowledged(told) == ["value"]
     world["A"].core.heard = dict.fromkeys(
         world["A"].core.heard, world.now
-    )  # so that it goes on leading
+    )  # keep A from stepping down
     read = world.read("A")
     for answer in old:
         world.hand("B", "A", answer)
@@ -76,7 +76,7 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
 
 
 def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> None:
-    """Before that its commit index may be older than what was acknowledged."""
+    """Until then, its commit index may be below acknowledged writes."""
     world = led_by_a()
     told = world.propose("A", "value")
     world.tick("A")

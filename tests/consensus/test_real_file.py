@@ -13,7 +13,7 @@ pytestmark = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this syste
 
 
 class System:
-    """Records writes and syncs. refused: errno of pwritev with a flag, None to let it work."""
+    """Recorder of writes and syncs. pwritev fails with the errno `refused`, unless it is None."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, refused: int | None) -> None:
         self.calls: list[str] = []

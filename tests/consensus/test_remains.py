@@ -1,4 +1,4 @@
-"""A new cluster from the last member's data: nothing has changed, or all of it has."""
+"""Forking a new cluster from the last member's data is atomic."""
 
 from copy import copy, deepcopy
 from functools import cache
@@ -22,7 +22,7 @@ LEAP = 1_000
 
 
 def lost(snapshot_bytes: int = 1 << 20) -> World:
-    """A and B are gone; C has an entry of which it was never told that it is committed."""
+    """Return a stopped cluster in which C has an entry beyond its commit index."""
     world = copy(_lost(snapshot_bytes))
     world.members, world.disks = {}, deepcopy(world.disks)
     return world
@@ -50,7 +50,7 @@ def remains_of(world: World, name: str = "C", *, cluster: str = "new") -> Stoppe
 
 
 class Seen(NamedTuple):
-    """What the data says."""
+    """Summary of a data folder."""
 
     cluster: str
     members: list[str]

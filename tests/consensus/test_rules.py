@@ -36,10 +36,10 @@ ABC = frozenset("ABC")
         ("A", "A", True),
         ("A", "ABC", False),
         ("AB", "ABC", True),
-        ("AXY", "ABC", False),  # strangers do not count
+        ("AXY", "ABC", False),  # non-members do not count
         ("AB", "ABCD", False),
         ("ABC", "ABCD", True),
-        ("AAAB", "ABCDE", False),  # nor does anybody twice
+        ("AAAB", "ABCDE", False),  # duplicates count once
         ("", "", False),  # a node that knows no members decides nothing
     ],
 )
@@ -103,8 +103,10 @@ def term_at(terms: list[int]):  # the log begins with a placeholder (0, 0)
 def test_section_5_3_log_matching(
     mine: list[int], theirs: list[int], prev: int, count: int, data: st.DataObject
 ) -> None:
-    """Whatever both logs are: after a successful append they agree up to the match, nothing
-    that agreed already was cut, and nothing committed is ever cut."""
+    """After a successful append, any two logs agree up to the match index.
+
+    Matching or committed entries are never truncated.
+    """
     prev = min(prev, len(theirs))
     agree = 0
     while agree < min(len(mine), len(theirs)) and mine[agree] == theirs[agree]:
@@ -182,7 +184,7 @@ def test_next_index_never_falls_below_what_was_acknowledged() -> None:
 
 
 def test_a_refusal_only_lowers_the_next_index() -> None:
-    """Else the refusals of two appends that are under way at once take turns for ever."""
+    """Otherwise the rejections of two pipelined appends would alternate forever."""
     assert next_after_answer(ok=False, index=2, match=0, next_index=9, last=9) == (0, 2)
     assert next_after_answer(ok=False, index=3, match=0, next_index=2, last=9) == (0, 2)
 

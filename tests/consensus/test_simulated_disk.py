@@ -1,4 +1,4 @@
-"""The simulated disk: what it forgets, and that it fails when told to."""
+"""The simulated disk: data loss in crashes, and injected failures."""
 
 import errno
 from collections import Counter

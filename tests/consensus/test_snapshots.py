@@ -1,4 +1,4 @@
-"""Snapshots: the old one or the new one, whole, or a refusal that names file and offset."""
+"""Snapshot files are written atomically, and damage is reported with file and offset."""
 
 import os
 from pathlib import Path
@@ -71,7 +71,7 @@ def test_a_snapshot_that_nobody_read_is_closed(tmp_path: Path) -> None:
 
 
 def opened() -> list[str]:
-    """Files that this process has open. Linux only."""
+    """Return the files that this process has open. Linux only."""
     links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
     return [os.readlink(link) for link in links if os.path.islink(link)]
 
@@ -107,7 +107,7 @@ def test_a_large_snapshot_is_synced_while_it_is_written(
     size, written = marker.size, files[-1]
     assert written.most < 2 << 20 < size
     receive(snapshots, marker, Path(tmp_path, "snapshots", marker.name).read_bytes(), 128 << 10)
-    received = files[-2]  # the last one reads it
+    received = files[-2]  # the last file was opened for verification
     assert 0 < received.most < 2 << 20
 
 
@@ -152,7 +152,7 @@ def test_killed_at_every_operation_there_is_the_old_one_or_the_new_one() -> None
                 assert content(again, old) == (meta(7), CHUNKS)
                 name = Snapshots.name(9, 2)
                 if name in edges.disk.list(FOLDER):
-                    # Renamed only after it was synced: whole, though nobody marked it.
+                    # The rename follows the sync, so even an unmarked file is complete.
                     whole = content(again, again.describe(name))
                     assert whole == (meta(9), [b"new", *CHUNKS])
                 seen.add(name in edges.disk.list(FOLDER))

@@ -1,4 +1,4 @@
-"""Snapshots on their way and on the disk, in runs of real cores (Raft paper §7)."""
+"""Taking and transferring snapshots in a cluster (Raft paper §7)."""
 
 import itertools
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from tests.consensus.lockstep_edges import Applied
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Several windows of chunks for a snapshot of some entries."""
+    """Split even a small snapshot into several windows of chunks."""
     monkeypatch.setattr(snapshot_transfer, "CHUNK", 64)
 
 
@@ -24,7 +24,7 @@ VALUES = [f"value-{n:02}" for n in range(60)]
 
 
 def behind(**core: int) -> World:
-    """A leads B and has a snapshot; C was cut off and lacks all of it, and hears A again."""
+    """Return a cluster in which C has just reconnected and needs leader A's snapshot."""
     world = World(**{"keep_behind": 0, **core})
     world.elect("A")
     world.pump(rounds=2)
@@ -39,12 +39,12 @@ def behind(**core: int) -> World:
 
 
 def chunks(world: World) -> list[msg.SnapshotChunk]:
-    """Those that are under way to C."""
+    """Return the chunks in flight to C."""
     return [m for m in world.under_way("A", "C") if isinstance(m, msg.SnapshotChunk)]
 
 
 def until_chunks(world: World, count: int) -> None:
-    """Let C receive that many, one by one."""
+    """Deliver messages one by one until C has `count` chunks."""
     for _ in range(200):
         if world["C"].snapshotter._receiver._expected >= count * 64:
             return
@@ -58,7 +58,7 @@ def until_chunks(world: World, count: int) -> None:
 
 
 def arrives(world: World, *, installs: int = 1) -> None:
-    """After a while C has everything, by snapshot, and takes part."""
+    """Assert that C catches up with `installs` snapshots and then replicates normally."""
     world.pump(rounds=20)
     assert world.leaders, "somebody leads"
     [leader] = world.leaders
@@ -121,7 +121,7 @@ def test_an_older_leaders_chunk_is_refused() -> None:
     world.tick("A", dt=0.01)
     old = chunks(world)
     assert old
-    world["C"].elections.follow(world["A"].core.term + 1, None)  # a campaign of B's reached it
+    world["C"].elections.follow(world["A"].core.term + 1, None)  # as if B had campaigned
     expected = world["C"].snapshotter._receiver._expected
     assert old[0].offset == expected
     for chunk in old:
@@ -167,7 +167,7 @@ def test_a_damaged_chunk_is_acknowledged_to_nobody(position: int) -> None:
 
 @pytest.mark.parametrize("power", [False, True])
 def test_killed_after_every_operation_of_an_install(power: bool) -> None:
-    """Received, synced, renamed, marked, cut: wherever C dies, it comes back and gets there."""
+    """C catches up whether it dies while receiving, syncing, renaming, marking or truncating."""
     for number in itertools.count(1):
         world = behind()
         until_chunks(world, 12)
@@ -265,7 +265,7 @@ def test_one_that_cannot_be_written_is_tried_again_later() -> None:
 
 
 def test_many_small_entries_are_a_reason_for_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who starts applies them all anew, however few bytes they are."""
+    """A restart replays all of them, however small they are."""
     monkeypatch.setattr(snapshotter, "REPLAYED", 50)
     world = World()
     world.elect("A")
@@ -319,7 +319,7 @@ def test_a_turn_stops_applying_when_it_took_long() -> None:
 
 
 def test_a_members_own_snapshot_gives_way_to_a_newer_one_of_the_leaders() -> None:
-    """The leader's was installed while the child that packs C's was slow."""
+    """C installs the leader's snapshot while its own snapshot child is still running."""
     world = behind()
     edges = world.members["C"].edges
     edges.hold("fork")

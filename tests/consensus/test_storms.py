@@ -1,6 +1,8 @@
-"""Random schedules of real cores: members are killed, cut off, paused, damaged, wiped and moved
-while callers write and read everywhere. Then all calm down, and what callers were told is held
-against what happened."""
+"""Random fault schedules with concurrent writes and reads.
+
+Members are killed, partitioned, paused, damaged, wiped, added and removed. After the cluster has
+healed, the clients' outcomes are checked against the applied state.
+"""
 
 from random import Random
 from typing import NamedTuple
@@ -16,14 +18,14 @@ from tests.consensus.lockstep import JOURNAL, Running, World
 
 
 class Asked(NamedTuple):
-    """A write: at which run of which member it was proposed, and how it ended."""
+    """A write, with the process that proposed it and its outcomes."""
 
     member: Running
     outcomes: list[Outcome]
 
 
 class Looked(NamedTuple):
-    """A read: where it began, what had been acknowledged by then, and its answers."""
+    """A read, with its process, the highest index acknowledged before it, and its results."""
 
     member: Running
     acknowledged: int
@@ -31,7 +33,7 @@ class Looked(NamedTuple):
 
 
 class Storm:
-    """What may happen, and what is held against it.
+    """Random schedule and its checker.
 
     Args:
         members: whether members are also wiped, damaged, added and removed.
@@ -53,13 +55,12 @@ class Storm:
             self.wipe("D")
 
     def run(self, steps: int) -> None:
-        """So many things happen, one after the other."""
         for _ in range(steps):
             a, b = self.rng.sample(self.names, 2)
             self.step(a, b, self.rng.random())
 
     def step(self, a: str, b: str, draw: float) -> None:
-        """One thing, with two members."""
+        """Run one random action, chosen by `draw`, on up to two members."""
         world, rng = self.world, self.rng
         up = sorted(world.members)
         if draw < 0.5:
@@ -88,7 +89,6 @@ class Storm:
                 world.start(name)
 
     def write(self, name: str) -> None:
-        """A caller proposes."""
         value = f"value-{len(self.asked)}"
         asked = self.asked[value] = Asked(self.world.members[name], [])
 
@@ -99,7 +99,6 @@ class Storm:
         asked.member.raft.proposals.propose(value.encode(), told)
 
     def read(self, name: str) -> None:
-        """A caller asks."""
         looked = Looked(self.world.members[name], self.acknowledged, [])
         self.looked.append(looked)
 
@@ -110,22 +109,22 @@ class Storm:
 
         looked.member.raft.reads.read(told)
 
-    # Members come and go, one folder at a time.
+    # Membership faults, one data folder at a time.
 
     def whole(self) -> bool:
-        """Whether every voter runs on the folder it votes with, undamaged."""
+        """Return whether A, B and C are all running, undamaged voters."""
         voters = [self.world[name] for name in self.world.members if name != "D"]
         return len(voters) == 3 and all(
             raft.core.is_voter() and not raft.core.log.tail_cut for raft in voters
         )
 
     def wipe(self, name: str) -> None:
-        """It starts empty under a new incarnation."""
+        """Restart a member empty, with a new incarnation."""
         self.incarnation += 1
         self.world.join(name, self.incarnation)
 
     def hurt(self, name: str) -> None:
-        """A bit near its journal's end flips; where it refuses to start with that, it is wiped."""
+        """Flip a bit near the journal's end. Wipe the member if it then fails to start."""
         disk = self.world.disks[name]
         self.world.kill(name)
         for file in reversed(disk.list(JOURNAL)):
@@ -140,7 +139,7 @@ class Storm:
             self.wipe(name)
 
     def change(self, name: str) -> None:
-        """It is wiped or damaged, where no other folder is in doubt; and D comes or goes."""
+        """Wipe or damage a member if all others are intact, and add or remove D."""
         world = self.world
         if name != "D" and name in world.members and self.whole():
             if self.rng.random() < 0.3:
@@ -158,7 +157,7 @@ class Storm:
         self.ask_in()
 
     def ask_in(self) -> None:
-        """What the driver of a node that lost its folder does a few times a second."""
+        """Send the join requests that the driver of a wiped node repeats."""
         for name, member in self.world.members.items():
             mine = member.raft.core.history.current.members.get(name)
             incarnation = member.journal.incarnation
@@ -169,10 +168,10 @@ class Storm:
                     )
                     self.world.hand(name, leader, join)
 
-    # Afterwards.
+    # Healing and checking.
 
     def settle(self) -> None:
-        """Let everybody run, hear everybody, and agree."""
+        """Start and reconnect all members, and wait until they converge."""
         world = self.world
         for name in self.names:
             if name not in world.members:
@@ -187,7 +186,7 @@ class Storm:
         raise AssertionError("they do not agree")
 
     def settled(self, leader: Raft) -> bool:
-        """Whether nothing waits at the leader, and all members have applied all."""
+        """Return whether the leader's queue is empty and all members have applied its log."""
         members = leader.core.history.current.members
         ready = (
             leader.proposals.is_ready()
@@ -197,14 +196,14 @@ class Storm:
         return ready and {self.world[n].core.applied for n in members} == {leader.core.last().index}
 
     def judge(self) -> None:
-        """Hold what callers were told against what happened."""
+        """Check the clients' outcomes against the applied state."""
         world = self.world
         seen = world.seen("A")
         members = world[world.leaders].core.history.current.members
         for name in members:
             assert world.seen(name) == seen
         assert len(seen) == len(set(seen)), "executed twice"
-        # Whoever waits at a node that died is told nothing; at one that was removed, not yet.
+        # Clients of a crashed node get no outcome; those of a removed node may still be waiting.
         lives = {id(world.members[name]) for name in members}
         for value, asked in self.asked.items():
             assert len(asked.outcomes) == 1 or not (id(asked.member) in lives or asked.outcomes)

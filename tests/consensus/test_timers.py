@@ -1,4 +1,4 @@
-"""A node without work has no turns of consensus; its election timer must be right all the same."""
+"""An idle node runs no turns, but its election timer must still be accurate."""
 
 import asyncio
 from dataclasses import replace
@@ -14,7 +14,7 @@ PATIENT = CoreSettings(election_min=1.0, election_max=5.0)
 
 
 class Pair:
-    """Two nodes, of which n1 leads. The other one draws its election timeouts from `edges`."""
+    """Two nodes led by n1. The follower draws its election timeouts from `edges`."""
 
     def __init__(self) -> None:
         self.edges = LoopEdges(SimDisk(), 1.0)
@@ -43,7 +43,6 @@ class Pair:
         await self.follower.stop()
 
     async def seconds_until_follower_stands(self) -> float:
-        """Return how long it takes from now on."""
         loop, raft = asyncio.get_running_loop(), self.follower.raft
         began, elections = loop.time(), raft.core.counters["elections"]
         async with asyncio.timeout(60):
@@ -70,7 +69,7 @@ def test_a_follower_stands_when_its_latest_election_timeout_is_over() -> None:
 
     async def life() -> float:
         async with Pair() as pair:
-            pair.edges.chance = 0.0  # 1 s from now on, after 5 s
+            pair.edges.chance = 0.0  # shorten the timeout from 5 s to 1 s
             await asyncio.sleep(0.2)
             pair.leader._net.flush = lambda: None  # type: ignore[method-assign]
             return await pair.seconds_until_follower_stands()

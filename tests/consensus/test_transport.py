@@ -1,4 +1,4 @@
-"""Members that talk to each other over loopback."""
+"""`PeerTransport` over loopback."""
 
 import asyncio
 import socket
@@ -25,7 +25,7 @@ MESSAGE = {"type": "append", "term": 3, "entries": [[3, b"\x00payload"]], "diges
 
 
 async def pair(world: World, **options: object) -> tuple[Peer, Peer]:
-    """Two members, linked."""
+    """Return two connected members."""
     first, second = await world.peer("n1", **options), await world.peer("n2", **options)
     first.knows(second)
     second.knows(first)
@@ -125,7 +125,7 @@ async def test_the_other_side_is_known_by_incarnation_and_boot(world: World):
 
 @on_each_loop
 async def test_a_joiner_may_call_anybody(world: World):
-    """Nobody lists n9; it is the higher id; still it is linked and heard."""
+    """The joining node n9 connects although it is unknown and has the higher id."""
     first, joiner = await world.peer("n1"), await world.peer("n9", incarnation=4)
     unknown: list[tuple[str, int]] = []
     first.net.on_unknown_peer = lambda name, incarnation: unknown.append((name, incarnation))
@@ -197,7 +197,7 @@ async def test_a_member_that_moved_is_found_at_its_new_address(world: World):
 
 @on_each_loop
 async def test_a_dropped_peer_keeps_its_connection_but_is_not_called_again(world: World):
-    """A leader that removes itself needs answers from those who dropped it, until the commit."""
+    """A leader that removes itself needs its followers' responses until the change commits."""
     first, second = await pair(world)
     for node, other in ((first, "n2"), (second, "n1")):
         node.net.drop_peer(other)
@@ -267,7 +267,7 @@ async def test_who_asks_first_gives_no_peer_up(world: World):
     caller = await Caller.member(peer)
     await world.until(lambda: "n9" in peer.net.connected)
     node, sent = PeerNode("n9"), 0
-    for _ in range(100):  # in one turn, and over many that the peer does not read in
+    for _ in range(100):  # the peer reads nothing during these turns
         while peer.net.takes_more(node):
             assert peer.net.send(node, {"data": bytes(300_000)})
             sent += 1

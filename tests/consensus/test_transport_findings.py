@@ -1,6 +1,6 @@
-"""Findings 3, 19 and 20 (docs/consensus.md): the fault on the library's own, its absence here.
+"""Findings 3, 19, 20: the transport, on stock PySyncObj and on raftcoord.
 
-The library is driven unmodified, over loopback where its sockets matter.
+The library runs unmodified, over loopback if its sockets matter.
 """
 
 import pickle
@@ -25,30 +25,30 @@ RAN: list[str] = []
 
 
 def run_by_a_stranger() -> str:
-    """What a pickle from the wire calls; harmless."""
+    """Record that a pickle from the network has executed code."""
     RAN.append("code")
     return "n9"
 
 
 class Payload:
-    """Unpickled, it calls `run_by_a_stranger`."""
+    """Object that calls `run_by_a_stranger` when it is unpickled."""
 
     def __reduce__(self) -> Any:
         return run_by_a_stranger, ()
 
 
 def stock_frame(message: object) -> bytes:
-    """A frame as the library writes it."""
+    """Build a frame in the library's format."""
     data = zlib.compress(pickle.dumps(message, 2))
     return struct.pack("i", len(data)) + data
 
 
 class Stock:
-    """A node of the unmodified library with its TCP transport; the peer is to call it."""
+    """Unmodified node with the library's TCP transport, waiting for its peer to dial."""
 
     def __init__(self) -> None:
         self.port = free_port(2)
-        self.peer = f"{HOST}:{self.port + 1}"  # the higher one, also as the library compares them
+        self.peer = f"{HOST}:{self.port + 1}"  # the higher address in the library's order
         me = f"{HOST}:{self.port}"
         self.node = SyncObj(me, [self.peer], SyncObjConf(autoTick=False, bindAddress=me))
         self.got: list[Any] = []
@@ -97,7 +97,7 @@ async def test_finding_3_a_newer_connection_silences_the_older(world: World):
     assert old_link is not None
     new = await Caller.member(peer, "n9", boot=2)
     await world.until(lambda: len(peer.told) == 3)
-    # Over the socket, and as if the loop had read it already before it learned of the new one.
+    # Send over the socket, and also as data that the loop read before the new connection came.
     old.writer.write(frame({"type": "late"}))
     late = frame({"type": "late"})
     old_link.get_buffer(-1)[: len(late)] = late
@@ -179,7 +179,7 @@ def test_finding_19_stock_takes_megabytes_of_a_stranger_before_it_looks():
 @pytest.mark.parametrize("words", [Payload(), ["status"], ["remove", "n1"]])
 @on_each_loop
 async def test_finding_19_a_pickle_is_not_even_read(world: World, words: object):
-    """From a stranger, and from a member behind a good handshake."""
+    """Send a pickle both before and after a successful handshake."""
     RAN.clear()
     peer = await world.peer("n1")
     stranger = await Caller.call(peer, stock_frame(words))
@@ -195,7 +195,7 @@ async def test_finding_19_a_pickle_is_not_even_read(world: World, words: object)
 
 
 class Memory(Transport):
-    """Keeps what the library sends."""
+    """Transport that records the library's messages."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -207,7 +207,7 @@ class Memory(Transport):
 
 
 def appends_of(size: int) -> list[Any]:
-    """What an unmodified leader sends for one entry of so many bytes in batches of 100."""
+    """Return a stock leader's messages for one entry of `size` bytes, in batches of 100."""
     transport = Memory()
     conf = SyncObjConf(autoTick=False, appendEntriesBatchSizeBytes=100)
     leader = SyncObj(Node("a"), [Node("b")], conf, transport=transport)
@@ -222,7 +222,7 @@ def appends_of(size: int) -> list[Any]:
 
 
 def test_finding_20_stock_cuts_one_entry_by_the_wrong_length():
-    """For some sizes two parts say that they are the last."""
+    """For some sizes, two parts are both flagged as the last."""
     last_parts = {
         size: [message.get("transmission") for message in appends_of(size)].count("finish")
         for size in range(190, 330, 5)

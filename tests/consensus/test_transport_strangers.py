@@ -1,4 +1,4 @@
-"""Strangers on the peer port, and members that misbehave: dropped, counted, and cheap."""
+"""Unauthenticated and misbehaving peers are disconnected and counted, at little cost."""
 
 import asyncio
 import os
@@ -51,7 +51,7 @@ CALLERS: dict[str, tuple[Identity, str, bytes, str]] = {
 @pytest.mark.parametrize("who", CALLERS)
 @on_each_loop
 async def test_callers_that_are_none_of_ours(world: World, who: str):
-    """They learn nothing but a random number."""
+    """A rejected dialer learns nothing but a random number."""
     peer = await world.peer("n1")
     identity, target, secret, reason = CALLERS[who]
     dialer = Dialer(identity, secret, os.urandom, target)
@@ -73,7 +73,7 @@ async def test_a_node_that_calls_itself(world: World):
 
 @on_each_loop
 async def test_a_node_that_finds_a_rogue_at_a_members_address(world: World, caplog: Any):
-    """The rogue does not know the secret: the caller says who it is, and believes nothing."""
+    """The listener lacks the secret. The dialer reveals its identity but rejects the proof."""
     believed: list[object] = []
 
     async def guess(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -109,7 +109,7 @@ async def test_words_that_were_recorded_are_worth_nothing(world: World):
 
 @on_each_loop
 async def test_words_that_are_sent_back_are_worth_nothing(world: World):
-    """The mirror answers n1 with its own bytes; as a caller and as one who is called."""
+    """The listener echoes n1's own bytes."""
 
     async def mirror(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(4096):
@@ -182,7 +182,7 @@ async def test_strangers_do_not_keep_this_node_from_calling(world: World):
 
 @on_each_loop
 async def test_a_stranger_has_one_small_buffer(world: World):
-    """Sixty-four of them, each with a megabyte to say behind a hello that leads nowhere."""
+    """Each of 64 connections sends a hello, a wrong proof and a megabyte of data."""
     peer = await world.peer("n1")
     sockets = [socket.create_connection((HOST, peer.net.port)) for _ in range(64)]
     words = HELLO + bytes(20) + b"x" * (1 << 20)
@@ -222,7 +222,7 @@ BROKEN: dict[str, tuple[bytes, str]] = {
 @pytest.mark.parametrize("what", BROKEN)
 @on_each_loop
 async def test_a_member_that_sends_what_is_no_frame(world: World, what: str):
-    """What came before is delivered, what comes behind is not."""
+    """Frames before the invalid one are delivered, and later ones are not."""
     peer = await world.peer("n1")
     caller = await Caller.member(peer)
     data, reason = BROKEN[what]

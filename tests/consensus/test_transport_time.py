@@ -1,4 +1,4 @@
-"""How soon members find each other, and how often they call: in virtual time, hence exact."""
+"""Reconnection latency and dial rate, measured exactly in virtual time."""
 
 import random
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ class SeededEdges:
 
 
 class Member:
-    """One life of a member, on its host."""
+    """One process of a member, on its virtual host."""
 
     def __init__(self, room: "Room", name: str, boot: int) -> None:
         self.name = name
@@ -50,11 +50,11 @@ class Member:
             loop.create_task(self.net.listen("127.0.0.1", PORTS[name]))
 
     def last(self, what: str) -> float:
-        """When that was told last."""
+        """Return the time of the last event of this kind."""
         return max(time for time, event, _ in self.told if event == what)
 
     def times(self, what: str) -> int:
-        """How often that was told."""
+        """Return the number of events of this kind."""
         return sum(event == what for _, event, _ in self.told)
 
 
@@ -76,13 +76,13 @@ class Room:
         self.loop.run_until(self.loop.time() + seconds)
 
     def linked(self) -> bool:
-        """Whether all that live are linked with all that live."""
+        """Return whether all live members are connected to each other."""
         alive = [name for name in self.members if self.loop.is_alive(name)]
         return all(set(alive) - {name} <= set(self.members[name].net.connected) for name in alive)
 
     @contextmanager
     def within(self, seconds: float) -> Iterator[None]:
-        """After the block all are linked in so many seconds."""
+        """Assert that all members are connected within `seconds` after the block."""
         yield
         assert self.loop.run_until_condition(self.linked, seconds)
 
@@ -138,7 +138,7 @@ def test_a_broken_connection_is_back_at_once(seed: int):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_when_only_the_higher_id_can_call_it_does(seed: int):
-    """The lower one does not know where the other is."""
+    """The lower id does not know the other's address."""
     room = Room(seed)
     room.start("n1", "n2")
     room.run(1)
@@ -164,7 +164,7 @@ def test_connections_that_break_all_the_time_are_not_made_all_the_time(seed: int
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cuts_pauses_and_kills_leave_the_room_linked(seed: int):
-    """And nothing of an older life or an older connection is heard after a newer one came."""
+    """No message of an old process or connection may arrive after one of a newer."""
     room = Room(seed)
     room.start(*PORTS)
     dice = random.Random(seed)
