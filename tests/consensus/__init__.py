@@ -1,0 +1,1 @@
+"""Tests of `raftcoord.consensus`. Shared fixtures are in `harness`."""

@@ -1,0 +1,78 @@
+"""Verification of backups, and snapshots on demand."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.environment import RealFile
+from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
+from raftcoord.errors import DataDamaged, DataMissing, UnknownFormat
+from tests.consensus.raft.test_edge_cases import led_by_a
+
+META = SnapshotMeta("prod", 7, 2, b"members", 1_000)
+CHUNKS = [b"some state", b"and more of it" * 9]
+
+
+@pytest.fixture
+def backup(tmp_path: Path) -> Path:
+    path = tmp_path / "kept.snap"
+    file = RealFile(str(path), create=True)
+    write_all(file, META, CHUNKS)
+    file.close()
+    path.chmod(0o400)  # a backup may be read-only
+    return path
+
+
+def taken(path: Path) -> list[bytes]:
+    chunks: list[bytes] = []
+
+    def take(found: Iterable[bytes]) -> None:
+        chunks.extend(found)
+
+    backups.read(str(path), take)
+    return chunks
+
+
+def test_it_is_read_and_says_what_it_is(backup: Path) -> None:
+    assert taken(backup) == CHUNKS
+    found = backups.read(str(backup), next)  # stopping early must not skip verification
+    assert (found.meta, found.size) == (META, backup.stat().st_size)
+    with pytest.raises(DataMissing, match="there is no snapshot"):
+        taken(backup.with_name("other"))
+
+
+def test_a_changed_byte_and_a_missing_one_are_found(backup: Path) -> None:
+    whole, other = backup.read_bytes(), backup.with_name("other")
+    changed = [whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :] for at in range(len(whole))]
+    for data in (*changed, *(whole[:end] for end in range(len(whole))), whole + b"\0"):
+        other.write_bytes(data)
+        with pytest.raises((DataDamaged, UnknownFormat)):
+            taken(other)
+        with pytest.raises((DataDamaged, UnknownFormat)):
+            backups.read(str(other), lambda chunks: next(iter(chunks), None))
+
+
+def test_who_wants_a_snapshot_gets_one_that_holds_what_he_names() -> None:
+    world = led_by_a()
+    world.propose("A", "first")
+    world.pump(rounds=2)
+    found: list[int | None] = []
+
+    def want(index: int) -> None:
+        world["A"].snapshot_with(index, lambda it: found.append(None if it is None else it.index))
+
+    want(world["A"].applied)
+    want(1)
+    world.pump(rounds=2)
+    first = world["A"].applied
+    assert found == [first, first]
+    want(first)
+    world.propose("A", "second")
+    world.pump(rounds=2)
+    assert found[2:] == [first], "the same one"
+    world.disks["A"].capacity = world.disks["A"].used()
+    want(world["A"].applied)
+    world.pump(rounds=2)
+    assert found[3:] == [None], "there is no room for it"

@@ -1,0 +1,166 @@
+"""Forking a new cluster from the last member's data is atomic."""
+
+from copy import copy, deepcopy
+from functools import cache
+from random import Random
+from typing import NamedTuple
+
+import pytest
+
+from chaos.simulation.disk import Moment, SimDisk, kill_at
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
+from raftcoord.consensus.rules.membership import Member
+from raftcoord.consensus.settings import MemberAddress, NodeSettings
+from raftcoord.consensus.storage.journal import Journal
+from raftcoord.errors import ConfigInvalid, DataDamaged, DataLocked, DataMissing
+from tests.consensus.harness.fakes import Log, StepEdges
+from tests.consensus.harness.journal_world import NothingKept, killed
+from tests.consensus.harness.lockstep import CLUSTER, JOURNAL, SNAPSHOTS, World
+
+MOMENTS: tuple[Moment, ...] = ("before", "middle", "after")
+LEAP = 1_000
+
+
+def lost(snapshot_bytes: int = 1 << 20) -> World:
+    """Return a stopped cluster in which C has an entry beyond its commit index."""
+    world = copy(_lost(snapshot_bytes))
+    world.members, world.disks = {}, deepcopy(world.disks)
+    return world
+
+
+@cache
+def _lost(snapshot_bytes: int) -> World:
+    world = World("ABC", segment=1 << 12, snapshot_bytes=snapshot_bytes, keep_behind=2)
+    world.elect("A")
+    for number in range(12):
+        world.propose("A", f"{number}" + "." * 300)
+        world.pump(rounds=2)
+    world.propose("A", "last")
+    world.deliver("A", "C")
+    world.tick("C")
+    for name in "ABC":
+        world.kill(name, power=True)
+    return world
+
+
+def remains_of(world: World, name: str = "C", *, cluster: str = "new") -> StoppedNodeData:
+    addresses = {name: MemberAddress(f"{name}:1", f"{name}:2") for name in "ABCD"}
+    settings = NodeSettings(name, cluster, "data", "", 0, b"", addresses, segment_bytes=1 << 12)
+    return StoppedNodeData(StepEdges(world, world.disks[name]), settings)
+
+
+class Seen(NamedTuple):
+    """Summary of a data folder."""
+
+    cluster: str
+    members: list[str]
+    votes: bool
+    state: list[bytes]
+
+
+def seen(world: World) -> Seen:
+    world.disks["C"].crash()
+    remains, machine = remains_of(world), Log()
+    remains.restore(machine)
+    remains.go_on(machine)
+    world.disks["C"].crash()
+    return Seen(remains.cluster, list(remains.members.members), remains.votes, machine.seen)
+
+
+def force(world: World) -> None:
+    remains, machine = remains_of(world), Log()
+    remains.restore(machine)
+    remains.go_on(machine)
+    remains.fork_cluster(machine.pack(), index=remains.last + LEAP, clock=machine.clock)
+
+
+@pytest.mark.parametrize("snapshot_bytes", [1 << 20, 1_000], ids=["log", "snapshot"])
+def test_what_is_known_to_be_committed_is_told_apart(snapshot_bytes: int) -> None:
+    remains, machine = remains_of(lost(snapshot_bytes)), Log()
+    remains.restore(machine)
+    assert remains.commit < remains.last
+    assert (remains.cluster, remains.votes, remains.cut) == (CLUSTER, True, False)
+    assert others(remains.members, "C") == {"A": ("A:1", "A:2"), "B": ("B:1", "B:2")}
+    assert b"last" not in machine.seen
+    remains.go_on(machine)
+    assert len(machine.seen) == 13
+    assert machine.seen[-1] == b"last"
+
+
+@pytest.mark.parametrize(
+    ("snapshot_bytes", "power"), [(1 << 20, False), (1_000, True)], ids=["killed", "power cut"]
+)
+def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
+    snapshot_bytes: int, power: bool
+) -> None:
+    whole = lost(snapshot_bytes)
+    old, begun = seen(whole), whole.disks["C"].operations
+    force(whole)
+    count = whole.disks["C"].operations - begun
+    new = Seen("new", ["C"], True, old.state)
+    outcomes = []
+    for number in range(1, count + 1):
+        for moment in MOMENTS:
+            world = lost(snapshot_bytes)
+            disk = world.disks["C"]
+            disk.hook = kill_at(disk.operations + number, moment)
+            if not killed(lambda world=world: force(world)):  # type: ignore[misc]
+                assert moment == "middle"
+                continue
+            disk.crash((NothingKept(), Random(number))[number % 2], power=power)
+            found = seen(world)
+            assert found in (old, new), (number, moment)
+            outcomes.append(found.cluster)
+            Journal.open(StepEdges(world, disk), JOURNAL, cluster=found.cluster, node="C")
+            assert seen(world) == found, "what a start removes is not missed"
+            if found == old:
+                force(world)
+                assert seen(world) == new, "it can be done again"
+    assert {*outcomes} == {CLUSTER, "new"}
+    assert power or outcomes == sorted(outcomes), "once it has begun there is no way back"
+
+
+def test_the_old_members_name_opens_it_no_more() -> None:
+    world = lost()
+    force(world)
+    world.disks["C"].crash()
+    with pytest.raises(ConfigInvalid, match="of cluster new, not of C of lockstep"):
+        world.start("C")
+    with pytest.raises(ConfigInvalid, match=r"another cluster\.name"):
+        force(world)
+
+
+def test_what_cannot_be_trusted_is_refused() -> None:
+    world = lost(1_000)
+    remains_of(world)
+    with pytest.raises(DataLocked):
+        remains_of(world)
+    world.disks["C"].crash()
+    world.disks["A"] = world.disks["C"]
+    with pytest.raises(ConfigInvalid, match="is of node C"):
+        remains_of(world, "A")
+    world.disks["C"].crash()
+    world.disks["B"] = SimDisk()
+    with pytest.raises(DataMissing, match="no data of a member"):
+        remains_of(world, "B")
+    for name in world.disks["C"].list(SNAPSHOTS):
+        world.disks["C"].flip(f"{SNAPSHOTS}/{name}", 200)
+    with pytest.raises(DataDamaged):
+        remains_of(world).restore(Log())
+
+
+def test_who_has_no_vote_is_known() -> None:
+    world = World("ABC")
+    world.elect("A")
+    world.join("D", incarnation=7)
+    world.kill("D")
+    assert not remains_of(world, "D").members.members, "it had only begun to join"
+    world.disks["D"].crash()
+    world.start("D")
+    learner = Member("D:1", "D:2", incarnation=7, voter=False)
+    wanted = world["A"].core.history.current.with_member("D", learner)
+    world["A"].change_configuration(wanted, lambda outcome: None)
+    world.pump(rounds=4)
+    world.kill("D")
+    found = remains_of(world, "D")
+    assert (list(found.members.members), found.votes) == (["A", "B", "C", "D"], False)

@@ -1,0 +1,1 @@
+"""Test clusters, fakes and reference models for the consensus tests."""

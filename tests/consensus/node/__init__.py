@@ -1,0 +1,1 @@
+"""Tests of the driver, its monitors and its status reports."""

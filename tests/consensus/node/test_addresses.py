@@ -1,0 +1,275 @@
+"""Address changes: how the log records them, and how members connect until then."""
+
+import asyncio
+import logging
+import socket
+from typing import Any
+
+import pytest
+
+from raftcoord.consensus import messages as msg
+from raftcoord.consensus.addresses import PATIENCE, Addresses
+from raftcoord.consensus.raft.raft import RETURN
+from raftcoord.consensus.settings import MemberAddress
+from tests.consensus.harness.lockstep import World
+from tests.consensus.harness.peers_world import HOST, PeerAddress, on_each_loop
+from tests.consensus.harness.peers_world import World as PeerWorld
+
+MOVED = msg.Moved(term=1, peer="new:1", http="new:2")
+
+
+def led_by_a(names: str = "ABC") -> World:
+    world = World(names)
+    world.elect("A")
+    world.pump(rounds=2)
+    return world
+
+
+def peer_of(world: World, at: str, name: str) -> str:
+    """Return the peer address of `name` in the log of member `at`."""
+    return world[at].core.history.current.members[name].peer
+
+
+def test_the_leader_records_what_a_member_announces() -> None:
+    world = led_by_a()
+    before = world["A"].core.history.current.members["C"]
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    for at in "ABC":
+        after = world[at].core.history.current.members["C"]
+        assert (after.peer, after.http) == ("new:1", "new:2")
+        assert (after.incarnation, after.voter) == (before.incarnation, before.voter)
+    end = world["A"].core.last()
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert world["A"].core.last() == end, "what the log has is not written again"
+
+
+def test_a_follower_records_nothing() -> None:
+    world = led_by_a()
+    end = world["B"].core.last()
+    world.hand("C", "B", MOVED)
+    world.pump(rounds=2)
+    assert world["B"].core.last() == end
+
+
+def test_a_move_waits_for_the_change_before_it() -> None:
+    world = led_by_a()
+    world.hand("B", "A", MOVED)
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert (peer_of(world, "A", "B"), peer_of(world, "A", "C")) == ("new:1", "C:1")
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert peer_of(world, "B", "C") == "new:1"
+
+
+def test_a_leader_that_dies_takes_an_uncommitted_move_along() -> None:
+    world = led_by_a()
+    for other in "BC":
+        world.cut("A", other)
+    world.hand("C", "A", MOVED)
+    assert peer_of(world, "A", "C") == "new:1"
+    world.kill("A")
+    world.elect("B")
+    world.pump(rounds=2)
+    assert peer_of(world, "C", "C") == "C:1"
+    world.hand("C", "B", MOVED)
+    world.pump(rounds=2)
+    world.start("A")
+    world.pump(rounds=4)
+    assert {peer_of(world, at, "C") for at in "ABC"} == {"new:1"}
+
+
+def test_two_processes_with_one_member_s_data_are_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The old machine is started again after a move, and announces its address in turn."""
+    world = led_by_a()
+    old = msg.Moved(term=1, peer="C:1", http="C:2")
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    for announced in (old, MOVED, old, MOVED):
+        world.hand("C", "A", announced)
+        world.pump(rounds=2)
+    assert peer_of(world, "A", "C") == "new:1"
+    (line,) = [text for text in caplog.messages if "two processes" in text]
+    assert line.startswith("C is at new:1 and at C:1: ")
+    world.pump(rounds=int(RETURN / 0.06) + 1)
+    world.hand("C", "A", old)
+    world.pump(rounds=2)
+    assert peer_of(world, "A", "C") == "C:1", "it may come back later"
+
+
+def test_a_removed_member_does_not_come_back_by_moving() -> None:
+    world = led_by_a()
+    world["A"].change_configuration(world["A"].core.history.current.without("C"), lambda _: None)
+    world.pump(rounds=2)
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert world["A"].core.history.current.members.keys() == {"A", "B"}
+
+
+def test_another_data_folder_does_not_move_a_member() -> None:
+    """The node has the secret and the member's name, but another incarnation."""
+    world = led_by_a()
+    world.join("C", 7)
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert peer_of(world, "A", "C") == "C:1"
+
+
+# Announcements and warnings.
+
+
+def node(world: World, name: str, **changed: str) -> Addresses:
+    """Return the address monitor of a member configured with the `changed` peer addresses."""
+    members = world[name].core.history.current.members
+    return Addresses(
+        name,
+        {
+            one: MemberAddress(changed.get(one, member.peer), member.http)
+            for one, member in members.items()
+        },
+    )
+
+
+def test_a_moved_node_announces_itself_until_the_log_has_its_address() -> None:
+    world = led_by_a()
+    moved = node(world, "C", C="new:1")
+    moved.look(world["C"])
+    moved.look(world["C"])
+    assert [type(m) for m in world.under_way("C", "A")] == [msg.Moved], "once a second"
+    world.drop("C", "A")
+    world.pump(rounds=20)
+    moved.look(world["C"])
+    world.pump(rounds=2)
+    assert peer_of(world, "A", "C") == "new:1"
+    assert moved.differing(world["C"]) == {}
+    world.pump(rounds=20)
+    moved.look(world["C"])
+    assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+
+
+def test_a_leader_that_moved_records_itself() -> None:
+    world = led_by_a()
+    node(world, "A", A="new:1").look(world["A"])
+    world.pump(rounds=2)
+    assert peer_of(world, "B", "A") == "new:1"
+
+
+def test_a_loopback_address_is_not_announced_to_other_machines() -> None:
+    world = led_by_a()
+    local = node(world, "C", C="127.0.0.1:1")
+    local.look(world["C"])
+    assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+    assert local.differing(world["C"])
+    alone = node(world, "C", A="localhost:3", B="[::1]:2", C="127.0.0.1:1")
+    alone.look(world["C"])
+    assert [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+
+
+def test_a_stale_configuration_is_told_of_after_a_while(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.WARNING, "raftcoord.node")
+    world = led_by_a()
+    stale = node(world, "B", C="old:1")
+    stale.look(world["B"])
+    assert stale.differing(world["B"]) == {"C": MemberAddress("old:1", "C:2")}
+    assert caplog.text == ""
+    world.pump(rounds=int(PATIENCE / 0.06) + 2)
+    stale.look(world["B"])
+    stale.look(world["B"])
+    said = "the configuration of B gives C the peer address old:1; the cluster has recorded C:1"
+    assert caplog.messages == [said]
+
+
+def test_a_member_that_moves_while_a_node_runs_is_no_fault_of_that_node() -> None:
+    world = led_by_a()
+    running = node(world, "B")
+    running.look(world["B"])
+    world.hand("C", "A", MOVED)
+    world.pump(rounds=2)
+    assert peer_of(world, "B", "C") == "new:1"
+    assert running.differing(world["B"]) == {}
+
+
+# How members find each other.
+
+
+@on_each_loop
+async def test_a_member_is_called_at_its_configured_address_too(world: PeerWorld):
+    n2 = await world.peer("n2")
+    other = await world.peer("n3")
+    for recorded in (PeerAddress(HOST, 1), other.address):
+        n1 = await world.peer("n1", configured={"n2": n2.address})
+        n1.net.add_peer("n2", recorded)
+        await world.until(lambda n1=n1: "n2" in n1.net.connected)
+        n1.net.close()
+        await world.until(lambda: "n1" not in n2.net.connected)
+
+
+@on_each_loop
+async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
+    world: PeerWorld, caplog: pytest.LogCaptureFixture
+):
+    """The old machine returns with its old data and dials every member."""
+    n1, new = await world.peer("n1"), await world.peer("n2", incarnation=7)
+    n1.net.add_peer("n2", new.address, 7)
+    await world.until(lambda: "n2" in n1.net.connected)
+    old = await world.peer("n2", incarnation=0)
+    old.knows(n1)
+    await world.until(lambda: n1.refused().get("duplicate", 0) > 2)
+    assert ("lost", "n2") not in n1.told
+    assert "a caller was refused: it is n2 with another data folder" in caplog.text
+    new.net.close()
+    await world.until(lambda: n1.told[-2:] == [("lost", "n2"), ("linked", "n2")])
+    again = await world.peer("n2", incarnation=7, boot=2)
+    again.knows(n1)
+    await world.until(lambda: "n1" in again.net.connected)
+    assert n1.net.connection("n2").incarnation == 7
+
+
+class Resolver:
+    """Fake DNS resolver for the running loop."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *found: str) -> None:
+        self.found: tuple[str, ...] = found
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self.resolve, raising=False)
+        self.asked = 0
+
+    async def resolve(self, host: str, port: int, **_: Any) -> list[Any]:
+        if host != "n2.test":
+            return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, port))]
+        self.asked += 1
+        if not self.found:
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port)) for ip in self.found]
+
+
+def test_a_name_is_resolved_for_every_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        world = PeerWorld()
+        resolver = Resolver(monkeypatch, "127.0.0.2")  # has no listener
+        n1, n2 = await world.peer("n1"), await world.peer("n2")
+        try:
+            port = n2.net.port
+            n1.net.add_peer("n2", PeerAddress("n2.test", port))
+            await world.until(lambda: n1.net.counters["calls"] > 2)
+            assert "n2" not in n1.net.connected
+            assert n1.net.unreached() == [f"n2 (n2.test:{port}: Connection refused)"]
+            resolver.found = ("127.0.0.2", HOST)
+            await world.until(lambda: "n2" in n1.net.connected)
+            # The name service fails, and the member is started again.
+            resolver.found, asked = (), resolver.asked
+            n2.net.close()
+            await world.until(lambda: "n2" not in n1.net.connected)
+            n1.net.add_peer("n3", PeerAddress("n2.test", 1))  # this one was never resolved
+            await world.until(lambda: n1.net.unreached()[-1].startswith("n3 (n2.test:1: "))
+            assert "name resolution" in n1.net.unreached()[-1]
+            await world.peer("n2", port=port, boot=2)
+            await world.until(lambda: "n2" in n1.net.connected)
+            assert resolver.asked > asked
+        finally:
+            world.close()
+
+    asyncio.run(story())

@@ -1,0 +1,77 @@
+"""An idle node runs no turns, but its election timer must still be accurate."""
+
+import asyncio
+from dataclasses import replace
+
+from chaos.simulation.disk import SimDisk
+from cluster.places import free_port
+from raftcoord.consensus.node import MemberAddress, Node
+from raftcoord.consensus.settings import CoreSettings
+from tests.consensus.harness.lockstep import Log
+from tests.consensus.node.test_node import LoopEdges, settings
+
+PATIENT = CoreSettings(election_min=1.0, election_max=5.0)
+
+
+class Pair:
+    """Two nodes led by n1. The follower draws its election timeouts from `edges`."""
+
+    def __init__(self) -> None:
+        self.edges = LoopEdges(SimDisk(), 1.0)
+        port = free_port(2)
+        ports = {"n1": port, "n2": port + 1}
+        both = {name: MemberAddress(f"127.0.0.1:{at}", "127.0.0.1:1") for name, at in ports.items()}
+        self.leader, self.follower = (
+            Node(
+                replace(settings("init", node=name), port=ports[name], members=both, core=PATIENT),
+                Log(),
+                LoopEdges(SimDisk(), 0.0) if name == "n1" else self.edges,
+            )
+            for name in both
+        )
+
+    async def __aenter__(self) -> "Pair":
+        await self.leader.start()
+        await self.follower.start()
+        async with asyncio.timeout(60):
+            while not (self.leader.leads and self.follower.status().ready):
+                await asyncio.sleep(0.01)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.leader.stop()
+        await self.follower.stop()
+
+    async def seconds_until_follower_stands(self) -> float:
+        loop, raft = asyncio.get_running_loop(), self.follower.raft
+        began, elections = loop.time(), raft.core.counters["elections"]
+        async with asyncio.timeout(60):
+            while (
+                raft.core.counters["elections"] == elections
+                and raft.elections._pre_vote_term is None
+            ):
+                await asyncio.sleep(0.01)
+        return loop.time() - began
+
+
+def test_a_follower_takes_leadership_over_at_once() -> None:
+    async def life() -> float:
+        async with Pair() as pair:
+            await asyncio.sleep(0.2)
+            pair.leader.transfer("n2", lambda _: None)
+            return await pair.seconds_until_follower_stands()
+
+    assert asyncio.run(life()) < 0.5
+
+
+def test_a_follower_stands_when_its_latest_election_timeout_is_over() -> None:
+    """Each heartbeat draws a new timeout, which may end before the one drawn earlier."""
+
+    async def life() -> float:
+        async with Pair() as pair:
+            pair.edges.chance = 0.0  # shorten the timeout from 5 s to 1 s
+            await asyncio.sleep(0.2)
+            pair.leader._net.flush = lambda: None  # type: ignore[method-assign]
+            return await pair.seconds_until_follower_stands()
+
+    assert asyncio.run(life()) < 2.0
