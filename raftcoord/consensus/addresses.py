@@ -16,13 +16,13 @@ from raftcoord.consensus.transport.peers import PeerAddress
 
 _log = logging.getLogger("raftcoord.node")
 
-ANNOUNCE = 1.0
+ANNOUNCE_INTERVAL = 1.0
 """Seconds between two announcements of the same address."""
-PATIENCE = 5.0
+REPORT_AFTER = 5.0
 """Seconds after which a difference is reported: a new address is usually recorded within one."""
 
 
-class Addresses:
+class AddressMonitor:
     """Monitor that announces this node's new address and logs mismatched addresses.
 
     Args:
@@ -60,10 +60,10 @@ class Addresses:
         return {
             name: address
             for name, address in self.differing(raft).items()
-            if now - self._since.get(name, now) >= PATIENCE
+            if now - self._since.get(name, now) >= REPORT_AFTER
         }
 
-    def look(self, raft: Raft) -> None:
+    def check(self, raft: Raft) -> None:
         """Announce this node's address if the log has another one, and log lasting differences.
 
         Call it a few times a second.
@@ -72,7 +72,7 @@ class Addresses:
             self._at_start = _recorded(raft)
         differing, now = self.differing(raft), raft.core.now()
         if self._me in differing and now >= self._announce_at and self._is_reachable():
-            self._announce_at = now + ANNOUNCE
+            self._announce_at = now + ANNOUNCE_INTERVAL
             _announce(raft, differing[self._me])
         self._since = {name: self._since.get(name, now) for name in differing}
         for name, address in self.lasting(raft).items():

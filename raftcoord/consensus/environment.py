@@ -309,13 +309,13 @@ def _descriptors() -> Iterable[int]:
         return range(3, 1 << 16)
 
 
-def _leave_alone(parent: int, sign: int) -> None:
-    """Close a forked child's inherited descriptors except `sign`, and make it die with its parent.
+def _detach_child(parent: int, exit_pipe: int) -> None:
+    """Close a forked child's descriptors except `exit_pipe`, and make it die with its parent.
 
     Descriptors left open would keep a killed parent's connections and its folder lock alive.
     """
     for descriptor in _descriptors():
-        if descriptor > 2 and descriptor != sign:
+        if descriptor > 2 and descriptor != exit_pipe:
             with contextlib.suppress(OSError):  # the listing's own descriptor is already closed
                 os.close(descriptor)
     if sys.platform == "linux":
@@ -350,7 +350,7 @@ class RealEnvironment:
         loop = asyncio.get_running_loop()
         parent = os.getpid()
         # Only the child keeps the write end, so the read end sees EOF however the child exits.
-        watched, sign = os.pipe()
+        watched, exit_pipe = os.pipe()
         try:
             with warnings.catch_warnings():
                 # Forking with threads is safe here: the child only serializes and writes, and needs
@@ -359,12 +359,12 @@ class RealEnvironment:
                 child = os.fork()
         except OSError:
             os.close(watched)
-            os.close(sign)
+            os.close(exit_pipe)
             raise
         if child == 0:
             status = FAILED
             try:
-                _leave_alone(parent, sign)
+                _detach_child(parent, exit_pipe)
                 job()
                 status = 0
             except OSError as error:
@@ -372,7 +372,7 @@ class RealEnvironment:
             finally:
                 # The parent's loop, buffer flushes and atexit handlers must not run in the child.
                 os._exit(status)
-        os.close(sign)
+        os.close(exit_pipe)
 
         def ended() -> None:
             loop.remove_reader(watched)

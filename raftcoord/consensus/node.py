@@ -27,7 +27,7 @@ from typing import Any
 import msgspec
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.addresses import Addresses
+from raftcoord.consensus.addresses import AddressMonitor
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.bootstrap.startup import open_journal, require_data
 from raftcoord.consensus.environment import Environment
@@ -38,8 +38,8 @@ from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.raft.reads import ReadDone
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
-from raftcoord.consensus.slowness import NOTED
-from raftcoord.consensus.stall_log import Leaderless, StalledCommitLog
+from raftcoord.consensus.slowness import RECORD_THRESHOLD
+from raftcoord.consensus.stall_log import LeaderlessLog, StalledCommitLog
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role, node_status, role_of
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
@@ -80,7 +80,7 @@ class Node:
         self,
         settings: NodeSettings,
         machine: StateMachine,
-        edges: Environment,
+        environment: Environment,
         on_applied: Callable[[int, Any], None] | None = None,
         on_installed: Callable[[], None] | None = None,
         on_leader: Callable[[], None] | None = None,
@@ -94,7 +94,7 @@ class Node:
         self.on_leader = on_leader
         self.has_waiters = has_waiters
         self._tls = tls
-        self._edges = edges
+        self._environment = environment
         self._scheduled = False
         self._stopped = False
         self._joined = False
@@ -104,16 +104,16 @@ class Node:
         self._drained: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._chores: asyncio.TimerHandle | None = None
-        self._told: tuple[str, str | None] = ("", None)
+        self._periodic_timer: asyncio.TimerHandle | None = None
+        self._logged_role: tuple[str, str | None] = ("", None)
         self._raft: Raft | None = None
-        self._late = StalledCommitLog(settings.core.slow)
+        self._stalled_commits = StalledCommitLog(settings.core.slow)
         self.before_turn: Callable[[], None] = lambda: None
         """Called at the start of each turn. Its proposals are sent in the same turn."""
         self._after_turn: list[Callable[[], None]] = []
         self._in_turn = False
-        self._leaderless = Leaderless()
-        self._addresses = Addresses(settings.id, settings.members)
+        self._leaderless = LeaderlessLog()
+        self._addresses = AddressMonitor(settings.id, settings.members)
 
     # Starting and stopping.
 
@@ -129,22 +129,24 @@ class Node:
             CannotListen: the port is in use, or the address is not available yet.
         """
         self._loop = asyncio.get_running_loop()
-        settings, disk = self.settings, self._edges.disk
+        settings, disk = self.settings, self._environment.disk
         # Check before creating the folder, so that the operator can move the old one back.
-        require_data(settings, self._edges)
+        require_data(settings, self._environment)
         make_folder(disk, settings.data)
         if not disk.lock(f"{settings.data}/lock"):
             raise DataLocked.of(settings.data)
-        journal = open_journal(settings, self._edges)
-        snapshots = Snapshots(self._edges, f"{settings.data}/snapshots", cluster=settings.cluster)
+        journal = open_journal(settings, self._environment)
+        snapshots = Snapshots(
+            self._environment, f"{settings.data}/snapshots", cluster=settings.cluster
+        )
         self._net = PeerTransport(
-            self._edges,
+            self._environment,
             cluster=settings.cluster,
             node=settings.id,
             incarnation=journal.incarnation,
             boot=journal.boot,
             secret=settings.secret,
-            on_wake=self._heard,
+            on_wake=self._on_input,
             shape=msg.AnyMessage,
             level=self.settings.core.supported_level,
             configured={
@@ -161,14 +163,14 @@ class Node:
             snapshots=snapshots,
             transport=self._net,
             machine=self.machine,
-            edges=self._edges,
+            environment=self._environment,
             host=self,
             settings=settings.core,
         )
         # Sweep only after the marked snapshot has loaded: if it is damaged, all files must stay.
         marked = [journal.snapshot.name] if journal.snapshot is not None else []
         snapshots.sweep(marked, newer=True)
-        self._net.introduce(self.core.history.current.origin)
+        self._net.set_origin(self.core.history.current.origin)
         if not self.core.voters:
             self._dial_known_members()
         try:
@@ -183,7 +185,7 @@ class Node:
             raise CannotListen(text, host=settings.host, port=settings.port) from error
         if self.core.voters == {settings.id} and self.core.is_voter():
             self.core.deadline = self.core.now()
-        self._do_chores()
+        self._run_periodic()
         self.wake()
 
     def _dial_known_members(self) -> None:
@@ -194,7 +196,7 @@ class Node:
     async def stop(self) -> None:
         """Close all connections and stop writing. Waits only for a sync in progress."""
         self._stopped = True
-        for timer in (self._timer, self._chores):
+        for timer in (self._timer, self._periodic_timer):
             if timer is not None:
                 timer.cancel()
         if self._raft is not None:
@@ -285,15 +287,17 @@ class Node:
         """
         files = self.core.snapshots
         for _ in range(3):
-            packed = self.core.packed
-            index = packed[0] if revision <= packed[1] else self.core.applied
-            marker, revision_there = await self._snapshot_with(index)
+            last_snapshot = self.core.last_snapshot
+            index = last_snapshot[0] if revision <= last_snapshot[1] else self.core.applied
+            marker, snapshot_revision = await self._snapshot_with(index)
             if marker is None:
                 text = "no snapshot can be written here now, the log says why; ask another node"
                 raise StorageFull(text, reason="snapshot")
             path = f"{self.settings.data}/snapshots/{marker.name}"
             with suppress(FileNotFoundError):  # a newer snapshot has just replaced it
-                return await Download.open(self._edges, files, path, marker, revision_there)
+                return await Download.open(
+                    self._environment, files, path, marker, snapshot_revision
+                )
         text = f"{path} is gone: somebody removed it; let this node rejoin empty, and ask another"
         raise DataMissing(text, file=path)
 
@@ -303,7 +307,7 @@ class Node:
 
         def done(marker: SnapshotMarker | None) -> None:
             if not found.done():
-                found.set_result((marker, self.core.packed[1]))
+                found.set_result((marker, self.core.last_snapshot[1]))
 
         self.raft.snapshotter.snapshot_with(index, done)
         return await found
@@ -366,9 +370,11 @@ class Node:
         if self._raft is None:
             return
         leader = self.core.leader.id if self.core.leader is not None else None
-        if (self.role, leader) != self._told:
-            self._told = (self.role, leader)
-            _log.info("%s: %s, leader %s, term %d", self.settings.id, *self._told, self.core.term)
+        if (self.role, leader) != self._logged_role:
+            self._logged_role = (self.role, leader)
+            _log.info(
+                "%s: %s, leader %s, term %d", self.settings.id, *self._logged_role, self.core.term
+            )
         if self.on_leader is not None:
             self.on_leader()
 
@@ -387,12 +393,12 @@ class Node:
 
     # The driver.
 
-    def _heard(self) -> None:
+    def _on_input(self) -> None:
         """Continue after the transport has delivered messages or a connection has changed."""
         if self._raft is not None and not self._stopped:
-            self._go_on(self._raft)
+            self._advance(self._raft)
 
-    def _go_on(self, raft: Raft) -> None:
+    def _advance(self, raft: Raft) -> None:
         """Send pending messages, start a sync, and schedule a turn if work remains."""
         try:
             self._net.flush()
@@ -401,7 +407,7 @@ class Node:
             if raft.core.role != LEADER:  # a message can bring the election forward
                 self._arm(raft)
         except Exception:  # noqa: BLE001  # as in `_turn`
-            self._edges.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
+            self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
         # A follower applies entries only after the sync has released its acknowledgement.
         if not idle and (raft.core.role == LEADER or not self._syncing):
             self.wake()
@@ -421,7 +427,7 @@ class Node:
             self._start_sync(raft.core.log)
             self._arm(raft)
         except Exception:  # noqa: BLE001  # a consensus that lost its way must not go on
-            self._edges.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
+            self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
         self._in_turn = False
         callbacks, self._after_turn = self._after_turn, []
         for callback in callbacks:
@@ -433,30 +439,32 @@ class Node:
     def _start_sync(self, journal: Journal) -> None:
         if self._syncing or not journal.dirty:
             return
-        job = journal.take()
+        job = journal.next_job()
         if job is not None:
             self._syncing = True
-            self._sync_began = self._edges.monotonic()
-            self._edges.run(job, self._synced)
+            self._sync_began = self._environment.monotonic()
+            self._environment.run(job, self._synced)
 
     def _synced(self, _: Any, error: BaseException | None) -> None:
         self._syncing = False
-        now = self._edges.monotonic()
+        now = self._environment.monotonic()
         self._syncs.add(now - self._sync_began)
-        if now - self._sync_began > NOTED:
+        if now - self._sync_began > RECORD_THRESHOLD:
             self.raft.slowness.took("sync", self._sync_began, now)
         if self._drained is not None:
             self._drained.set_result(None)
             return
         raft = self.raft
         try:
-            raft.core.log.taken(error)
+            raft.core.log.job_done(error)
             raft.replication.synced()
             self._net.flush()
             self._start_sync(raft.core.log)
             idle = raft.is_idle()
         except Exception as failure:  # noqa: BLE001  # never tried again
-            self._edges.stop(f"{self.settings.id} stops: the journal cannot be synced: {failure}")
+            self._environment.stop(
+                f"{self.settings.id} stops: the journal cannot be synced: {failure}"
+            )
         if not idle:
             self._turn()
 
@@ -468,23 +476,23 @@ class Node:
             self._timer.cancel()
         self._timer_at = due
         delay = max(due - raft.core.now(), 0.0005)
-        self._timer = self._loop.call_later(delay, self._timer_rang)
+        self._timer = self._loop.call_later(delay, self._on_timer)
 
-    def _timer_rang(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._turn()
 
-    def _do_chores(self) -> None:
+    def _run_periodic(self) -> None:
         """Run the periodic checks, five times a second."""
-        self._chores = self._loop.call_later(0.2, self._do_chores)
-        self.core.log.retry_space()
-        self._late.look(self.raft)
-        self._leaderless.look(self.raft)
-        self._addresses.look(self.raft)
+        self._periodic_timer = self._loop.call_later(0.2, self._run_periodic)
+        self.core.log.retry_allocation()
+        self._stalled_commits.check(self.raft)
+        self._leaderless.check(self.raft)
+        self._addresses.check(self.raft)
         # Repeat the join request until it commits: an uncommitted configuration can be truncated,
         # and the cluster would forget this node.
         core = self.core
-        self._net.introduce(core.history.current.origin)
+        self._net.set_origin(core.history.current.origin)
         self._joined = self._joined or core.is_in(core.history.at(core.commit))
         if self.settings.start == "join" and not self._joined:
             mine = self.settings.members[self.settings.id]

@@ -55,11 +55,11 @@ class CoreSettings:
     backlog: int = 100_000
     backlog_bytes: int = 64 << 20
     deferral: float = 0.0
-    keep_behind: int = 10_000
+    trailing_entries: int = 10_000
     snapshot_bytes: int = 8 << 20
     promote_within: int = 1_000
-    transfer_patience: float = 1.0
-    forward_patience: float = 2.0
+    transfer_timeout: float = 1.0
+    forward_timeout: float = 2.0
     advance: Callable[[int], bytes] | None = None
     features: Features | None = None
     merge: Callable[[list[bytes]], bytes | None] | None = None

@@ -11,9 +11,9 @@ _log = logging.getLogger("raftcoord.slow")
 
 LINES: Final = 20
 """Log lines of one kind allowed in a burst, and per minute after it."""
-NOTED: Final = 0.02
+RECORD_THRESHOLD: Final = 0.02
 """Seconds above which an operation is recorded."""
-_REMEMBERED: Final = 64
+_HISTORY: Final = 64
 
 
 class RateLimitedLogger:
@@ -24,18 +24,18 @@ class RateLimitedLogger:
     """
 
     def __init__(self) -> None:
-        self._room = float(LINES)
-        self._looked = 0.0
+        self._tokens = float(LINES)
+        self._refilled_at = 0.0
         self.unsaid = 0
 
     def passes(self, now: float) -> bool:
         """Return whether a line may be written at the monotonic time `now`, in seconds."""
-        self._room = min(self._room + (now - self._looked) * LINES / 60, LINES)
-        self._looked = now
-        if self._room < 1:
+        self._tokens = min(self._tokens + (now - self._refilled_at) * LINES / 60, LINES)
+        self._refilled_at = now
+        if self._tokens < 1:
             self.unsaid += 1
             return False
-        self._room -= 1
+        self._tokens -= 1
         return True
 
     def say(self, level: int, text: str, about: dict[str, Any]) -> None:
@@ -44,8 +44,8 @@ class RateLimitedLogger:
         _log.log(level, text, extra={"about": about | ({"unsaid": unsaid} if unsaid else {})})
 
 
-class _Noted(NamedTuple):
-    what: str
+class _Operation(NamedTuple):
+    kind: str
     began: float
     ended: float
 
@@ -59,21 +59,21 @@ class Slowness:
 
     def __init__(self, slow: float) -> None:
         self._slow = slow or float("inf")
-        self._noted: deque[_Noted] = deque(maxlen=_REMEMBERED)
+        self._operations: deque[_Operation] = deque(maxlen=_HISTORY)
         self._lines = {"sync": RateLimitedLogger(), "apply": RateLimitedLogger()}
 
-    def took(self, what: str, began: float, ended: float, **about: Any) -> None:
-        """Record an operation that took longer than `NOTED`."""
-        self._noted.append(_Noted(what, began, ended))
-        line = self._lines[what]
+    def took(self, kind: str, began: float, ended: float, **about: Any) -> None:
+        """Record an operation that took longer than `RECORD_THRESHOLD`."""
+        self._operations.append(_Operation(kind, began, ended))
+        line = self._lines[kind]
         if ended - began >= self._slow and line.passes(ended):
-            line.say(logging.WARNING, f"slow {what}", {"seconds": round(ended - began, 3)} | about)
+            line.say(logging.WARNING, f"slow {kind}", {"seconds": round(ended - began, 3)} | about)
 
     def since(self, began: float) -> dict[str, float]:
         """Return the seconds of the longest operation of each kind that ended after `began`."""
         longest: dict[str, float] = {}
-        for noted in self._noted:
-            if noted.ended > began:
-                took = round(noted.ended - noted.began, 3)
-                longest[noted.what] = max(took, longest.get(noted.what, 0.0))
+        for operation in self._operations:
+            if operation.ended > began:
+                took = round(operation.ended - operation.began, 3)
+                longest[operation.kind] = max(took, longest.get(operation.kind, 0.0))
         return longest

@@ -9,27 +9,27 @@ from raftcoord.consensus.slowness import RateLimitedLogger
 
 _log = logging.getLogger("raftcoord.node")
 
-NAMED: Final = 5
+MAX_NAMED_REQUESTS: Final = 5
 """Maximum requests named in one line."""
 
 
-AGAIN: Final = 60.0
+REPEAT_INTERVAL: Final = 60.0
 """Seconds between warnings about a missing leader."""
 
 
-class Leaderless:
-    """Warning that the node has had no leader for `patience` seconds, repeated every minute."""
+class LeaderlessLog:
+    """Warning that the node has had no leader for `warn_after` seconds, repeated every minute."""
 
-    def __init__(self, patience: float = 5.0) -> None:
-        self._patience = self._due = patience
+    def __init__(self, warn_after: float = 5.0) -> None:
+        self._warn_after = self._due = warn_after
 
-    def look(self, raft: Raft) -> None:
+    def check(self, raft: Raft) -> None:
         """Log the warning if it is due."""
         lasted = raft.elections.leaderless()
-        if lasted < self._patience:
-            self._due = self._patience
+        if lasted < self._warn_after:
+            self._due = self._warn_after
         elif lasted >= self._due:
-            self._due = lasted + AGAIN
+            self._due = lasted + REPEAT_INTERVAL
             missing = ", ".join(raft.core.net.unreached()) or "none"
             text = "%s has found no leader for %.0f s; not connected: %s"
             _log.warning(text, raft.core.me, lasted, missing)
@@ -44,32 +44,32 @@ class StalledCommitLog:
 
     def __init__(self, slow: float) -> None:
         self._slow = slow or float("inf")
-        self._said = 0
+        self._reported = 0
         self._lines = RateLimitedLogger()
 
-    def look(self, raft: Raft) -> None:
+    def check(self, raft: Raft) -> None:
         """Log the warning if the first uncommitted entry has waited too long."""
         first = raft.core.commit + 1
-        if raft.core.role != LEADER or first == self._said or first > raft.core.last_index():
+        if raft.core.role != LEADER or first == self._reported or first > raft.core.last_index():
             return
         entry = raft.core.entry_at(first)
         written = 0 if entry is None else time_of(entry[0])
         waited = (raft.proposals.cluster_time() - written) / 1000
         if not written or waited < self._slow:  # a leader's no-op carries no time
             return
-        self._said = first
+        self._reported = first
         if self._lines.passes(raft.core.now()):
             about = {
                 "seconds": round(waited, 3),
                 "entry": first,
                 "entries": raft.core.last_index() - raft.core.commit,
-                "missing_at": ",".join(_without(raft, first)),
+                "missing_at": ",".join(_lagging_voters(raft, first)),
                 "requests": ",".join(_requests(raft, first)),
             }
             self._lines.say(logging.WARNING, "entries wait for a majority", about)
 
 
-def _without(raft: Raft, index: int) -> list[str]:
+def _lagging_voters(raft: Raft, index: int) -> list[str]:
     """Return the voters that have not acknowledged the entry at `index`."""
     held = {node.id: match for node, match in raft.core.match_index.items()}
     held[raft.core.me] = raft.core.log.synced_index
@@ -79,7 +79,7 @@ def _without(raft: Raft, index: int) -> list[str]:
 def _requests(raft: Raft, first: int) -> list[str]:
     """Return the request names of the first few entries from `first` on."""
     found = []
-    for index in range(first, min(first + NAMED, raft.core.last_index() + 1)):
+    for index in range(first, min(first + MAX_NAMED_REQUESTS, raft.core.last_index() + 1)):
         entry = raft.core.entry_at(index)
         if entry is not None and entry[0][:1] == REGULAR:
             mark, _ = raft.proposals.marked.get(index, (None, 0.0))

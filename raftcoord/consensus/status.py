@@ -119,13 +119,17 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
     level = None if link is None else link.level
     status = replace(status, connected=name in core.net.connected, level=level)
     if core.role != LEADER:
-        speaking = raft.elections.speaking()
-        return status if speaking is None else replace(status, answers=name in speaking)
+        responsive_peers = raft.elections.responsive_peers()
+        return (
+            status
+            if responsive_peers is None
+            else replace(status, answers=name in responsive_peers)
+        )
     match = raft.replication.position(peer_node(name))
     lag = None if match is None else last - match
     full, answers = (
         raft.replication.peer_full.get(name, False),
-        name in raft.replication.answering(),
+        name in raft.replication.responding_peers(),
     )
     return replace(status, match=match, lag=lag, full=full, answers=answers)
 

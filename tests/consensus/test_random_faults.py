@@ -14,20 +14,20 @@ from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.errors import DataDamaged
-from tests.consensus.harness.lockstep import JOURNAL, Running, World
+from tests.consensus.harness.lockstep import JOURNAL, RunningMember, World
 
 
-class Asked(NamedTuple):
+class Write(NamedTuple):
     """A write, with the process that proposed it and its outcomes."""
 
-    member: Running
+    member: RunningMember
     outcomes: list[Outcome]
 
 
-class Looked(NamedTuple):
+class Read(NamedTuple):
     """A read, with its process, the highest index acknowledged before it, and its results."""
 
-    member: Running
+    member: RunningMember
     acknowledged: int
     answers: list[int | None]
 
@@ -44,11 +44,11 @@ class Storm:
         self.members = members
         self.names = "ABCD" if members else "ABC"
         self.world = World(
-            "ABC", segment=1 << 13, batch=200, window=3, keep_behind=5, promote_within=10
+            "ABC", segment=1 << 13, batch=200, window=3, trailing_entries=5, promote_within=10
         )
         self.world.chance = self.rng.random
-        self.asked: dict[str, Asked] = {}
-        self.looked: list[Looked] = []
+        self.writes: dict[str, Write] = {}
+        self.reads: list[Read] = []
         self.acknowledged = 0
         self.incarnation = 0
         if members:
@@ -89,29 +89,29 @@ class Storm:
                 world.start(name)
 
     def write(self, name: str) -> None:
-        value = f"value-{len(self.asked)}"
-        asked = self.asked[value] = Asked(self.world.members[name], [])
+        value = f"value-{len(self.writes)}"
+        write = self.writes[value] = Write(self.world.members[name], [])
 
-        def told(outcome: Outcome) -> None:
-            asked.outcomes.append(outcome)
+        def done(outcome: Outcome) -> None:
+            write.outcomes.append(outcome)
             self.acknowledged = max(self.acknowledged, outcome.index)
 
-        asked.member.raft.proposals.propose(value.encode(), told)
+        write.member.raft.proposals.propose(value.encode(), done)
 
     def read(self, name: str) -> None:
-        looked = Looked(self.world.members[name], self.acknowledged, [])
-        self.looked.append(looked)
+        read = Read(self.world.members[name], self.acknowledged, [])
+        self.reads.append(read)
 
-        def told(index: int | None) -> None:
-            looked.answers.append(index)
+        def done(index: int | None) -> None:
+            read.answers.append(index)
             if index is not None:
-                assert looked.acknowledged <= index <= looked.member.raft.core.applied
+                assert read.acknowledged <= index <= read.member.raft.core.applied
 
-        looked.member.raft.reads.read(told)
+        read.member.raft.reads.read(done)
 
     # Membership faults, one data folder at a time.
 
-    def whole(self) -> bool:
+    def intact(self) -> bool:
         """Return whether A, B and C are all running, undamaged voters."""
         voters = [self.world[name] for name in self.world.members if name != "D"]
         return len(voters) == 3 and all(
@@ -123,7 +123,7 @@ class Storm:
         self.incarnation += 1
         self.world.join(name, self.incarnation)
 
-    def hurt(self, name: str) -> None:
+    def corrupt(self, name: str) -> None:
         """Flip a bit near the journal's end. Wipe the member if it then fails to start."""
         disk = self.world.disks[name]
         self.world.kill(name)
@@ -141,11 +141,11 @@ class Storm:
     def change(self, name: str) -> None:
         """Wipe or damage a member if all others are intact, and add or remove D."""
         world = self.world
-        if name != "D" and name in world.members and self.whole():
+        if name != "D" and name in world.members and self.intact():
             if self.rng.random() < 0.3:
                 self.wipe(name)
             else:
-                self.hurt(name)
+                self.corrupt(name)
         for leader in world.leaders:
             configuration = world[leader].core.history.current
             new = configuration.without("D")
@@ -154,9 +154,9 @@ class Storm:
                 learner = Member("D:1", "D:2", incarnation, voter=False, promote=True)
                 new = configuration.with_member("D", learner)
             world[leader].change_configuration(new, lambda outcome: None)
-        self.ask_in()
+        self.send_joins()
 
-    def ask_in(self) -> None:
+    def send_joins(self) -> None:
         """Send the join requests that the driver of a wiped node repeats."""
         for name, member in self.world.members.items():
             mine = member.raft.core.history.current.members.get(name)
@@ -166,7 +166,7 @@ class Storm:
                     join = msg.Join(
                         term=0, incarnation=incarnation, peer=f"{name}:1", http=f"{name}:2"
                     )
-                    self.world.hand(name, leader, join)
+                    self.world.inject(name, leader, join)
 
     # Healing and checking.
 
@@ -180,7 +180,7 @@ class Storm:
             world.heal(name)
         for _ in range(600):
             world.pump(rounds=1, dt=0.02)
-            self.ask_in()
+            self.send_joins()
             if len(world.leaders) == 1 and self.settled(world[world.leaders]):
                 return
         raise AssertionError("they do not agree")
@@ -195,7 +195,7 @@ class Storm:
         )
         return ready and {self.world[n].core.applied for n in members} == {leader.core.last().index}
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Check the clients' outcomes against the applied state."""
         world = self.world
         seen = world.seen("A")
@@ -205,13 +205,13 @@ class Storm:
         assert len(seen) == len(set(seen)), "executed twice"
         # Clients of a crashed node get no outcome; those of a removed node may still be waiting.
         lives = {id(world.members[name]) for name in members}
-        for value, asked in self.asked.items():
-            assert len(asked.outcomes) == 1 or not (id(asked.member) in lives or asked.outcomes)
-            for outcome in asked.outcomes:
+        for value, write in self.writes.items():
+            assert len(write.outcomes) == 1 or not (id(write.member) in lives or write.outcomes)
+            for outcome in write.outcomes:
                 assert outcome.kind != "applied" or value in seen, value
                 assert outcome.kind != "refused" or value not in seen, value
-        for looked in self.looked:
-            assert len(looked.answers) == 1 or not (id(looked.member) in lives or looked.answers)
+        for read in self.reads:
+            assert len(read.answers) == 1 or not (id(read.member) in lives or read.answers)
 
 
 @pytest.mark.parametrize("members", [False, True])
@@ -220,4 +220,4 @@ def test_whatever_happens_callers_are_told_once_and_the_truth(seed: int, members
     storm = Storm(seed, members=members)
     storm.run(1500)
     storm.settle()
-    storm.judge()
+    storm.check()

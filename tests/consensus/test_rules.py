@@ -23,7 +23,7 @@ from raftcoord.consensus.rules.membership import (
 from raftcoord.consensus.rules.replication import (
     AppendPlan,
     committed_index,
-    next_after_answer,
+    next_after_response,
     plan_append,
 )
 
@@ -60,7 +60,7 @@ def test_section_5_4_1_up_to_date(
     mine: tuple[int, int], theirs: tuple[int, int], granted: bool
 ) -> None:
     assert granted is grants_vote(
-        asked_term=4,
+        request_term=4,
         term=4,
         voted_for=None,
         candidate="B",
@@ -177,16 +177,16 @@ def test_section_5_4_2_commit(match: dict[str, int], term: int, committed: int) 
 
 
 def test_next_index_never_falls_below_what_was_acknowledged() -> None:
-    assert next_after_answer(ok=True, index=3, match=5, next_index=9, last=9) == (5, 9)
-    assert next_after_answer(ok=True, index=9, match=5, next_index=7, last=9) == (9, 10)
-    assert next_after_answer(ok=False, index=2, match=5, next_index=9, last=9) == (5, 6)
-    assert next_after_answer(ok=False, index=99, match=0, next_index=10, last=9) == (0, 10)
+    assert next_after_response(ok=True, index=3, match=5, next_index=9, last=9) == (5, 9)
+    assert next_after_response(ok=True, index=9, match=5, next_index=7, last=9) == (9, 10)
+    assert next_after_response(ok=False, index=2, match=5, next_index=9, last=9) == (5, 6)
+    assert next_after_response(ok=False, index=99, match=0, next_index=10, last=9) == (0, 10)
 
 
 def test_a_refusal_only_lowers_the_next_index() -> None:
     """Otherwise the rejections of two pipelined appends would alternate forever."""
-    assert next_after_answer(ok=False, index=2, match=0, next_index=9, last=9) == (0, 2)
-    assert next_after_answer(ok=False, index=3, match=0, next_index=2, last=9) == (0, 2)
+    assert next_after_response(ok=False, index=2, match=0, next_index=9, last=9) == (0, 2)
+    assert next_after_response(ok=False, index=3, match=0, next_index=2, last=9) == (0, 2)
 
 
 def configuration(voters: str, learners: str = "") -> Configuration:

@@ -33,13 +33,13 @@ class Download:
 
     def __init__(
         self,
-        edges: Environment,
+        environment: Environment,
         snapshots: Snapshots,
         file: File,
         marker: SnapshotMarker,
         revision: int,
     ) -> None:
-        self._edges = edges
+        self._environment = environment
         self._snapshots = snapshots
         self._file = file
         self.marker = marker
@@ -48,7 +48,7 @@ class Download:
     @classmethod
     async def open(
         cls,
-        edges: Environment,
+        environment: Environment,
         snapshots: Snapshots,
         path: str,
         marker: SnapshotMarker,
@@ -57,24 +57,28 @@ class Download:
         """Open the file of a snapshot. Raises OSError."""
         snapshots.begin_download(marker.name)
         try:
-            file = await _job(edges, lambda: edges.disk.open(path), lambda file: file.close())
+            file = await _job(
+                environment, lambda: environment.disk.open(path), lambda file: file.close()
+            )
         except BaseException:
             snapshots.end_download(marker.name)
             raise
-        return cls(edges, snapshots, file, marker, revision)
+        return cls(environment, snapshots, file, marker, revision)
 
     async def read(self, offset: int, size: int) -> bytes:
         """Read up to `size` bytes from `offset`. Raises OSError."""
-        return await _job(self._edges, lambda: self._file.read(offset, size))
+        return await _job(self._environment, lambda: self._file.read(offset, size))
 
     def close(self) -> None:
         """Close the file after pending reads have finished."""
-        self._edges.run(self._file.close, lambda _, __: None, lane="bulk")
+        self._environment.run(self._file.close, lambda _, __: None, lane="bulk")
         self._snapshots.end_download(self.marker.name)
 
 
 async def _job(
-    edges: Environment, job: Callable[[], _T], unwanted: Callable[[_T], object] = lambda _: None
+    environment: Environment,
+    job: Callable[[], _T],
+    unwanted: Callable[[_T], object] = lambda _: None,
 ) -> _T:
     """Run `job` off the loop and return its result, or pass that to `unwanted` if cancelled."""
     future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
@@ -88,7 +92,7 @@ async def _job(
         else:
             future.set_exception(error)
 
-    edges.run(job, done, lane="bulk")
+    environment.run(job, done, lane="bulk")
     try:
         return await future
     except asyncio.CancelledError:
@@ -128,7 +132,7 @@ def read(path: str, take: Callable[[Iterable[bytes]], object]) -> Backup:
 
 
 def make_data(
-    edges: Environment,
+    environment: Environment,
     settings: NodeSettings,
     chunks: Iterable[bytes],
     *,
@@ -149,19 +153,19 @@ def make_data(
         DataLocked: another process is using the folder.
         OSError: the disk is full or has failed.
     """
-    disk, data = edges.disk, settings.data
+    disk, data = environment.disk, settings.data
     make_folder(disk, data)
     if not disk.lock(f"{data}/lock"):
         raise DataLocked.of(data)
-    if Journal.exists(edges, f"{data}/journal"):
+    if Journal.exists(environment, f"{data}/journal"):
         raise ConfigInvalid(
             f"{data} holds data already: a new cluster begins in an empty folder", field="node.data"
         )
-    begin(edges, settings, chunks, index=index, clock=clock, birth=birth)
+    write_initial_data(environment, settings, chunks, index=index, clock=clock, birth=birth)
 
 
-def begin(
-    edges: Environment,
+def write_initial_data(
+    environment: Environment,
     settings: NodeSettings,
     chunks: Iterable[bytes],
     *,
@@ -181,9 +185,9 @@ def begin(
     }
     configuration = encode_configuration(Configuration(members, origin=birth))
     meta = SnapshotMeta(settings.cluster, index, 0, configuration, clock)
-    snapshots = Snapshots(edges, f"{settings.data}/snapshots", cluster=settings.cluster)
+    snapshots = Snapshots(environment, f"{settings.data}/snapshots", cluster=settings.cluster)
     Journal.create(
-        edges,
+        environment,
         f"{settings.data}/journal",
         cluster=settings.cluster,
         node=settings.id,

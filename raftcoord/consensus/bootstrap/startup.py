@@ -12,9 +12,9 @@ from raftcoord.consensus.storage.records import Entry
 from raftcoord.errors import DataMissing
 
 
-def require_data(settings: NodeSettings, edges: Environment) -> None:
+def require_data(settings: NodeSettings, environment: Environment) -> None:
     """Raise DataMissing if a normal start finds no journal."""
-    if settings.start == "normal" and not Journal.exists(edges, _path(settings)):
+    if settings.start == "normal" and not Journal.exists(environment, _path(settings)):
         raise DataMissing(
             f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
             " back as a learner with `serve --join` (in the local cluster: `python3 -m cluster"
@@ -23,15 +23,15 @@ def require_data(settings: NodeSettings, edges: Environment) -> None:
         )
 
 
-def open_journal(settings: NodeSettings, edges: Environment) -> Journal:
+def open_journal(settings: NodeSettings, environment: Environment) -> Journal:
     """Open the journal, or create it on the first start. The caller must hold the folder's lock.
 
     Raises DataMissing and the errors of `Journal.open` and `Journal.create`.
     """
     path = _path(settings)
-    require_data(settings, edges)  # check again now that the folder is locked
-    if not Journal.exists(edges, path):
-        if settings.start == "init" and edges.disk.exists(f"{settings.data}/snapshots"):
+    require_data(settings, environment)  # check again now that the folder is locked
+    if not Journal.exists(environment, path):
+        if settings.start == "init" and environment.disk.exists(f"{settings.data}/snapshots"):
             # The snapshot folder is created after the journal, so a journal once existed.
             raise DataMissing(
                 f"{settings.data} had data, and its journal is gone: put it back; or move the"
@@ -39,9 +39,9 @@ def open_journal(settings: NodeSettings, edges: Environment) -> Journal:
                 " or start a new cluster",
                 path=settings.data,
             )
-        return _create(settings, edges)
+        return _create(settings, environment)
     return Journal.open(
-        edges,
+        environment,
         path,
         cluster=settings.cluster,
         node=settings.id,
@@ -49,7 +49,7 @@ def open_journal(settings: NodeSettings, edges: Environment) -> Journal:
     )
 
 
-def _create(settings: NodeSettings, edges: Environment) -> Journal:
+def _create(settings: NodeSettings, environment: Environment) -> Journal:
     base: list[Entry] = [(NO_OP, 0, 0)]
     incarnation = 0
     if settings.start == "init":
@@ -60,9 +60,9 @@ def _create(settings: NodeSettings, edges: Environment) -> Journal:
         first = stamp(CONFIGURATION, 0, encode_configuration(Configuration(members)))
         base.append((first, 1, 0))
     else:
-        incarnation = int.from_bytes(edges.random_bytes(6), "big") + 1
+        incarnation = int.from_bytes(environment.random_bytes(6), "big") + 1
     return Journal.create(
-        edges,
+        environment,
         _path(settings),
         cluster=settings.cluster,
         node=settings.id,

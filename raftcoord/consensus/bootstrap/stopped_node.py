@@ -39,7 +39,7 @@ class StoppedNodeData:
         cut: whether the end of the log was damaged, so that entries may be missing.
     """
 
-    def __init__(self, edges: Environment, settings: NodeSettings) -> None:
+    def __init__(self, environment: Environment, settings: NodeSettings) -> None:
         """Lock and read the data folder. Blocks.
 
         Raises:
@@ -48,9 +48,9 @@ class StoppedNodeData:
             ConfigInvalid: the data belongs to another node.
             OSError: the disk has failed.
         """
-        disk, data = edges.disk, settings.data
+        disk, data = environment.disk, settings.data
         folder = f"{data}/journal"
-        if not Journal.exists(edges, folder):
+        if not Journal.exists(environment, folder):
             raise DataMissing(f"there is no data of a member in {data}", path=data)
         if not disk.lock(f"{data}/lock"):
             raise DataLocked.of(data)
@@ -58,8 +58,8 @@ class StoppedNodeData:
         self.cluster = settings.cluster if owner is None else owner.cluster
         found = recovery.recover(disk, folder, self.cluster, settings.id)
         contents = found.contents
-        self._edges, self._settings, self._found = edges, settings, found
-        self._snapshots = Snapshots(edges, f"{data}/snapshots", cluster=self.cluster)
+        self._environment, self._settings, self._found = environment, settings, found
+        self._snapshots = Snapshots(environment, f"{data}/snapshots", cluster=self.cluster)
         self._marker = marker = contents.snapshot
         self.members, first = EMPTY, 0
         self.commit, self.last, self.term = contents.commit, 0, 0
@@ -96,7 +96,7 @@ class StoppedNodeData:
                 machine.restore(chunks)
         _apply(machine, (entry for entry in self._entries if entry[1] <= self.commit))
 
-    def go_on(self, machine: StateMachine) -> None:
+    def apply_uncommitted(self, machine: StateMachine) -> None:
         """Apply the entries after the commit index. Raises CannotApply."""
         _apply(machine, (entry for entry in self._entries if entry[1] > self.commit))
 
@@ -120,9 +120,9 @@ class StoppedNodeData:
                 field="cluster.name",
             )
         alone = {settings.id: settings.members[settings.id]}
-        birth = int.from_bytes(self._edges.random_bytes(6)) or 1
-        backups.begin(
-            self._edges,
+        birth = int.from_bytes(self._environment.random_bytes(6)) or 1
+        backups.write_initial_data(
+            self._environment,
             replace(settings, members=alone),
             chunks,
             index=index,

@@ -117,7 +117,7 @@ class Core(SyncObj):
         snapshots: Snapshots,
         transport: "PeerTransport",
         machine: StateMachine,
-        edges: Environment,
+        environment: Environment,
         host: Host,
         hooks: Hooks,
         settings: CoreSettings,
@@ -135,17 +135,22 @@ class Core(SyncObj):
         self.voters: frozenset[str] = frozenset()
         self.counters = dict.fromkeys(("elections", "caller_errors", "snapshots", "installs"), 0)
         self.held: deque[tuple[int, PeerNode, msg.Message]] = deque()
-        self.edges, self.host, self.net, self.snapshots = edges, host, transport, snapshots
-        self.now = edges.monotonic
+        self.environment, self.host, self.net, self.snapshots = (
+            environment,
+            host,
+            transport,
+            snapshots,
+        )
+        self.now = environment.monotonic
         self.hooks = hooks
         # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
         self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
-        self.needs = 0
+        self.required_sync = 0
         """Journal position that must be synced before `send_durable` sends a message."""
-        self.behind_snapshot = 0
-        self.packed = (0, 0)
+        self.bytes_since_snapshot = 0
+        self.last_snapshot = (0, 0)
         """(index, revision) of the last snapshot."""
-        self.deferred = False
+        self.deadline_extended = False
         """Whether this election deadline was already extended once, after a late wake-up."""
         self._peers: list[PeerNode] | None = None
         # The library's constructor reads all attributes before it sets this one.
@@ -166,8 +171,8 @@ class Core(SyncObj):
         self.commit = journal.getRaftCommitIndex()
         self.noop_index = None
         self._load()
-        self.rearm()
-        self.needs = journal.position
+        self.reset_election_timer()
+        self.required_sync = journal.position
 
     def _load(self) -> None:
         marker = self.log.snapshot
@@ -178,11 +183,11 @@ class Core(SyncObj):
                 self.machine.restore(chunks)
             self.history.reset(marker.index, decode_configuration(meta.configuration))
             self.applied = marker.index
-            self.packed = (marker.index, self.machine.revision)
+            self.last_snapshot = (marker.index, self.machine.revision)
             self.commit = max(self.commit, marker.index)
         for command, index, _ in self.log[:]:
             if index > self.applied:
-                self.behind_snapshot += len(command)
+                self.bytes_since_snapshot += len(command)
                 if command[:1] == CONFIGURATION:
                     self.history.append(index, decode_configuration(command[HEADER:]))
                 elif self.settings.features is not None:
@@ -216,18 +221,18 @@ class Core(SyncObj):
     def add_entry(self, command: bytes, index: int, term: int) -> None:
         """Append an entry. A configuration takes effect immediately (finding 13)."""
         self.log.add(command, index, term)
-        self.behind_snapshot += len(command)
-        self.needs = self.log.position
+        self.bytes_since_snapshot += len(command)
+        self.required_sync = self.log.position
         if command[:1] == CONFIGURATION:
             self.history.append(index, decode_configuration(command[HEADER:]))
             self.reconfigure()
 
-    def cut_entries(self, index: int) -> None:
+    def truncate_log(self, index: int) -> None:
         """Delete the entries from `index` on and undo their configuration changes."""
         if index <= self.commit:
-            self.broken(f"entry {index} is committed and would be cut")
+            self.invariant_failed(f"entry {index} is committed and would be cut")
         self.log.deleteEntriesFrom(index - self.log[0][1])
-        self.needs = self.log.position
+        self.required_sync = self.log.position
         self.history.cut(index)
         self.reconfigure()
 
@@ -235,25 +240,25 @@ class Core(SyncObj):
         """Set the commit index, which never decreases or passes the log's end (findings 4, 10)."""
         if not self.commit <= index <= self.last_index():
             end = self.last_index()
-            self.broken(f"commit index from {self.commit} to {index}, log ends at {end}")
+            self.invariant_failed(f"commit index from {self.commit} to {index}, log ends at {end}")
         self.commit = index
         self.log.setRaftCommitIndex(index)
 
     def set_term(self, term: int, voted_for: str | None) -> None:
         """Journal the term and vote. `send_durable` waits for this record (finding 9)."""
         if term < self.term:
-            self.broken(f"term from {self.term} to {term}")
+            self.invariant_failed(f"term from {self.term} to {term}")
         self._SyncObj__setCurrentTerm(term, voted_for)
-        self.needs = self.log.position
+        self.required_sync = self.log.position
 
     def set_role(self, role: int) -> None:
         """Set the role to FOLLOWER, CANDIDATE or LEADER."""
         self._SyncObj__setState(role)
 
-    def lead_from_here(self) -> None:
+    def start_leading(self) -> None:
         """Enter the leader role and append the term's no-op, using the library's code."""
         super()._SyncObj__onBecomeLeader()
-        self.needs = self.log.position
+        self.required_sync = self.log.position
         now = self.now()
         for node in self.others:
             self.heard[node] = now
@@ -270,7 +275,7 @@ class Core(SyncObj):
         member = self.history.current.members.get(self.me)
         return member is not None and member.voter and member.incarnation == self.log.incarnation
 
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """Return whether this node may campaign.
 
         A voter may. So may a removed voter until its removal commits, because it may hold entries
@@ -281,15 +286,15 @@ class Core(SyncObj):
         before = self.history.at(self.history.index - 1).members.get(self.me)
         return before is not None and before.voter and before.incarnation == self.log.incarnation
 
-    def same_folder(self, node: PeerNode) -> bool:
+    def same_incarnation(self, node: PeerNode) -> bool:
         """Return whether the node is connected with the incarnation in the configuration."""
         member = self.history.current.members.get(node.id)
         link = self.net.connection(node.id)
         return member is not None and link is not None and link.incarnation == member.incarnation
 
-    def votes_as(self, node: PeerNode) -> bool:
+    def vote_counts(self, node: PeerNode) -> bool:
         """Return whether a vote from this connected node counts (finding 14)."""
-        return node.id in self.voters and self.same_folder(node)
+        return node.id in self.voters and self.same_incarnation(node)
 
     def restore_history(self, index: int, configuration: bytes, *, keep: bool) -> None:
         """Adopt the configuration of a snapshot at `index`; with `keep`, retain later ones."""
@@ -318,12 +323,12 @@ class Core(SyncObj):
                 self.next_index[node] = self.last_index() + 1
                 self.match_index[node] = 0
                 self.heard[node] = self.now()
-            elif not self.same_folder(node):
+            elif not self.same_incarnation(node):
                 self.match_index[node] = 0
 
     # Services for the components.
 
-    def broken(self, text: str) -> NoReturn:
+    def invariant_failed(self, text: str) -> NoReturn:
         """Stop the process on a violated invariant: a wrong response is worse than none."""
         self.stop_process(f"invariant broken: {text}")
 
@@ -331,10 +336,10 @@ class Core(SyncObj):
         """Exit immediately. A NodeError sets the exit status, which shows if a restart helps."""
         text = reason.detail if isinstance(reason, NodeError) else str(reason)
         status = reason.exit_code if isinstance(reason, NodeError) else NodeError.exit_code
-        self.edges.stop(f"{self.me} stops: {text}", status)
+        self.environment.stop(f"{self.me} stops: {text}", status)
 
     @contextmanager
-    def or_stop(self) -> Iterator[None]:
+    def stop_on_error(self) -> Iterator[None]:
         """Stop the process if the block raises: Raft's state may be half updated."""
         try:
             yield
@@ -351,9 +356,9 @@ class Core(SyncObj):
             self.counters["caller_errors"] += 1
             _log.exception("a caller failed on its outcome")
 
-    def rearm(self) -> None:
+    def reset_election_timer(self) -> None:
         """Set the election deadline to a random timeout from now."""
-        self.deferred = False
+        self.deadline_extended = False
         self.deadline = self.now() + self._SyncObj__generateRaftTimeout()
 
     def peers(self) -> list[PeerNode]:
@@ -368,12 +373,12 @@ class Core(SyncObj):
 
     def send_durable(self, node: PeerNode, message: msg.Message) -> None:
         """Send a message once all current journal records are synced (finding 11)."""
-        if self.needs <= self.log.synced:
+        if self.required_sync <= self.log.synced:
             self.send(node, message)
         else:
-            self.held.append((self.needs, node, message))
+            self.held.append((self.required_sync, node, message))
 
-    def release(self) -> None:
+    def send_held(self) -> None:
         """Send the held messages that the latest sync has made safe."""
         durable = self.log.synced
         while self.held and self.held[0][0] <= durable:
@@ -384,7 +389,7 @@ class Core(SyncObj):
 
     def _SyncObj__generateRaftTimeout(self) -> float:
         spread = self.settings.election_max - self.settings.election_min
-        return self.settings.election_min + spread * self.edges.random()
+        return self.settings.election_min + spread * self.environment.random()
 
     def _onTick(self, timeToWait: float = 0.0) -> None:
         """Replace the tick, which inlines commit and quorum rules (findings 10, 11, 13, 14)."""

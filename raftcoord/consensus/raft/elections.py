@@ -18,7 +18,7 @@ from raftcoord.consensus.rules.elections import (
 from raftcoord.consensus.transport.peers import PeerNode
 
 _NEVER = float("-inf")
-SILENT = 3
+SILENT_TIMEOUTS = 3
 """Multiples of `election_max` without a pre-vote message after which a member counts as silent."""
 
 
@@ -34,22 +34,22 @@ class Elections:
         self._pre_vote_term: int | None = None
         self._pre_votes: frozenset[str] = frozenset()
         self._votes: frozenset[str] = frozenset()
-        self._stood_at = 0
+        self._vote_position = 0
         self._forced = False
         self._staggered: float | None = None
         """The election deadline that was set when the leader's connection closed."""
-        self._spoke: dict[str, float] = {}
+        self._last_pre_vote_at: dict[str, float] = {}
 
-    def speaking(self) -> frozenset[str] | None:
+    def responsive_peers(self) -> frozenset[str] | None:
         """Return the members that took part in this node's search for a leader.
 
         None while it has a leader or has only just begun to search. A connection alone proves
         little: it stays open for a while after a cable was cut.
         """
-        span, now = SILENT * self._core.settings.election_max, self._core.now()
+        span, now = SILENT_TIMEOUTS * self._core.settings.election_max, self._core.now()
         if self.leaderless() < span:
             return None
-        return frozenset(name for name, at in self._spoke.items() if now - at < span)
+        return frozenset(name for name, at in self._last_pre_vote_at.items() if now - at < span)
 
     def leaderless(self) -> float:
         """Return for how many seconds this node has been looking for a leader; 0 if it has one."""
@@ -62,22 +62,22 @@ class Elections:
         if core.role == LEADER or core.deadline > core.now():
             return
         late = core.now() - core.deadline > core.settings.heartbeat
-        if late and not self._forced and not core.deferred:
-            core.deferred = True
+        if late and not self._forced and not core.deadline_extended:
+            core.deadline_extended = True
             # The process was suspended or starved of CPU. The leader's messages may be waiting in
             # the sockets, so read them first.
             core.deadline = core.now() + 2 * core.settings.heartbeat
             return
-        core.rearm()
+        core.reset_election_timer()
         forced, self._forced = self._forced, False
         self.set_leader(None)
         self.leader_heard_at = _NEVER
         if self._leaderless_since is None:
             self._leaderless_since = core.now()
-        if not core.may_stand() or core.log.tail_cut:
+        if not core.may_campaign() or core.log.tail_cut:
             return
         if forced:
-            self._stand()
+            self._become_candidate()
             return
         self._pre_vote_term = core.term + 1
         self._pre_votes = frozenset({core.me})
@@ -91,17 +91,17 @@ class Elections:
 
     def _count_pre_votes(self) -> None:
         if is_quorum(self._pre_votes, self._core.voters):
-            self._stand()
+            self._become_candidate()
 
-    def _stand(self) -> None:
+    def _become_candidate(self) -> None:
         core = self._core
         self._pre_vote_term = None
         core.counters["elections"] += 1
         core.set_role(CANDIDATE)
         core.set_term(core.term + 1, core.me)
-        self._stood_at = core.needs
+        self._vote_position = core.required_sync
         self._votes = frozenset({core.me})
-        core.rearm()
+        core.reset_election_timer()
         end = core.last()
         for node in core.peers():
             request = msg.VoteRequest(term=core.term, last_term=end.term, last_index=end.index)
@@ -111,7 +111,7 @@ class Elections:
     def count_votes(self) -> None:
         """Become leader if a quorum has voted and this node's own vote is durable."""
         core = self._core
-        durable = self._stood_at <= core.log.synced
+        durable = self._vote_position <= core.log.synced
         if core.role == CANDIDATE and durable and is_quorum(self._votes, core.voters):
             core.hooks.become_leader()
 
@@ -133,26 +133,26 @@ class Elections:
         if was != FOLLOWER:
             core.set_role(FOLLOWER)
         if was == LEADER:
-            core.rearm()
+            core.reset_election_timer()
             core.hooks.stepped_down()
         self.set_leader(leader)
 
-    def heed_leader(self, node: PeerNode, term: int) -> bool:
+    def accept_leader(self, node: PeerNode, term: int) -> bool:
         """Follow `node` and return True, unless its term is stale."""
         core = self._core
         if term < core.term:
             return False
         if core.role == LEADER:
-            core.broken(f"{node.id} leads term {term} beside me")
+            core.invariant_failed(f"{node.id} leads term {term} beside me")
         self.leader_heard_at = core.now()
         self._pre_vote_term = None
         if not self._forced:
-            core.rearm()
+            core.reset_election_timer()
         if core.role != FOLLOWER or core.leader is not node:
             self.follow(term, node)
         return True
 
-    def leader_vanished(self, node: PeerNode) -> None:
+    def leader_disconnected(self, node: PeerNode) -> None:
         """Schedule a prompt, staggered campaign after the leader's connection has closed."""
         core = self._core
         self.set_leader(None)
@@ -167,7 +167,7 @@ class Elections:
         term could never be elected.
         """
         core = self._core
-        self._spoke[node.id] = core.now()
+        self._last_pre_vote_at[node.id] = core.now()
         quiet = core.now() - self.leader_heard_at
         granted = not core.log.tail_cut and grants_pre_vote(
             next_term=m.next_term,
@@ -185,9 +185,9 @@ class Elections:
     def on_pre_vote(self, node: PeerNode, m: msg.PreVote) -> None:
         """Count a pre-vote if it belongs to the current campaign."""
         core = self._core
-        self._spoke[node.id] = core.now()
-        asked = self._pre_vote_term == m.next_term == core.term + 1
-        if m.granted and asked and core.role != LEADER and core.votes_as(node):
+        self._last_pre_vote_at[node.id] = core.now()
+        current = self._pre_vote_term == m.next_term == core.term + 1
+        if m.granted and current and core.role != LEADER and core.vote_counts(node):
             self._pre_votes |= {node.id}
             self._count_pre_votes()
 
@@ -195,7 +195,7 @@ class Elections:
         """Consider a vote for any node of the cluster. The candidate decides which votes count."""
         core = self._core
         grants = not core.log.tail_cut and grants_vote(
-            asked_term=m.term,
+            request_term=m.term,
             term=core.term,
             voted_for=core.voted_for,
             candidate=node.id,
@@ -206,13 +206,13 @@ class Elections:
             return
         if core.voted_for is None:
             core.set_term(m.term, node.id)
-        core.rearm()
+        core.reset_election_timer()
         core.send_durable(node, msg.Vote(term=core.term))
 
     def on_vote(self, node: PeerNode, m: msg.Vote) -> None:
         """Count a vote. A duplicate counts once."""
         core = self._core
-        if m.term == core.term and core.role == CANDIDATE and core.votes_as(node):
+        if m.term == core.term and core.role == CANDIDATE and core.vote_counts(node):
             self._votes |= {node.id}
             self.count_votes()
 

@@ -99,7 +99,7 @@ class Hooks(Protocol):
     def send_snapshot(self, node: PeerNode) -> None:
         """Send a snapshot to a follower that needs compacted entries."""
 
-    def entries_cut(self, index: int) -> None:
+    def log_truncated(self, index: int) -> None:
         """Handle the deletion of the entries from `index` on."""
 
     def apply_committed(self) -> None:

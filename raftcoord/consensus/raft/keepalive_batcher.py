@@ -1,7 +1,7 @@
 """Merging of keepalive proposals at the leader.
 
 Each node batches the keepalives of its own clients, but the leader would still append, and a
-majority sync, one entry per node. So the leader holds these proposals for up to `PATIENCE` and
+majority sync, one entry per node. So the leader holds these proposals for up to `MAX_DELAY` and
 merges them. They are appended at once if a timer is due: saving a sync must not expire a session
 that was renewed in time.
 """
@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 
 from raftcoord.consensus.raft.pending import Proposal
 
-PATIENCE = 0.05
+MAX_DELAY = 0.05
 """Seconds that a proposal may wait."""
 LIMIT = 10_000
 """Maximum number of waiting proposals."""
-BUNDLE = 8_192
+MAX_MERGED_BYTES = 8_192
 """Maximum payload bytes merged into one entry, which keeps applying it short."""
 
 Merge = Callable[[list[bytes]], bytes | None]
@@ -27,7 +27,7 @@ class KeepaliveBatcher:
     def __init__(self, merge: Merge | None) -> None:
         self._merge = merge
         self._waiting: list[Proposal] = []
-        self.ripe_at: float | None = None
+        self.due_at: float | None = None
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -36,33 +36,33 @@ class KeepaliveBatcher:
         """Add a proposal at the monotonic time `now`. Return False if the batcher is full."""
         if len(self._waiting) >= LIMIT:
             return False
-        if self.ripe_at is None:
-            self.ripe_at = now if self._merge is None else now + PATIENCE
+        if self.due_at is None:
+            self.due_at = now if self._merge is None else now + MAX_DELAY
         self._waiting.append(proposal)
         return True
 
-    def is_ripe(self, now: float) -> bool:
+    def is_due(self, now: float) -> bool:
         """Return whether the oldest proposal has waited long enough."""
-        return self.ripe_at is not None and self.ripe_at <= now
+        return self.due_at is not None and self.due_at <= now
 
-    def take(self) -> list[Proposal]:
+    def drain(self) -> list[Proposal]:
         """Remove and return all proposals, unmerged."""
-        taken, self._waiting, self.ripe_at = self._waiting, [], None
+        taken, self._waiting, self.due_at = self._waiting, [], None
         return taken
 
-    def bundles(self) -> Iterator[Proposal]:
+    def drain_merged(self) -> Iterator[Proposal]:
         """Remove and yield all proposals, merged as far as possible."""
         bundle: list[Proposal] = []
         size = 0
-        for proposal in self.take():
+        for proposal in self.drain():
             size += len(proposal.payload)
-            if bundle and size > BUNDLE:
-                yield from self._tied(bundle)
+            if bundle and size > MAX_MERGED_BYTES:
+                yield from self._merged(bundle)
                 bundle, size = [], len(proposal.payload)
             bundle.append(proposal)
-        yield from self._tied(bundle)
+        yield from self._merged(bundle)
 
-    def _tied(self, bundle: list[Proposal]) -> Iterable[Proposal]:
+    def _merged(self, bundle: list[Proposal]) -> Iterable[Proposal]:
         if len(bundle) < 2 or self._merge is None:
             return bundle
         payload = self._merge([proposal.payload for proposal in bundle])

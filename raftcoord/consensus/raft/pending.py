@@ -100,7 +100,7 @@ class Mark(NamedTuple):
     """A proposal's label for logs and traces, and its arrival time at this node."""
 
     text: str
-    came: float
+    received_at: float
 
 
 class Proposal(msgspec.Struct, frozen=True):
@@ -199,7 +199,7 @@ class Backlog:
             self.size -= self._entries.popleft()[1]
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class _Waiter(msgspec.Struct, frozen=True):
     """Callback for an entry that was appended in `term` and is not applied yet."""
 
     term: int
@@ -210,14 +210,14 @@ class WaitingCallers:
     """Proposers' callbacks by log index. Resolving them returns (callback, outcome) pairs."""
 
     def __init__(self) -> None:
-        self._by_index: dict[int, list[Waiting]] = {}
+        self._by_index: dict[int, list[_Waiter]] = {}
 
     def __len__(self) -> int:
         return len(self._by_index)
 
     def add(self, index: int, term: int, done: Done) -> None:
         """Register `done` for the entry (index, term)."""
-        self._by_index.setdefault(index, []).append(Waiting(term, done))
+        self._by_index.setdefault(index, []).append(_Waiter(term, done))
 
     def applied(
         self, index: int, term: int, reply: Any, revision: int
@@ -240,21 +240,21 @@ class WaitingCallers:
 
         Terms never decrease along a log, so no older entry can commit at a later index.
         """
-        behind = sorted(
+        later = sorted(
             known
             for known, callers in self._by_index.items()
             if known > index and any(caller.term < term for caller in callers)
         )
-        told: list[tuple[Done, Outcome]] = []
-        for known in behind:
+        resolved: list[tuple[Done, Outcome]] = []
+        for known in later:
             callers = self._by_index.pop(known)
-            told.extend(
+            resolved.extend(
                 (caller.done, refused(NO_LEADER)) for caller in callers if caller.term < term
             )
             kept = [caller for caller in callers if caller.term >= term]
             if kept:
                 self._by_index[known] = kept
-        return told
+        return resolved
 
     def covered(self, index: int) -> list[tuple[Done, Outcome]]:
         """Resolve callers up to `index` as unknown: an installed snapshot contains no replies."""
@@ -269,12 +269,12 @@ class WaitingCallers:
         return [(caller.done, outcome) for known in cut for caller in self._by_index.pop(known)]
 
 
-class _Asked(msgspec.Struct, frozen=True):
+class _Forwarded(msgspec.Struct, frozen=True):
     done: Done
     until: float
 
 
-class AskedLeader:
+class ForwardedProposals:
     """Proposals forwarded to the leader, by request id, in sending order.
 
     Args:
@@ -282,39 +282,39 @@ class AskedLeader:
         timeout: seconds to wait for the leader's response.
     """
 
-    def __init__(self, run: int, patience: float) -> None:
+    def __init__(self, run: int, timeout: float) -> None:
         self._run = run
-        self._patience = patience
+        self._timeout = timeout
         self._counter = 0
-        self._asked: dict[tuple[int, int], _Asked] = {}
+        self._requests: dict[tuple[int, int], _Forwarded] = {}
 
     def __len__(self) -> int:
-        return len(self._asked)
+        return len(self._requests)
 
     def add(self, done: Done, now: float) -> tuple[int, int]:
         """Register a callback and return a request id that is unique across restarts."""
         self._counter += 1
         request = (self._run, self._counter)
-        self._asked[request] = _Asked(done, now + self._patience)
+        self._requests[request] = _Forwarded(done, now + self._timeout)
         return request
 
     def pop(self, request: tuple[int, int]) -> Done | None:
         """Remove and return the callback of a request, or None if it is not pending."""
-        asked = self._asked.pop(request, None)
-        return asked.done if asked is not None else None
+        pending = self._requests.pop(request, None)
+        return pending.done if pending is not None else None
 
     def expired(self, now: float) -> list[Done]:
         """Remove and return the callbacks of requests that have timed out."""
         late: list[Done] = []
-        while self._asked:
-            request, asked = next(iter(self._asked.items()))
-            if asked.until > now:
+        while self._requests:
+            request, pending = next(iter(self._requests.items()))
+            if pending.until > now:
                 break
-            late.append(self._asked.pop(request).done)
+            late.append(self._requests.pop(request).done)
         return late
 
     def drop_all(self) -> list[Done]:
         """Remove and return all callbacks."""
-        dropped = [asked.done for asked in self._asked.values()]
-        self._asked.clear()
+        dropped = [pending.done for pending in self._requests.values()]
+        self._requests.clear()
         return dropped

@@ -29,9 +29,9 @@ from raftcoord.consensus.raft.pending import (
     STORAGE_FULL,
     TOO_LARGE,
     TOO_NEW,
-    AskedLeader,
     Backlog,
     Done,
+    ForwardedProposals,
     Mark,
     Origin,
     Proposal,
@@ -84,8 +84,8 @@ class Proposals:
         self._applied_term = 0
         self._applied_time = 0
         self._inherited = 0
-        self.gathering = KeepaliveBatcher(core.settings.merge)
-        self._asked = AskedLeader(core.run_id, core.settings.forward_patience)
+        self.keepalives = KeepaliveBatcher(core.settings.merge)
+        self._forwarded = ForwardedProposals(core.run_id, core.settings.forward_timeout)
         self.marked: dict[int, tuple[Mark, float]] = {}
         """Mark and append time of this leader's marked entries, by index."""
         self._refusals = RateLimitedLogger()
@@ -109,7 +109,7 @@ class Proposals:
         elif not self._put(Proposal(payload, priority, done, gather=gather, mark=marked)):
             core.notify(done, refused(OVERLOADED))
 
-    def _is_known(self, payload: bytes) -> bool:
+    def _level_allows(self, payload: bytes) -> bool:
         """Return whether the log's feature level allows the payload: all members can read it."""
         features = self._core.settings.features
         if features is None:
@@ -127,8 +127,8 @@ class Proposals:
         return level if index <= self._core.commit else 0
 
     def _put(self, proposal: Proposal) -> bool:
-        if proposal.gather and self._is_known(proposal.payload):
-            return self.gathering.put(proposal, self._core.now())
+        if proposal.gather and self._level_allows(proposal.payload):
+            return self.keepalives.put(proposal, self._core.now())
         return self.queue.put(proposal)
 
     def cluster_time(self) -> int:
@@ -152,9 +152,9 @@ class Proposals:
     def backlog(self) -> dict[str, int]:
         """Return the number of pending items by stage."""
         return {
-            "queued": len(self.queue) + len(self.gathering),
+            "queued": len(self.queue) + len(self.keepalives),
             "appended": len(self.waiting),
-            "forwarded": len(self._asked),
+            "forwarded": len(self._forwarded),
             "held": len(self._core.held),
         }
 
@@ -188,31 +188,31 @@ class Proposals:
 
     def leader_lost(self) -> None:
         """End all requests that are waiting for the old leader (finding 16)."""
-        for done in self._asked.drop_all():
+        for done in self._forwarded.drop_all():
             self._core.notify(done, unknown("the leader changed before it answered"))
-        for read in self._reads.asked_reads.drop_all():
+        for read in self._reads.forwarded.drop_all():
             read(None)
         self._core.host.leader_changed()
 
-    def take_proposals(self) -> None:
+    def process_queue(self) -> None:
         """Append queued proposals on the leader; on other nodes, forward or reject them."""
         core = self._core
         if core.role == LEADER:
             if self.writable and not self.paused:
                 self._append_queued()
-            elif not self.writable and not self._replication.has_room():
+            elif not self.writable and not self._replication.has_space():
                 # The no-op cannot commit until disk space is available.
-                for proposal in (*self.gathering.take(), *self.queue.take(APPEND_SLICE)):
+                for proposal in (*self.keepalives.drain(), *self.queue.take(APPEND_SLICE)):
                     self._refuse(proposal, STORAGE_FULL)
             return
-        for done in self._asked.expired(core.now()):
+        for done in self._forwarded.expired(core.now()):
             core.notify(done, unknown("the leader did not answer in time"))
         queued = self.queue.take(APPEND_SLICE, self._may_forward)
-        for proposal in chain(self.gathering.take(), queued):
+        for proposal in chain(self.keepalives.drain(), queued):
             if proposal.done is None or core.leader is None:
                 self._refuse(proposal, NO_LEADER)
                 continue
-            request = self._asked.add(proposal.done, core.now())
+            request = self._forwarded.add(proposal.done, core.now())
             forward = msg.Forward(
                 term=core.term,
                 id=request,
@@ -222,7 +222,7 @@ class Proposals:
                 mark="" if proposal.mark is None else proposal.mark.text,
             )
             core.send(core.leader, forward)
-        request_id = self._reads.asked_reads.ask() if core.leader is not None else None
+        request_id = self._reads.forwarded.next_request() if core.leader is not None else None
         if request_id is not None and core.leader is not None:
             core.send(core.leader, msg.ReadRequest(term=core.term, id=request_id))
 
@@ -232,19 +232,19 @@ class Proposals:
         Forwarding all at once could exceed the write limit and close the connection.
         """
         core = self._core
-        return core.leader is None or core.net.takes_more(core.leader)
+        return core.leader is None or core.net.has_capacity(core.leader)
 
     def _append_queued(self) -> None:
         core = self._core
         now = self._clock.read(core.now())
         due = core.machine.next_deadline()
-        if (len(self.queue) or len(self.gathering)) and not self._append_asked(now, due):
+        if (len(self.queue) or len(self.keepalives)) and not self._append_proposals(now, due):
             return
         features = core.settings.features
         if (
             self.raise_to
             and features is not None
-            and self._replication.has_room()
+            and self._replication.has_space()
             and self._fits(0)
         ):
             command = features.raising(self.raise_to)
@@ -252,7 +252,7 @@ class Proposals:
         if due is not None and due <= now:
             self._advance_clock(now)
 
-    def _append_asked(self, now: int, due: int | None) -> bool:
+    def _append_proposals(self, now: int, due: int | None) -> bool:
         """Append client proposals. Return False if all must wait for the next journal file.
 
         Args:
@@ -260,24 +260,24 @@ class Proposals:
         """
         core = self._core
         index = core.last_index()
-        room = self._replication.has_room()
+        has_space = self._replication.has_space()
         # If the whole queue fits easily, skip the check for each proposal.
-        is_tight = room and core.log.room < self.queue.size + 2 * MAX_PAYLOAD
+        is_tight = has_space and core.log.free_bytes < self.queue.size + 2 * MAX_PAYLOAD
         if is_tight and not self._fits(0):
             return False
         queued = self.queue.take(APPEND_SLICE, self._fits if is_tight else None)
-        if self.gathering.ripe_at is not None:
-            queued = chain(self._gathered(now, due, is_tight=is_tight), queued)
+        if self.keepalives.due_at is not None:
+            queued = chain(self._due_keepalives(now, due, is_tight=is_tight), queued)
         self._uncommitted.commit(core.commit)
         for proposal in queued:
-            if not room:
+            if not has_space:
                 self._refuse(proposal, STORAGE_FULL)
                 continue
             max_bytes = core.settings.backlog_bytes * (2 if proposal.priority else 1)
             if index - core.commit >= core.settings.backlog or self._uncommitted.size >= max_bytes:
                 self._refuse(proposal, OVERLOADED)
                 continue
-            if not self._is_known(proposal.payload):
+            if not self._level_allows(proposal.payload):
                 self._refuse(proposal, TOO_NEW)
                 continue
             index += 1
@@ -300,10 +300,10 @@ class Proposals:
         core.add_entry(stamp(REGULAR, self._tail_time, command), index, core.term)
         return index
 
-    def _gathered(self, now: int, due: int | None, *, is_tight: bool) -> Iterator[Proposal]:
+    def _due_keepalives(self, now: int, due: int | None, *, is_tight: bool) -> Iterator[Proposal]:
         """Yield the batched keepalives if their delay is over or a due timer could expire them."""
-        if self.gathering.is_ripe(self._core.now()) or (due is not None and due <= now):
-            for bundle in self.gathering.bundles():
+        if self.keepalives.is_due(self._core.now()) or (due is not None and due <= now):
+            for bundle in self.keepalives.drain_merged():
                 if is_tight and not self._fits(len(bundle.payload)):
                     self._refuse(bundle, OVERLOADED)
                 else:
@@ -315,7 +315,7 @@ class Proposals:
         if proposal.done is not None:
             self.waiting.add(index, self._core.term, proposal.done)
         elif proposal.origin is not None:
-            self._replication.owed[proposal.origin.node] = index
+            self._replication.awaited_commits[proposal.origin.node] = index
             self._replication.deferred_appends.exempt(peer_node(proposal.origin.node))
             self._answer_forward(proposal.origin, index=index)
 
@@ -324,16 +324,16 @@ class Proposals:
         core = self._core
         if core.settings.advance is None or self._advance_index > core.applied:
             return
-        if not self._replication.has_room() or not self._fits(0):
+        if not self._replication.has_space() or not self._fits(0):
             return
         self._advance_index = self._append_own(now, core.settings.advance(core.term))
 
     def wake_for_deadline(self) -> float | None:
         """Return the seconds until the next timer or keepalive batch is due, or None."""
-        ripe, due = self.gathering.ripe_at, self._seconds_to_deadline()
-        if ripe is None or not self.writable or self.paused:
+        batch_due, due = self.keepalives.due_at, self._seconds_to_deadline()
+        if batch_due is None or not self.writable or self.paused:
             return due
-        wait = max(ripe - self._core.now(), 0.0)
+        wait = max(batch_due - self._core.now(), 0.0)
         return wait if due is None else min(wait, due)
 
     def _seconds_to_deadline(self) -> float | None:
@@ -343,7 +343,7 @@ class Proposals:
         if due is None or waits or not self.writable:
             return None
         left = due - self._clock.read(core.now())
-        if left <= 0 and not (self._replication.has_room() and self._fits(0)):
+        if left <= 0 and not (self._replication.has_space() and self._fits(0)):
             return None  # new disk space triggers a turn anyway
         return max(left, 1) / 1000
 
@@ -352,8 +352,8 @@ class Proposals:
         for part in proposal.parts:
             self._refuse(part, reason)
         if core.role == LEADER and self._refusals.passes(core.now()):
-            who = {"request": self.name_of(proposal.payload, proposal.mark), "reason": reason}
-            self._refusals.say(logging.WARNING, "the leader refuses what it is sent", who)
+            fields = {"request": self.name_of(proposal.payload, proposal.mark), "reason": reason}
+            self._refusals.say(logging.WARNING, "the leader refuses what it is sent", fields)
         level = max(core.machine.level, self._committed_level()) if reason == TOO_NEW else 0
         if proposal.origin is not None:
             self._answer_forward(proposal.origin, reason=reason, level=level)
@@ -390,7 +390,7 @@ class Proposals:
     def on_forward_answer(self, node: PeerNode, m: msg.ForwardAnswer) -> None:
         """Report a rejection, or wait for the forwarded entry to be applied on this node."""
         core = self._core
-        done = self._asked.pop(m.id)
+        done = self._forwarded.pop(m.id)
         if done is None:
             return
         if m.refused is not None:
@@ -400,7 +400,7 @@ class Proposals:
         else:
             self.waiting.add(m.index, m.entry_term, done)
 
-    def entries_cut(self, index: int) -> None:
+    def log_truncated(self, index: int) -> None:
         """Report truncated entries as unknown: another node may still commit them."""
         for done, outcome in self.waiting.cut(index):
             self._core.notify(done, outcome)
@@ -440,9 +440,9 @@ class Proposals:
                     core.me, index, core.machine.digest() if comparable else None
                 )
             if index == core.noop_index:
-                self._first_applied(term)
+                self._noop_applied(term)
             if self.marked:
-                self._carried(index, before + 1)
+                self._report_marked(index, before + 1)
             for done, outcome in self.waiting.applied(index, term, applied.reply, revision):
                 core.notify(done, outcome)
             if term > self._applied_term:
@@ -454,11 +454,11 @@ class Proposals:
             core.host.wake()
         self._reads.serve_read_waits()
 
-    def _carried(self, index: int, revision: int) -> None:
+    def _report_marked(self, index: int, revision: int) -> None:
         core = self._core
         mark, appended = self.marked.pop(index, (None, 0.0))
         if mark is not None and core.settings.carried is not None:
-            spent = appended - mark.came, core.now() - mark.came
+            spent = appended - mark.received_at, core.now() - mark.received_at
             core.notify(partial(core.settings.carried, mark.text, *spent), revision)
 
     def name_of(self, payload: bytes, mark: Mark | None) -> str:
@@ -467,7 +467,7 @@ class Proposals:
             return mark.text.partition(" ")[0]
         return self._core.settings.name(payload) if self._core.settings.name is not None else ""
 
-    def _first_applied(self, term: int) -> None:
+    def _noop_applied(self, term: int) -> None:
         core = self._core
         if core.role == LEADER and term == core.term:
             start = max(core.machine.clock, self._inherited, self._applied_time)
@@ -478,7 +478,7 @@ class Proposals:
             core.host.leader_changed()
             core.host.wake()
 
-    def passed_over(self, index: int) -> None:
+    def snapshot_installed(self, index: int) -> None:
         """Resolve the proposals and reads up to `index` after a snapshot was installed."""
         for done, outcome in self.waiting.covered(index):
             self._core.notify(done, outcome)

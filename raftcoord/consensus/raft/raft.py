@@ -28,7 +28,7 @@ from raftcoord.consensus.rules.membership import (
     member_problem,
 )
 from raftcoord.consensus.settings import CoreSettings
-from raftcoord.consensus.slowness import NOTED, Slowness
+from raftcoord.consensus.slowness import RECORD_THRESHOLD, Slowness
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.timing import Timing
@@ -38,11 +38,11 @@ from raftcoord.errors import NodeTooOld
 
 _log = logging.getLogger("raftcoord.consensus")
 
-YIELD = 4
+STUCK_BACKOFF = 4
 """Election timeouts for which a leader that was stuck on full disks does not campaign."""
 
 
-RETURN = 60.0
+MOVE_BACK_DELAY = 60.0
 """Seconds until a member may return to the addresses that it left last."""
 
 
@@ -70,7 +70,7 @@ class Raft:
         snapshots: Snapshots,
         transport: PeerTransport,
         machine: StateMachine,
-        edges: Environment,
+        environment: Environment,
         host: Host,
         settings: CoreSettings,
     ) -> None:
@@ -81,7 +81,7 @@ class Raft:
             snapshots=snapshots,
             transport=transport,
             machine=machine,
-            edges=edges,
+            environment=environment,
             host=host,
             hooks=self,
             settings=settings,
@@ -97,7 +97,7 @@ class Raft:
         self.apply_committed = self.proposals.apply_committed
         self.leader_lost = self.proposals.leader_lost
         self.leader_time = self.proposals.leader_time
-        self.entries_cut = self.proposals.entries_cut
+        self.log_truncated = self.proposals.log_truncated
         self.send_snapshot = self.snapshotter.send_snapshot
 
         self._handlers: dict[type[msg.Message], Callable[..., None]] = {
@@ -122,9 +122,9 @@ class Raft:
             msg.Diverged: self.replication.on_diverged,
         }
         self._transfer: _Transfer | None = None
-        self._look_due = 0.0
+        self._next_check_at = 0.0
         self._stuck_since = 0.0
-        self._left: dict[str, tuple[Member, float]] = {}
+        self._previous_address: dict[str, tuple[Member, float]] = {}
         self._warned_of: dict[str, float] = {}
         self.applying = Timing()
         self.slowness = Slowness(core.settings.slow)
@@ -143,18 +143,18 @@ class Raft:
             ended = core.now()
             self.applying.add(ended - began)
             self.snapshotter.apply_time += ended - began
-            if ended - began > NOTED:
+            if ended - began > RECORD_THRESHOLD:
                 self.slowness.took("apply", began, ended, entries=core.applied - before)
-        self.proposals.take_proposals()
+        self.proposals.process_queue()
         if core.role == LEADER:
             self.replication.send_appends(beat=core.now() >= core.next_heartbeat_at)
-        self.snapshotter.care_for_snapshots()
+        self.snapshotter.maintain()
 
     def is_idle(self) -> bool:
         """Return whether `tick` has nothing to do until new input arrives or a timer fires."""
         core = self.core
         if core.role == LEADER:
-            self.replication.count_copies()
+            self.replication.advance_commit()
             if (
                 self._transfer is not None
                 or self.replication.reads.fresh
@@ -163,7 +163,7 @@ class Raft:
                 return False
         if core.role == CANDIDATE or core.applied != core.commit:
             return False
-        return not len(self.proposals.queue) and not len(self.proposals.gathering)
+        return not len(self.proposals.queue) and not len(self.proposals.keepalives)
 
     def wake_at(self) -> float:
         """Return the monotonic time at which `tick` is due even without input."""
@@ -177,18 +177,18 @@ class Raft:
 
     def receive(self, node: PeerNode, message: msg.Message) -> None:
         """Adopt a higher term (§5.1), then dispatch the message by type."""
-        # Inlines `or_stop`, which costs more than handling many of the messages.
+        # Inlines `stop_on_error`, which costs more than handling many of the messages.
         try:
-            if message.term > self.core.term and not isinstance(message, _ASKS_ONLY):
+            if message.term > self.core.term and not isinstance(message, _IGNORES_TERM):
                 self.elections.follow(message.term, None)
             self._handlers[type(message)](node, message)
-        except Exception:  # noqa: BLE001  # see `or_stop`
+        except Exception:  # noqa: BLE001  # see `stop_on_error`
             self.core.stop_process(traceback.format_exc())
 
     def connected(self, node: PeerNode) -> None:
         """Restart replication to a newly connected peer and check its feature level."""
         core = self.core
-        with core.or_stop():
+        with core.stop_on_error():
             if core.role == LEADER:
                 self.replication.restart_peer(node)
             link = core.net.connection(node.id)
@@ -199,23 +199,23 @@ class Raft:
     def disconnected(self, node: PeerNode) -> None:
         """Handle a closed connection. This detects a crashed leader faster than the timeout."""
         core = self.core
-        with core.or_stop():
+        with core.stop_on_error():
             self.snapshotter.sender.stop(node.id)
             if core.role == LEADER:
                 self.replication.restart_peer(node)
             elif node == core.leader:
-                self.elections.leader_vanished(node)
+                self.elections.leader_disconnected(node)
             core.host.wake()
 
     def _lead(self) -> None:
         core = self.core
-        self.replication.count_copies()
+        self.replication.advance_commit()
         if self._transfer is not None:
             self._continue_transfer(self._transfer)
         now = core.now()
-        if now < self._look_due:
+        if now < self._next_check_at:
             return
-        self._look_due = now + core.settings.heartbeat
+        self._next_check_at = now + core.settings.heartbeat
         if not self.replication.hears_quorum():
             _log.warning("%s: no quorum answers, stepping down in term %d", core.me, core.term)
             self.elections.follow(core.term, None)
@@ -226,9 +226,9 @@ class Raft:
         elif self._is_stuck(now):
             _log.warning("%s: others have no room for what it has, leaving it to them", core.me)
             self.elections.follow(core.term, None)
-            core.deadline = now + YIELD * core.settings.election_max
+            core.deadline = now + STUCK_BACKOFF * core.settings.election_max
         elif self._transfer is None and core.log.full:
-            self._hand_over_for_room()
+            self._transfer_for_space()
         else:
             self._promote()
             self._raise_level()
@@ -238,7 +238,7 @@ class Raft:
 
         If so, a member with a shorter log should lead.
         """
-        if self.proposals.writable or self.replication.has_room():
+        if self.proposals.writable or self.replication.has_space():
             self._stuck_since = now
         return now - self._stuck_since > 2 * self.core.settings.election_max
 
@@ -270,8 +270,10 @@ class Raft:
             return
         # A silent member may have been replaced although its connection still looks alive.
         since = core.now() - core.settings.election_max
-        there = [n for n in core.others if core.same_folder(n) and core.heard.get(n, 0.0) > since]
-        links = [core.net.connection(node.id) for node in there]
+        live = [
+            n for n in core.others if core.same_incarnation(n) and core.heard.get(n, 0.0) > since
+        ]
+        links = [core.net.connection(node.id) for node in live]
         if len(links) < len(core.others):
             return
         level = common_level([features.known, *(link.level for link in links if link)])
@@ -330,7 +332,7 @@ class Raft:
             return
         for name, member in core.history.current.members.items():
             node = peer_node(name)
-            if not member.promote or node not in core.linked or not core.same_folder(node):
+            if not member.promote or node not in core.linked or not core.same_incarnation(node):
                 continue
             behind = core.last_index() - core.match_index.get(node, 0)
             if behind <= core.settings.promote_within and core.match_index.get(node, 0):
@@ -365,7 +367,7 @@ class Raft:
 
     def on_moved(self, node: PeerNode, m: msg.Moved) -> None:
         """Record a member's new addresses. Ignore removed members and other incarnations."""
-        if self.core.role == LEADER and self.core.same_folder(node):
+        if self.core.role == LEADER and self.core.same_incarnation(node):
             self.record_addresses(node.id, m.peer, m.http)
 
     def record_addresses(self, name: str, peer: str, http: str) -> None:
@@ -379,8 +381,8 @@ class Raft:
         core = self.core
         known = core.history.current.members[name]
         moved = msgspec.structs.replace(known, peer=peer, http=http)
-        left, at = self._left.get(name, (None, 0.0))
-        if moved != known and moved == left and core.now() - at < RETURN:
+        left, at = self._previous_address.get(name, (None, 0.0))
+        if moved != known and moved == left and core.now() - at < MOVE_BACK_DELAY:
             if at != self._warned_of.get(name):
                 self._warned_of[name] = at
                 _log.error(
@@ -392,7 +394,7 @@ class Raft:
 
         def done(outcome: Outcome) -> None:
             if outcome.kind == "applied":
-                self._left[name] = known, core.now()
+                self._previous_address[name] = known, core.now()
                 _log.info("%s moved: members find it at %s, clients at %s", name, peer, http)
 
         if moved != known:
@@ -403,17 +405,17 @@ class Raft:
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
         """Transfer leadership to `target`, or if None, to the most up-to-date voter.
 
-        Writes pause for at most `transfer_patience`. Calls `done(False)` if the transfer fails.
+        Writes pause for at most `transfer_timeout`. Calls `done(False)` if the transfer fails.
         """
         core = self.core
-        candidates = [node for node in core.peers() if core.votes_as(node)]
+        candidates = [node for node in core.peers() if core.vote_counts(node)]
         if target is not None:
             candidates = [node for node in candidates if node.id == target]
         if core.role != LEADER or not candidates or self._transfer is not None:
             done(False)
             return
         best = max(candidates, key=lambda node: core.match_index[node])
-        until = core.now() + core.settings.transfer_patience
+        until = core.now() + core.settings.transfer_timeout
         self._transfer = _Transfer(best.id, until, done)
         self.proposals.paused = True
         self.replication.deferred_appends.end_period(core.next_index)
@@ -432,15 +434,15 @@ class Raft:
         self.proposals.paused = False
         transfer.done(moved)
 
-    def _hand_over_for_room(self) -> None:
+    def _transfer_for_space(self) -> None:
         core = self.core
         for node in core.peers():
-            roomy = not self.replication.peer_full.get(node.id, True)
-            if roomy and core.votes_as(node) and core.match_index[node] == core.last_index():
+            has_space = not self.replication.peer_full.get(node.id, True)
+            if has_space and core.vote_counts(node) and core.match_index[node] == core.last_index():
                 _log.warning("%s: disk is full, handing over to %s", core.me, node.id)
                 self.transfer(node.id, lambda _: None)
                 return
 
 
-_ASKS_ONLY = (msg.PreVoteRequest, msg.Join, msg.TooOld)
+_IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.TooOld)
 """Messages that do not make the receiver adopt their term."""

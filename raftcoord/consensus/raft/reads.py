@@ -75,7 +75,7 @@ class ReadRounds:
         return dropped
 
 
-class AskedReads:
+class ForwardedReads:
     """A follower's reads. Reads of the same turn share one request to the leader.
 
     Args:
@@ -86,30 +86,30 @@ class AskedReads:
         self._run = run
         self._counter = 0
         self._fresh: list[ReadDone] = []
-        self._asked: dict[tuple[int, int], list[ReadDone]] = {}
+        self._requests: dict[tuple[int, int], list[ReadDone]] = {}
 
     def add(self, done: ReadDone) -> None:
         """Add a read to the next request."""
         self._fresh.append(done)
 
-    def ask(self) -> tuple[int, int] | None:
+    def next_request(self) -> tuple[int, int] | None:
         """Group the new reads into a request and return its id, or None if there are none."""
         if not self._fresh:
             return None
         self._counter += 1
         request = (self._run, self._counter)
-        self._asked[request] = self._fresh
+        self._requests[request] = self._fresh
         self._fresh = []
         return request
 
-    def answered(self, request: tuple[int, int]) -> list[ReadDone]:
+    def pop(self, request: tuple[int, int]) -> list[ReadDone]:
         """Remove and return the reads of a request."""
-        return self._asked.pop(request, [])
+        return self._requests.pop(request, [])
 
     def drop_all(self) -> list[ReadDone]:
         """Remove and return all pending reads."""
-        dropped = [done for reads in self._asked.values() for done in reads] + self._fresh
-        self._asked, self._fresh = {}, []
+        dropped = [done for reads in self._requests.values() for done in reads] + self._fresh
+        self._requests, self._fresh = {}, []
         return dropped
 
 
@@ -127,7 +127,7 @@ class Reads:
         self._core = core
         self.rounds = rounds
         self._push_commit = push_commit
-        self.asked_reads = AskedReads(core.run_id)
+        self.forwarded = ForwardedReads(core.run_id)
         self._read_waits: list[tuple[int, ReadDone]] = []
 
     def read(self, done: ReadDone) -> None:
@@ -137,7 +137,7 @@ class Reads:
         elif self._core.leader is None:
             done(None)
         else:
-            self.asked_reads.add(self._when_applied(done))
+            self.forwarded.add(self._when_applied(done))
 
     def _when_applied(self, done: ReadDone) -> ReadDone:
         def reached(index: int | None) -> None:
@@ -165,7 +165,7 @@ class Reads:
 
     def on_read_answer(self, node: PeerNode, m: msg.ReadAnswer) -> None:
         """Pass the leader's read index to the reads that are waiting for it."""
-        for done in self.asked_reads.answered(m.id):
+        for done in self.forwarded.pop(m.id):
             done(m.index)
 
     def serve_read_waits(self) -> None:

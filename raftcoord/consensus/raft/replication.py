@@ -32,15 +32,15 @@ class Replication:
         """Last term in which this node caught up with the leader's commit index."""
         self.reads = ReadRounds()
         self.digests = Digests()
-        self.owed: dict[str, int] = {}
+        self.awaited_commits: dict[str, int] = {}
         self.peer_full: dict[str, bool] = {}
         self._in_flight: dict[str, int] = {}
         self._echoed: dict[str, int] = {}
-        self._told: dict[str, int] = {}
+        self._sent_commit: dict[str, int] = {}
         self._probing: set[str] = set()
-        self._kept: dict[str, tuple[int, int]] = {}
+        self._acknowledged: dict[str, tuple[int, int]] = {}
         self._matched = (0, 0, "")
-        self._seen: dict[str, tuple[int, int]] = {}
+        self._positions: dict[str, tuple[int, int]] = {}
         self.heard_time = (0, 0)
         self._round = 0
         self._recount = True
@@ -54,11 +54,11 @@ class Replication:
         _, index, leader = self._matched
         if leader:
             self._note_position(peer_node(leader), index)
-        self.owed, self.peer_full, self._in_flight = {}, {}, {}
-        self._echoed, self._told, self._probing, self._kept = {}, {}, set(), {}
+        self.awaited_commits, self.peer_full, self._in_flight = {}, {}, {}
+        self._echoed, self._sent_commit, self._probing, self._acknowledged = {}, {}, set(), {}
         self._recount = True
         self.deferred_appends = DeferredAppends(core.settings.deferral)
-        core.lead_from_here()
+        core.start_leading()
         core.host.leader_changed()
 
     def synced(self) -> None:
@@ -70,11 +70,11 @@ class Replication:
             self._recount = self._recount or acknowledged or len(core.voters) == 1
         else:
             self._elections.count_votes()
-        core.release()
+        core.send_held()
 
     # Leader.
 
-    def count_copies(self) -> None:
+    def advance_commit(self) -> None:
         """Commit the entries that a majority of voters has synced (§5.3, §5.4.2)."""
         core = self._core
         if not self._recount:
@@ -97,12 +97,12 @@ class Replication:
         core.set_commit(commit)
         self.deferred_appends.committed(commit, core.match_index, core.next_index, core.now())
         # Followers with a waiting client need not wait for the next heartbeat (finding 24).
-        for member, index in list(self.owed.items()):
+        for member, index in list(self.awaited_commits.items()):
             if index <= commit:
-                del self.owed[member]
+                del self.awaited_commits[member]
                 self.push_commit(peer_node(member), index)
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Return whether this node and a majority of voters have disk space."""
         core = self._core
         if True not in self.peer_full.values():
@@ -113,15 +113,19 @@ class Replication:
     def push_commit(self, node: PeerNode, index: int) -> None:
         """Send the commit index to a follower, unless it knows that `index` is committed."""
         core = self._core
-        if self._told.get(node.id, 0) < index and node in core.linked and node in core.next_index:
-            self._told[node.id] = core.commit
+        if (
+            self._sent_commit.get(node.id, 0) < index
+            and node in core.linked
+            and node in core.next_index
+        ):
+            self._sent_commit[node.id] = core.commit
             core.send(node, msg.Committed(term=core.term, commit=core.commit))
 
     def hears_quorum(self) -> bool:
         """Return whether a majority has responded within `election_max` (finding 18)."""
-        return is_quorum([*self.answering(), self._core.me], self._core.voters)
+        return is_quorum([*self.responding_peers(), self._core.me], self._core.voters)
 
-    def answering(self) -> list[str]:
+    def responding_peers(self) -> list[str]:
         """Return the peers that have responded to this leader within `election_max`."""
         core = self._core
         since = core.now() - core.settings.election_max
@@ -138,8 +142,8 @@ class Replication:
         """
         core = self._core
         reads = self.reads.fresh and core.noop_index is not None and core.commit >= core.noop_index
-        everybody = beat or reads
-        if everybody:
+        broadcast = beat or reads
+        if broadcast:
             self._round += 1
         if reads:
             self.reads.begin(self._round, core.commit)
@@ -148,29 +152,29 @@ class Replication:
         deferred = self.deferred_appends
         if deferred.followers and core.now() >= deferred.until:
             deferred.end_period(core.next_index)
-        if not everybody and not self.has_unsent(last):
+        if not broadcast and not self.has_unsent(last):
             return
-        told = 0
+        sent = 0
         for node in core.peers():
-            if everybody or node not in deferred.followers:
-                told += self._send_what_is_due(node, last, beat=beat, everybody=everybody)
-        if beat or told == len(core.peers()):
+            if broadcast or node not in deferred.followers:
+                sent += self._replicate_to(node, last, beat=beat, broadcast=broadcast)
+        if beat or sent == len(core.peers()):
             core.next_heartbeat_at = core.now() + core.settings.heartbeat
 
     def has_unsent(self, last: int) -> bool:
         """Return whether a follower that is not deferred was not sent all entries up to `last`."""
         deferred = self.deferred_appends.followers
-        for node, following in self._core.next_index.items():
-            if following <= last and node not in deferred:
+        for node, next_index in self._core.next_index.items():
+            if next_index <= last and node not in deferred:
                 return True
         return False
 
-    def _send_what_is_due(self, node: PeerNode, last: int, *, beat: bool, everybody: bool) -> bool:
-        """Return whether an append was sent. With `everybody`, send even without new entries."""
+    def _replicate_to(self, node: PeerNode, last: int, *, beat: bool, broadcast: bool) -> bool:
+        """Return whether an append was sent. With `broadcast`, send even without new entries."""
         core = self._core
-        following = core.next_index[node]
-        if following <= core.entries[0][1]:
-            if everybody:
+        next_index = core.next_index[node]
+        if next_index <= core.entries[0][1]:
+            if broadcast:
                 core.send(
                     node,
                     msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
@@ -178,16 +182,16 @@ class Replication:
             core.hooks.send_snapshot(node)
             return False
         full = self.peer_full.get(node.id, False)
-        if following <= last and (beat or not full):
+        if next_index <= last and (beat or not full):
             # A follower with a full disk is retried once per heartbeat. After a rejection, a
             # follower gets one append at a time until the logs match.
             careful = full or node.id in self._probing
             self._send_entries(node, last, 1 if careful else core.settings.window)
-        if core.next_index[node] > following:
+        if core.next_index[node] > next_index:
             return True
-        if everybody:
+        if broadcast:
             self._send_append(node, [])
-        return everybody
+        return broadcast
 
     def _send_entries(self, node: PeerNode, last: int, window: int) -> None:
         core = self._core
@@ -195,7 +199,7 @@ class Replication:
         while (
             core.next_index[node] <= last
             and self._in_flight.get(node.id, 0) < window
-            and core.net.takes_more(node)
+            and core.net.has_capacity(node)
         ):
             start = core.next_index[node] - first
             batch: list[tuple[int, bytes]] = []
@@ -218,7 +222,7 @@ class Replication:
                 msg.Heartbeat(term=core.term, round=self._round, time=core.hooks.leader_time()),
             )
             return
-        self._told[node.id] = core.commit
+        self._sent_commit[node.id] = core.commit
         append = msg.Append(
             term=core.term,
             round=self._round,
@@ -237,12 +241,12 @@ class Replication:
         self.deferred_appends.exempt(node)
         self._probing.discard(node.id)
         self.digests.forget(node.id)
-        self._told.pop(node.id, None)
+        self._sent_commit.pop(node.id, None)
         if node not in core.next_index:
             return
         match = core.match_index[node]
-        if match and not core.same_folder(node):
-            self._kept[node.id] = self._folder_of(node), match
+        if match and not core.same_incarnation(node):
+            self._acknowledged[node.id] = self._incarnation_of(node), match
             self._note_position(node, match)
             core.match_index[node] = match = 0
         core.next_index[node] = match + 1 if match else core.last_index() + 1
@@ -252,7 +256,7 @@ class Replication:
         core = self._core
         if m.term != core.term or core.role != LEADER or node not in core.next_index:
             return
-        known = core.same_folder(node)
+        known = core.same_incarnation(node)
         if known:
             core.heard[node] = core.now()
         self.peer_full[node.id] = m.full
@@ -260,7 +264,7 @@ class Replication:
         self._serve_reads()
         if m.digest is not None:
             self._compare_digests(node.id, *m.digest)
-        if m.idle and m.ok and node.id not in self.owed:
+        if m.idle and m.ok and node.id not in self.awaited_commits:
             self.deferred_appends.allow(node)
         else:
             self.deferred_appends.exempt(node)
@@ -271,18 +275,18 @@ class Replication:
         else:
             self._probing.add(node.id)
             if known and m.counts:
-                self._look_back(node, m.index)
+                self._check_lost_entries(node, m.index)
         if m.carried or not m.ok:
             left = self._in_flight.get(node.id, 0) - 1
             self._in_flight[node.id] = max(left, 0) if m.ok else 0
-        match, following = replication.next_after_answer(
+        match, next_index = replication.next_after_response(
             ok=m.ok,
             index=m.index,
             match=core.match_index[node],
             next_index=core.next_index[node],
             last=core.last_index(),
         )
-        core.next_index[node] = following
+        core.next_index[node] = next_index
         if not m.counts or not known:
             match = 0
         self._recount = self._recount or match > core.match_index[node]
@@ -290,9 +294,9 @@ class Replication:
 
     def _note_position(self, node: PeerNode, index: int) -> None:
         """Remember the highest position that the member's current incarnation has reached."""
-        folder = self._folder_of(node)
-        known, before = self._seen.get(node.id, (folder, 0))
-        self._seen[node.id] = folder, max(index, before if known == folder else 0)
+        incarnation = self._incarnation_of(node)
+        known, before = self._positions.get(node.id, (incarnation, 0))
+        self._positions[node.id] = incarnation, max(index, before if known == incarnation else 0)
 
     def position(self, node: PeerNode) -> int | None:
         """Return the last index that a member is known to have had, or None.
@@ -301,24 +305,24 @@ class Replication:
         """
         if match := self._core.match_index.get(node, 0):
             return match
-        folder, index = self._seen.get(node.id, (0, 0))
-        if not index or folder != self._folder_of(node):
+        incarnation, index = self._positions.get(node.id, (0, 0))
+        if not index or incarnation != self._incarnation_of(node):
             return None
         return min(index, self._core.last_index())
 
-    def _folder_of(self, node: PeerNode) -> int:
+    def _incarnation_of(self, node: PeerNode) -> int:
         member = self._core.history.current.members.get(node.id)
         return 0 if member is None else member.incarnation
 
-    def _look_back(self, node: PeerNode, missing: int) -> None:
+    def _check_lost_entries(self, node: PeerNode, missing: int) -> None:
         """Log an error if a follower has reconnected without entries that it had acknowledged.
 
         Either an old copy of its folder was restored or its disk loses writes. The leader resends
         the entries. Had the follower helped to elect another leader first, entries held only by
         these two nodes would be lost.
         """
-        folder, kept = self._kept.pop(node.id, (0, 0))
-        if missing <= kept and folder == self._folder_of(node):
+        incarnation, kept = self._acknowledged.pop(node.id, (0, 0))
+        if missing <= kept and incarnation == self._incarnation_of(node):
             _log.error(
                 "%s had acknowledged entry %d, and came back without entry %d: is its data an older"
                 " copy? That can lose what was acknowledged; start it empty instead, with --join",
@@ -335,7 +339,7 @@ class Replication:
         def quorum(ids: list[str]) -> bool:
             return is_quorum(ids, core.voters)
 
-        echoed = {name: n for name, n in self._echoed.items() if core.votes_as(peer_node(name))}
+        echoed = {name: n for name, n in self._echoed.items() if core.vote_counts(peer_node(name))}
         for done, index in self.reads.serve(echoed, quorum, core.me):
             done(index)
 
@@ -352,7 +356,7 @@ class Replication:
 
     # Follower.
 
-    def answer(
+    def _respond(
         self,
         node: PeerNode,
         number: int,
@@ -382,33 +386,35 @@ class Replication:
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match (finding 4)."""
-        if self._elections.heed_leader(node, m.term):
+        if self._elections.accept_leader(node, m.term):
             self.heard_time = (m.term, m.time)
-            self.answer(node, m.round, ok=True, index=0, matched=False)
+            self._respond(node, m.round, ok=True, index=0, matched=False)
         else:
-            self.answer(node, 0, ok=False, index=0, matched=False)
+            self._respond(node, 0, ok=False, index=0, matched=False)
 
     def on_append(self, node: PeerNode, m: msg.Append) -> None:
         """Append entries. Truncate only on conflict, commit only matches (findings 1-4, 21)."""
         core = self._core
-        if not self._elections.heed_leader(node, m.term):
-            self.answer(node, 0, ok=False, index=0, matched=False)
+        if not self._elections.accept_leader(node, m.term):
+            self._respond(node, 0, ok=False, index=0, matched=False)
             return
         self.heard_time = (m.term, m.time)
-        room = self._room_for(m)
-        if room == 0 and m.entries:
+        fitting = self._fitting_entries(m)
+        if fitting == 0 and m.entries:
             if core.log.full:
                 # Acknowledge nothing more, but report the end of the log.
-                self.answer(node, m.round, ok=False, index=core.last_index() + 1)
+                self._respond(node, m.round, ok=False, index=core.last_index() + 1)
             else:
                 # The next file is being allocated. A later heartbeat brings the entries again.
-                self.answer(node, m.round, ok=True, index=0, matched=False)
+                self._respond(node, m.round, ok=True, index=0, matched=False)
             return
         if m.prev_index <= core.commit:
             mine = core.term_at(m.prev_index)
             if mine not in (None, m.prev_term):
                 theirs = f"{node.id} has {m.prev_term}"
-                core.broken(f"entry {m.prev_index} is committed in term {mine} and {theirs}")
+                core.invariant_failed(
+                    f"entry {m.prev_index} is committed in term {mine} and {theirs}"
+                )
         first = m.prev_index + 1
         plan = replication.plan_append(
             first=core.entries[0][1],
@@ -418,12 +424,12 @@ class Replication:
             prev_index=m.prev_index,
             prev_term=m.prev_term,
             entries=[
-                (command, first + n, term) for n, (term, command) in enumerate(m.entries[:room])
+                (command, first + n, term) for n, (term, command) in enumerate(m.entries[:fitting])
             ],
         )
         if plan.cut is not None:
-            core.cut_entries(plan.cut)
-            core.hooks.entries_cut(plan.cut)
+            core.truncate_log(plan.cut)
+            core.hooks.log_truncated(plan.cut)
         for command, index, term in plan.add:
             core.add_entry(command, index, term)
         if plan.ok:
@@ -431,10 +437,10 @@ class Replication:
                 self._matched = (m.term, plan.index, node.id)
             self._learn_commit(min(m.commit, plan.index))
             if plan.index >= m.commit:
-                self._holds_commit(m)
-        self.answer(node, m.round, ok=plan.ok, index=plan.index, carried=bool(m.entries))
+                self._caught_up(m)
+        self._respond(node, m.round, ok=plan.ok, index=plan.index, carried=bool(m.entries))
 
-    def _room_for(self, m: msg.Append) -> int:
+    def _fitting_entries(self, m: msg.Append) -> int:
         """Return how many of the entries can be made durable now.
 
         Entries waiting in memory for a file would block every later vote and response. With a full
@@ -448,14 +454,14 @@ class Replication:
 
     def on_committed(self, node: PeerNode, m: msg.Committed) -> None:
         """Advance the commit index as far as the logs are known to match (finding 4)."""
-        if self._elections.heed_leader(node, m.term) and self._matched[0] == m.term:
+        if self._elections.accept_leader(node, m.term) and self._matched[0] == m.term:
             self._learn_commit(min(m.commit, self._matched[1]))
 
     def _learn_commit(self, commit: int) -> None:
         if commit > self._core.commit:
             self._core.set_commit(commit)
 
-    def _holds_commit(self, m: msg.Append) -> None:
+    def _caught_up(self, m: msg.Append) -> None:
         core = self._core
         if core.term_at(m.commit) != m.term:
             return
@@ -463,7 +469,7 @@ class Replication:
         # acknowledged, including any that this log lost through damage.
         if core.log.tail_cut:
             core.log.heal()
-            core.needs = core.log.position
+            core.required_sync = core.log.position
         if self.ready_term != m.term:
             self.ready_term = m.term
             core.host.leader_changed()

@@ -16,7 +16,7 @@ from raftcoord.errors import UnknownFormat
 
 CHUNK = 128 << 10
 WINDOW = 4
-PAUSE = 0.5
+RETRY_DELAY = 0.5
 """Seconds before a failed transfer is retried."""
 
 
@@ -27,7 +27,7 @@ class Send(Protocol):
 
 
 @dataclass
-class _Shipment:
+class _Transfer:
     marker: SnapshotMarker
     read: int = 0
     acknowledged: int = 0
@@ -37,82 +37,82 @@ class _Shipment:
 class SnapshotSender:
     """The leader's side: at most one transfer per member."""
 
-    def __init__(self, edges: Environment, snapshots: Snapshots, send: Send) -> None:
-        self._edges = edges
+    def __init__(self, environment: Environment, snapshots: Snapshots, send: Send) -> None:
+        self._environment = environment
         self._snapshots = snapshots
         self._send = send
-        self._shipments: dict[str, _Shipment] = {}
+        self._transfers: dict[str, _Transfer] = {}
         self._not_before: dict[str, float] = {}
 
     def in_use(self) -> set[str]:
         """Return the names of the files being sent."""
-        return {shipment.marker.name for shipment in self._shipments.values()}
+        return {transfer.marker.name for transfer in self._transfers.values()}
 
     def sends_to(self, member: str) -> bool:
         """Return whether a transfer to the member is in progress."""
-        return member in self._shipments
+        return member in self._transfers
 
     def start(self, member: str, marker: SnapshotMarker) -> None:
         """Start a transfer, unless one to this member has just failed."""
-        if self._edges.monotonic() < self._not_before.get(member, 0.0):
+        if self._environment.monotonic() < self._not_before.get(member, 0.0):
             return
         self._not_before.pop(member, None)
-        shipment = _Shipment(marker)
-        self._shipments[member] = shipment
-        self._go_on(member, shipment)
+        transfer = _Transfer(marker)
+        self._transfers[member] = transfer
+        self._advance(member, transfer)
 
     def stop(self, member: str) -> None:
         """Cancel the transfer to a member."""
-        self._shipments.pop(member, None)
+        self._transfers.pop(member, None)
         self._not_before.pop(member, None)
 
     def stop_all(self) -> None:
         """Cancel all transfers."""
-        self._shipments.clear()
+        self._transfers.clear()
 
-    def answered(self, member: str, index: int, offset: int, *, done: bool) -> None:
+    def acknowledge(self, member: str, index: int, offset: int, *, done: bool) -> None:
         """Handle a member's response, which requests the file from `offset` on."""
-        shipment = self._shipments.get(member)
-        if shipment is None or shipment.marker.index != index:
+        transfer = self._transfers.get(member)
+        if transfer is None or transfer.marker.index != index:
             return
         if done:
-            del self._shipments[member]
-        elif offset <= shipment.acknowledged:
+            del self._transfers[member]
+        elif offset <= transfer.acknowledged:
             # The follower lost the file or has no space for it: pause before retrying.
-            del self._shipments[member]
-            self._not_before[member] = self._edges.monotonic() + PAUSE
+            del self._transfers[member]
+            self._not_before[member] = self._environment.monotonic() + RETRY_DELAY
         else:
-            shipment.acknowledged = offset
-            self._go_on(member, shipment)
+            transfer.acknowledged = offset
+            self._advance(member, transfer)
 
-    def _go_on(self, member: str, shipment: _Shipment) -> None:
-        ahead = shipment.read - shipment.acknowledged
-        if shipment.reading or shipment.read >= shipment.marker.size or ahead >= WINDOW * CHUNK:
+    def _advance(self, member: str, transfer: _Transfer) -> None:
+        ahead = transfer.read - transfer.acknowledged
+        if transfer.reading or transfer.read >= transfer.marker.size or ahead >= WINDOW * CHUNK:
             return
-        shipment.reading = True
-        offset = shipment.read
+        transfer.reading = True
+        offset = transfer.read
 
         def done(data: Any, error: BaseException | None) -> None:
-            shipment.reading = False
-            if self._shipments.get(member) is not shipment:
+            transfer.reading = False
+            if self._transfers.get(member) is not transfer:
                 return
             if error is not None or not data:
-                del self._shipments[member]
+                del self._transfers[member]
                 return
-            shipment.read = offset + len(data)
-            self._send(member, shipment.marker, offset, data)
-            self._go_on(member, shipment)
+            transfer.read = offset + len(data)
+            self._send(member, transfer.marker, offset, data)
+            self._advance(member, transfer)
 
-        self._edges.run(
-            lambda: self._snapshots.read(shipment.marker, offset, CHUNK), done, lane="bulk"
+        self._environment.run(
+            lambda: self._snapshots.read(transfer.marker, offset, CHUNK), done, lane="bulk"
         )
 
 
 class SnapshotReceiver:
     """The follower's side: one file at a time."""
 
-    def __init__(self, edges: Environment, snapshots: Snapshots) -> None:
-        self._edges = edges
+    def __init__(self, environment: Environment, snapshots: Snapshots) -> None:
+        self._environment = environment
         self._snapshots = snapshots
         self._marker: SnapshotMarker | None = None
         self._expected = 0
@@ -124,15 +124,15 @@ class SnapshotReceiver:
         offset: int,
         data: bytes,
         answer: Callable[[int], None],
-        whole: Callable[[SnapshotMarker], None],
-        unknown: Callable[[UnknownFormat], None],
+        on_complete: Callable[[SnapshotMarker], None],
+        on_unknown_format: Callable[[UnknownFormat], None],
     ) -> None:
         """Store a chunk.
 
         Args:
             answer: called with the offset to request next.
-            whole: called when the file is verified and durable.
-            unknown: called if this build cannot read the file's format, so a retry would not help.
+            on_complete: called when the file is verified and durable.
+            on_unknown_format: called if this build cannot read the format; retries would fail.
         """
         if offset == 0:
             # Restart even for the same file: the sender starts over after a lost connection, and
@@ -159,17 +159,17 @@ class SnapshotReceiver:
             if session != self._session:
                 return
             if isinstance(error, UnknownFormat):
-                unknown(error)
+                on_unknown_format(error)
             elif error is not None:
                 self.abandon()
                 answer(0)
             elif last:
                 self._marker = None
-                whole(finished)
+                on_complete(finished)
             else:
                 answer(offset + len(data))
 
-        self._edges.run(work, done, lane="bulk")
+        self._environment.run(work, done, lane="bulk")
 
     def abandon(self) -> None:
         """Discard the transfer in progress."""

@@ -21,7 +21,7 @@ from raftcoord.errors import UnknownFormat
 
 _log = logging.getLogger("raftcoord.consensus")
 
-REPLAYED = 200_000
+MAX_REPLAY_COMMANDS = 200_000
 """Commands after which a snapshot is due, however large the state is. A restart replays this many
 in 5 to 10 seconds.
 """
@@ -65,7 +65,7 @@ class Installation:
         self.meta, self._chunks = snapshots.load(marker)
         self._steps = machine.prepare(self._chunks)
 
-    def go_on(self, now: Callable[[], float]) -> Any:
+    def step(self, now: Callable[[], float]) -> Any:
         """Run one slice. Return the argument for `StateMachine.become`, or None if unfinished."""
         return next((made for made in slice_of(self._steps, now) if made is not None), None)
 
@@ -90,17 +90,17 @@ class Snapshotter:
         self._core = core
         self._elections = elections
         self._proposals = proposals
-        self._packing = False
-        self._next_pack = 0.0
+        self._writing = False
+        self._retry_at = 0.0
         self.apply_time = 0.0
         self._marked: tuple[int, SnapshotMarker] | None = None
-        self._wanted: list[tuple[int, Callable[[SnapshotMarker | None], None]]] = []
-        self._coming: Installation | None = None
-        self._leaving: Iterator[None] | None = None
-        self.sender = SnapshotSender(core.edges, core.snapshots, self._ship)
-        self._receiver = SnapshotReceiver(core.edges, core.snapshots)
+        self._requests: list[tuple[int, Callable[[SnapshotMarker | None], None]]] = []
+        self._installation: Installation | None = None
+        self._old_state: Iterator[None] | None = None
+        self.sender = SnapshotSender(core.environment, core.snapshots, self._send_chunk)
+        self._receiver = SnapshotReceiver(core.environment, core.snapshots)
 
-    def care_for_snapshots(self) -> None:
+    def maintain(self) -> None:
         """Compact the log, continue an installation, and take a snapshot if one is due."""
         core = self._core
         if self._marked is not None and self._marked[0] <= core.log.synced:
@@ -111,25 +111,25 @@ class Snapshotter:
                 core.log.forget(kept_from)
             core.history.forget(core.log[0][1])
             keep = {marker.name, *self.sender.in_use()}
-            core.edges.run(lambda: core.snapshots.sweep(keep), self._swept, lane="bulk")
-        if self._coming is not None:
-            self._go_on_installing(self._coming)
-        elif self._leaving is not None:
-            self._give_memory_back(self._leaving)
+            core.environment.run(lambda: core.snapshots.sweep(keep), self._swept, lane="bulk")
+        if self._installation is not None:
+            self._continue_install(self._installation)
+        elif self._old_state is not None:
+            self._free_old_state(self._old_state)
         size = 0 if core.log.snapshot is None else core.log.snapshot.size
-        if self._wanted:
-            self._serve_wanted()
-        long = core.behind_snapshot >= max(core.settings.snapshot_bytes, size)
-        behind = core.machine.revision - core.packed[1]
+        if self._requests:
+            self._serve_requests()
+        long = core.bytes_since_snapshot >= max(core.settings.snapshot_bytes, size)
+        behind = core.machine.revision - core.last_snapshot[1]
         slow = self.apply_time >= max(REPLAY_SECONDS, size / LOADED_PER_SECOND)
         caught_up = core.applied == core.commit  # do not interrupt the replay after a restart
-        if long or (slow and caught_up) or behind >= REPLAYED:
+        if long or (slow and caught_up) or behind >= MAX_REPLAY_COMMANDS:
             self.take_snapshot()
 
     def _kept_from(self, index: int) -> int:
         """Return the first index to keep when compacting for a snapshot at `index`."""
         core = self._core
-        first, size = max(index - core.settings.keep_behind, core.log[0][1]), 0
+        first, size = max(index - core.settings.trailing_entries, core.log[0][1]), 0
         for at in range(index, first, -1):
             entry = core.entry_at(at)
             size += 0 if entry is None else len(entry[0])
@@ -139,19 +139,19 @@ class Snapshotter:
 
     def snapshot_with(self, index: int, done: Callable[[SnapshotMarker | None], None]) -> None:
         """Call `done` with a snapshot that includes the applied `index`; None if writing fails."""
-        self._wanted.append((index, done))
+        self._requests.append((index, done))
         self._core.host.wake()
 
-    def _serve_wanted(self, *, failed: bool = False) -> None:
-        marker, wanted = self._core.log.snapshot, self._wanted
+    def _serve_requests(self, *, failed: bool = False) -> None:
+        marker, requests = self._core.log.snapshot, self._requests
         has = 0 if marker is None else marker.index
-        self._wanted = [one for one in wanted if one[0] > has and not failed]
-        for index, done in wanted:
+        self._requests = [one for one in requests if one[0] > has and not failed]
+        for index, done in requests:
             if index <= has:
                 done(marker)
             elif failed:
                 done(None)
-        if self._wanted:
+        if self._requests:
             self.take_snapshot()
 
     def _swept(self, _: object, error: BaseException | None) -> None:
@@ -163,13 +163,13 @@ class Snapshotter:
         core = self._core
         marker = core.log.snapshot
         fresh = marker is None or marker.index < core.applied
-        if self._packing or not fresh or core.now() < self._next_pack or core.applied == 0:
+        if self._writing or not fresh or core.now() < self._retry_at or core.applied == 0:
             return
         term = core.term_at(core.applied)
         if term is None:
             return
-        self._packing = True
-        behind, apply_time = core.behind_snapshot, self.apply_time
+        self._writing = True
+        behind, apply_time = core.bytes_since_snapshot, self.apply_time
         revision = core.machine.revision
         meta = SnapshotMeta(
             cluster=core.log.cluster,
@@ -186,30 +186,30 @@ class Snapshotter:
                 why = strerror(status) if known else f"the packing child ended with {status}"
                 described(None, OSError(status, why))
                 return
-            core.edges.run(lambda: core.snapshots.describe(name), described, lane="bulk")
+            core.environment.run(lambda: core.snapshots.describe(name), described, lane="bulk")
 
         def described(marker: SnapshotMarker | None, error: BaseException | None) -> None:
-            with core.or_stop():
-                take_up(marker, error)
+            with core.stop_on_error():
+                finish(marker, error)
 
-        def take_up(marker: SnapshotMarker | None, error: BaseException | None) -> None:
-            self._packing = False
+        def finish(marker: SnapshotMarker | None, error: BaseException | None) -> None:
+            self._writing = False
             if error is not None or marker is None:
-                self._next_pack = core.now() + 5.0
+                self._retry_at = core.now() + 5.0
                 _log.warning("%s: no snapshot was written: %s", core.me, error)
-                self._serve_wanted(failed=True)
+                self._serve_requests(failed=True)
                 return
-            core.behind_snapshot = max(core.behind_snapshot - behind, 0)
+            core.bytes_since_snapshot = max(core.bytes_since_snapshot - behind, 0)
             self.apply_time = max(self.apply_time - apply_time, 0.0)
             core.counters["snapshots"] += 1
             self._mark(marker, revision)
 
         try:
-            core.edges.fork(lambda: self._pack(meta), written)
+            core.environment.fork(lambda: self._write(meta), written)
         except OSError as error:
             described(None, error)
 
-    def _pack(self, meta: SnapshotMeta) -> None:
+    def _write(self, meta: SnapshotMeta) -> None:
         self._core.snapshots.write(meta, self._core.machine.pack())
 
     def _mark(self, marker: SnapshotMarker, revision: int) -> None:
@@ -217,9 +217,9 @@ class Snapshotter:
         known = core.log.snapshot
         if known is not None and known.index >= marker.index:
             return  # the leader's snapshot was installed meanwhile
-        core.packed = (marker.index, revision)
+        core.last_snapshot = (marker.index, revision)
         core.log.mark_snapshot(marker)
-        core.needs = core.log.position
+        core.required_sync = core.log.position
         self._marked = (core.log.position, marker)
         core.host.wake()
 
@@ -228,7 +228,7 @@ class Snapshotter:
         if self._core.log.snapshot is not None and not self.sender.sends_to(node.id):
             self.sender.start(node.id, self._core.log.snapshot)
 
-    def _ship(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None:
+    def _send_chunk(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None:
         core = self._core
         chunk = msg.SnapshotChunk(
             term=core.term,
@@ -247,7 +247,7 @@ class Snapshotter:
     def on_snapshot_chunk(self, node: PeerNode, m: msg.SnapshotChunk) -> None:
         """Receive a chunk. Skip a snapshot of entries already committed here (finding 5)."""
         core = self._core
-        if not self._elections.heed_leader(node, m.term):
+        if not self._elections.accept_leader(node, m.term):
             return
         if m.index <= core.commit:
             self._answer_snapshot(node, m.index, m.size, done=True)
@@ -264,16 +264,16 @@ class Snapshotter:
             if core.term == term:
                 self._answer_snapshot(node, m.index, m.size, done=True)
 
-        def whole(finished: SnapshotMarker) -> None:
-            with core.or_stop():
-                self._give_up_installing()
-                self._coming = Installation(finished, core.snapshots, core.machine, installed)
+        def on_complete(finished: SnapshotMarker) -> None:
+            with core.stop_on_error():
+                self._close_install()
+                self._installation = Installation(finished, core.snapshots, core.machine, installed)
                 core.host.wake()
 
-        def unknown(error: UnknownFormat) -> None:
+        def on_unknown_format(error: UnknownFormat) -> None:
             core.stop_process(error)
 
-        self._receiver.chunk(marker, m.offset, m.data, answer, whole, unknown)
+        self._receiver.chunk(marker, m.offset, m.data, answer, on_complete, on_unknown_format)
 
     def _answer_snapshot(self, node: PeerNode, index: int, offset: int, *, done: bool) -> None:
         answer = msg.SnapshotAnswer(
@@ -281,49 +281,49 @@ class Snapshotter:
         )
         self._core.send_durable(node, answer)
 
-    def _go_on_installing(self, coming: Installation) -> None:
+    def _continue_install(self, installation: Installation) -> None:
         """Load one slice of the leader's snapshot, and install it after the last slice."""
         core = self._core
         core.host.wake()
         # A node that cannot load the leader's state must not keep running as if it were current.
-        with core.or_stop():
+        with core.stop_on_error():
             # The snapshot is unnecessary if its entries have arrived meanwhile.
-            if coming.marker.index > core.commit and core.role != LEADER:
-                prepared = coming.go_on(core.now)
+            if installation.marker.index > core.commit and core.role != LEADER:
+                prepared = installation.step(core.now)
                 if prepared is None:
                     return
-                self._install(coming.marker, coming.meta, prepared)
-            self._give_up_installing()
-            coming.done()
+                self._install(installation.marker, installation.meta, prepared)
+            self._close_install()
+            installation.done()
 
-    def _give_memory_back(self, leaving: Iterator[None]) -> None:
+    def _free_old_state(self, old_state: Iterator[None]) -> None:
         """Free one slice of the state that a snapshot has replaced."""
-        if sum(1 for _ in slice_of(leaving, self._core.now)):
+        if sum(1 for _ in slice_of(old_state, self._core.now)):
             self._core.host.wake()
         else:
-            self._leaving = None
+            self._old_state = None
 
-    def _give_up_installing(self) -> None:
-        if self._coming is not None:
-            self._coming.close()
-            self._coming = None
+    def _close_install(self) -> None:
+        if self._installation is not None:
+            self._installation.close()
+            self._installation = None
 
     def _install(self, marker: SnapshotMarker, meta: SnapshotMeta, prepared: Any) -> None:
         """Switch to a verified, durable snapshot; keep matching later entries (findings 4-6)."""
         core = self._core
-        self._leaving = chain(self._leaving or (), core.machine.become(prepared))
+        self._old_state = chain(self._old_state or (), core.machine.become(prepared))
         keep = core.term_at(marker.index) == marker.term
         core.log.mark_snapshot(marker)
         core.log.reset(marker.index, marker.term, keep)
-        core.needs = core.log.position
+        core.required_sync = core.log.position
         self._marked = (core.log.position, marker)
         core.applied = marker.index
-        core.packed = (marker.index, core.machine.revision)
+        core.last_snapshot = (marker.index, core.machine.revision)
         core.set_commit(marker.index)
-        core.behind_snapshot, self.apply_time = 0, 0.0
+        core.bytes_since_snapshot, self.apply_time = 0, 0.0
         core.restore_history(marker.index, meta.configuration, keep=keep)
         core.counters["installs"] += 1
-        self._proposals.passed_over(marker.index)
+        self._proposals.snapshot_installed(marker.index)
         core.host.installed()
 
     def on_snapshot_answer(self, node: PeerNode, m: msg.SnapshotAnswer) -> None:
@@ -331,8 +331,8 @@ class Snapshotter:
         core = self._core
         if m.term != core.term or core.role != LEADER or node not in core.next_index:
             return
-        if core.same_folder(node):
+        if core.same_incarnation(node):
             core.heard[node] = core.now()
-        self.sender.answered(node.id, m.index, m.offset, done=m.done)
+        self.sender.acknowledge(node.id, m.index, m.offset, done=m.done)
         if m.done:
             core.next_index[node] = max(core.next_index[node], m.index + 1)

@@ -37,7 +37,7 @@ def grants_pre_vote(
 
 def grants_vote(
     *,
-    asked_term: int,
+    request_term: int,
     term: int,
     voted_for: str | None,
     candidate: str,
@@ -45,7 +45,7 @@ def grants_vote(
     theirs: LogEnd,
 ) -> bool:
     """Return whether this node votes for `candidate` in the current term (§5.2, §5.4.1)."""
-    return asked_term == term and voted_for in (None, candidate) and theirs >= mine
+    return request_term == term and voted_for in (None, candidate) and theirs >= mine
 
 
 def stagger(me: str, voters: Collection[str], lost_leader: str, step: float) -> float:

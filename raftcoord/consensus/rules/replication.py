@@ -87,7 +87,7 @@ def committed_index(
     return index if index > commit and term_at(index) == term else commit
 
 
-def next_after_answer(
+def next_after_response(
     *, ok: bool, index: int, match: int, next_index: int, last: int
 ) -> tuple[int, int]:
     """Return a follower's (match, next) after its response. Neither drops below the old match.

@@ -19,11 +19,11 @@ import pysyncobj.journal
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage import opening, records, segments
-from raftcoord.consensus.storage.preallocation import Space
+from raftcoord.consensus.storage.preallocation import Preallocator
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import recover
 from raftcoord.consensus.storage.segments import Owner
-from raftcoord.consensus.storage.writer import Stream
+from raftcoord.consensus.storage.writer import JournalWriter
 
 SEGMENT_BYTES: Final = 16 << 20
 
@@ -36,8 +36,8 @@ _check = records.check
 _END: Final = records.END
 
 
-class Journal(Stream, pysyncobj.journal.Journal):
-    """A node's journal. Use `create` or `open`; see `Stream` for durability."""
+class Journal(JournalWriter, pysyncobj.journal.Journal):
+    """A node's journal. Use `create` or `open`; see `JournalWriter` for durability."""
 
     @property
     def cluster(self) -> str:
@@ -79,9 +79,9 @@ class Journal(Stream, pysyncobj.journal.Journal):
         return self._contents.tail_cut
 
     @staticmethod
-    def exists(edges: Environment, path: str) -> bool:
+    def exists(environment: Environment, path: str) -> bool:
         """Return whether the folder contains a journal, even a damaged one."""
-        disk = edges.disk
+        disk = environment.disk
         return disk.exists(path) and any(
             segments.number_of(name) is not None for name in disk.list(path)
         )
@@ -89,7 +89,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
     @classmethod
     def create(
         cls,
-        edges: Environment,
+        environment: Environment,
         path: str,
         *,
         cluster: str,
@@ -114,16 +114,18 @@ class Journal(Stream, pysyncobj.journal.Journal):
             FileExistsError: a journal already exists.
             OSError: the disk is full or has failed.
         """
-        if number == 1 and cls.exists(edges, path):
+        if number == 1 and cls.exists(environment, path):
             raise FileExistsError(f"there is a journal in {path}")
         owner = Owner(cluster, node, incarnation)
-        opening.found(edges.disk, path, owner, base, commit, segment_bytes, snapshot, number)
-        return cls.open(edges, path, cluster=cluster, node=node, segment_bytes=segment_bytes)
+        opening.create_first_file(
+            environment.disk, path, owner, base, commit, segment_bytes, snapshot, number
+        )
+        return cls.open(environment, path, cluster=cluster, node=node, segment_bytes=segment_bytes)
 
     @classmethod
     def open(
         cls,
-        edges: Environment,
+        environment: Environment,
         path: str,
         *,
         cluster: str,
@@ -139,11 +141,11 @@ class Journal(Stream, pysyncobj.journal.Journal):
             ConfigInvalid: the journal belongs to another node or cluster.
             OSError: the disk is full or has failed.
         """
-        found = recover(edges.disk, path, cluster, node)
-        segment = opening.reopen(edges.disk, path, found, segment_bytes)
-        space = Space(edges, path, segment_bytes, found.highest + 1)
-        space.prepare_now()
-        journal = cls(edges, path, found, segment, space)
+        found = recover(environment.disk, path, cluster, node)
+        segment = opening.reopen(environment.disk, path, found, segment_bytes)
+        preallocator = Preallocator(environment, path, segment_bytes, found.highest + 1)
+        preallocator.prepare_now()
+        journal = cls(environment, path, found, segment, preallocator)
         journal._restart()
         return journal
 
@@ -158,11 +160,11 @@ class Journal(Stream, pysyncobj.journal.Journal):
             self.setRaftCommitIndex(marker.index)  # snapshots contain only committed entries
         self._append(Kind.BOOT, records.number(contents.boot + 1), guarded=True)
         contents.boot += 1
-        job = self.take()
+        job = self.next_job()
         if job is None:
             raise OSError(errno.ENOSPC, "no room for the journal's next file")
         job()
-        self.taken(None)
+        self.job_done(None)
 
     # The pysyncobj.journal.Journal interface. Each method appends its record before it changes the
     # contents: if the record starts a new file, the header must describe the state before it.
@@ -174,7 +176,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         length = len(command) + 16
         size = length + _FRAME
         if self._batch is None or self._offset + size > self._limit:
-            self._make_room(size)
+            self._open_batch(size)
         offset = self._offset
         crc = crc32(command, crc32(_bound(offset, length, _ENTRY, idx, term), self._seed))
         self._chunks += (_head(_ENTRY, length, crc, _check(length), idx, term), command, _END)
@@ -191,7 +193,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         assert index > self._contents.commit
         self._append(Kind.TRUNCATE, records.number(index))
         self._contents.truncate(index)
-        self._fall(index - 1)
+        self._lower_synced_index(index - 1)
 
     @overload
     def __getitem__(self, item: int) -> Entry: ...
@@ -268,7 +270,7 @@ class Journal(Stream, pysyncobj.journal.Journal):
         self._append(Kind.RESET, records.reset(index, term, keep), guarded=True)
         self._contents.reset(index, term, keep)
         if not keep:
-            self._fall(0)
+            self._lower_synced_index(0)
 
     def heal(self) -> None:
         """Clear `tail_cut`, because the log has reached the leader's commit index again."""
@@ -294,21 +296,21 @@ class Journal(Stream, pysyncobj.journal.Journal):
         numbers = self._contents.drop_files(index, self._durable_number)
         paths = [f"{self._folder}/{segments.name(number)}" for number in numbers]
         if paths:
-            self._edges.run(lambda: self._remove(paths), self._removed, lane="bulk")
+            self._environment.run(lambda: self._remove(paths), self._removed, lane="bulk")
         return paths
 
     def _remove(self, paths: list[str]) -> None:
         for path in paths:  # oldest first, so that a crash leaves no gap
-            self._edges.disk.remove(path)
-        self._edges.disk.sync_dir(self._folder)
+            self._environment.disk.remove(path)
+        self._environment.disk.sync_dir(self._folder)
 
     def _removed(self, _: None, error: BaseException | None) -> None:
         if error is not None:
-            self._edges.stop(f"journal files cannot be removed: {error}")
+            self._environment.stop(f"journal files cannot be removed: {error}")
 
     def _destroy(self) -> None:
         """Close the files. No job may be running."""
-        self._space.close()
+        self._preallocator.close()
         for segment in (*self._rolled, self._segment):
             if segment.file is not None:
                 segment.file.close()

@@ -10,7 +10,7 @@ from raftcoord.consensus.storage.recovery import Recovered
 from raftcoord.consensus.storage.segments import Owner
 
 
-def found(
+def create_first_file(
     disk: Disk,
     folder: str,
     owner: Owner,
@@ -42,7 +42,7 @@ def found(
         data += records.encode(kind, payload, len(data), start)
     data += records.synced(len(data), start)
     make_folder(disk, folder)
-    _write_aside(disk, folder, number, data, size)
+    _write_atomically(disk, folder, number, data, size)
 
 
 def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Segment:
@@ -66,7 +66,7 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
     previous = (found.number, found.end)
     owner = found.header.owner
     data, size = segments.first_bytes(contents, owner, previous, found.highest, 0, segment_bytes)
-    _write_aside(disk, folder, found.highest, data, size)
+    _write_atomically(disk, folder, found.highest, data, size)
     if found.cut == "damaged":
         # Until the new header records the loss, these files are the only evidence of it.
         _remove(disk, found.leftovers)
@@ -94,14 +94,14 @@ def _make_durable(file: File, found: Recovered) -> None:
     file.sync()
 
 
-def _write_aside(disk: Disk, folder: str, number: int, data: bytes, size: int) -> None:
+def _write_atomically(disk: Disk, folder: str, number: int, data: bytes, size: int) -> None:
     path = f"{folder}/{segments.name(number)}"
-    aside = f"{path}.tmp"
-    file = prepare(disk, folder, aside, None, size)
+    temporary = f"{path}.tmp"
+    file = prepare(disk, folder, temporary, None, size)
     file.write(data)
     file.sync()
     file.close()
-    disk.rename(aside, path)
+    disk.rename(temporary, path)
     disk.sync_dir(folder)
 
 

@@ -56,19 +56,21 @@ def prepare(disk: Disk, folder: str, path: str, file: File | None, size: int) ->
     return file
 
 
-class Space:
+class Preallocator:
     """Allocator of the journal's upcoming files.
 
     Attributes:
         wake: called on the loop when a file becomes ready.
     """
 
-    def __init__(self, edges: Environment, folder: str, segment_bytes: int, number: int) -> None:
-        self._edges = edges
+    def __init__(
+        self, environment: Environment, folder: str, segment_bytes: int, number: int
+    ) -> None:
+        self._environment = environment
         self._folder = folder
         self.segment_bytes = segment_bytes
         self._spare = Segment(folder, number, segment_bytes)
-        self._wanted: deque[Segment] = deque([self._spare])
+        self._planned: deque[Segment] = deque([self._spare])
         self._busy = False
         self.full = False
         self.wake: Callable[[], None] = lambda: None
@@ -79,7 +81,7 @@ class Space:
         return self._spare.number
 
     @property
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Bytes of the spare file; 0 while there is none."""
         return self._spare.size if self._spare.ready else 0
 
@@ -87,34 +89,34 @@ class Space:
         """Allocate the spare file, blocking. A full disk only sets `full`."""
         spare = self._spare
         try:
-            spare.file = prepare(self._edges.disk, self._folder, spare.path, None, spare.size)
+            spare.file = prepare(self._environment.disk, self._folder, spare.path, None, spare.size)
         except OSError as error:
             if error.errno not in _FULL:
                 raise
-            self._found(full=True)
+            self._set_full(full=True)
             return
         spare.allocated = spare.size
-        self._wanted.popleft()
+        self._planned.popleft()
 
     def next(self, needed: int) -> Segment:
         """Return the next segment, of at least `needed` bytes. It may not be ready yet."""
         segment = self._spare
         if segment.size < needed:
             segment.size = needed
-            if segment not in self._wanted:
-                self._wanted.append(segment)
+            if segment not in self._planned:
+                self._planned.append(segment)
         self._spare = Segment(self._folder, segment.number + 1, self.segment_bytes)
-        self._wanted.append(self._spare)
+        self._planned.append(self._spare)
         self.work()
         return segment
 
     def work(self) -> None:
         """Start allocating the next planned file, unless an allocation is running."""
-        if self._busy or not self._wanted:
+        if self._busy or not self._planned:
             return
         self._busy = True
-        segment = self._wanted[0]
-        size, file, disk, folder = segment.size, segment.file, self._edges.disk, self._folder
+        segment = self._planned[0]
+        size, file, disk, folder = segment.size, segment.file, self._environment.disk, self._folder
 
         def done(made: File | None, error: BaseException | None) -> None:
             self._busy = False
@@ -122,20 +124,22 @@ class Space:
                 self._failed(error)
                 return
             segment.file, segment.allocated = made, size
-            self._found(full=False)
+            self._set_full(full=False)
             if segment.ready:
-                self._wanted.popleft()
+                self._planned.popleft()
             self.work()
             self.wake()
 
-        self._edges.run(lambda: prepare(disk, folder, segment.path, file, size), done, lane="bulk")
+        self._environment.run(
+            lambda: prepare(disk, folder, segment.path, file, size), done, lane="bulk"
+        )
 
     def _failed(self, error: BaseException) -> None:
         if not isinstance(error, OSError) or error.errno not in _FULL:
-            self._edges.stop(f"a journal file cannot be made: {error}")
-        self._found(full=True)
+            self._environment.stop(f"a journal file cannot be made: {error}")
+        self._set_full(full=True)
 
-    def _found(self, *, full: bool) -> None:
+    def _set_full(self, *, full: bool) -> None:
         if full and not self.full:
             _log.warning("%s: the disk is full: this node takes no more writes", self._folder)
         elif self.full and not full:

@@ -74,9 +74,9 @@ def owner(disk: Disk, folder: str) -> Owner | None:
     return None
 
 
-def damaged(file: str, offset: int, what: str) -> DataDamaged:
+def damaged(file: str, offset: int, problem: str) -> DataDamaged:
     """Return a DataDamaged error that names file and offset."""
-    return DataDamaged(f"{file} at byte {offset}: {what}", file=file, offset=offset)
+    return DataDamaged(f"{file} at byte {offset}: {problem}", file=file, offset=offset)
 
 
 class _Reader:
@@ -107,10 +107,10 @@ class _Reader:
         if len(data) < headers[last][0].size:
             raise damaged(self._path(last), len(data), "the file is shorter than it was made")
         end = self._replay(last, data, headers[last][1], len(data), contents)
-        cut = self._judge(last, data, end)
+        cut = self._classify_tail(last, data, end)
         for number in numbers:
             if number > last:
-                cut = self._judge_headless(number, cut)
+                cut = self._classify_headerless(number, cut)
         self._check(contents, headers[chain[0]][0], chain, end)
         kept = {segments.name(number) for number in chain}
         ours = {n: at for n in names if (at := segments.number_of(n.removesuffix(".tmp")))}
@@ -181,7 +181,7 @@ class _Reader:
             offset += records.OVERHEAD + len(record[1])
         return offset
 
-    def _judge(self, number: int, data: bytes, end: int) -> Cut:
+    def _classify_tail(self, number: int, data: bytes, end: int) -> Cut:
         """Classify the bytes after the last file's valid records."""
         if segments.is_blank(data, end):
             return "no"
@@ -190,7 +190,7 @@ class _Reader:
             raise damaged(self._path(number), end, "the record is damaged")
         return "unfinished" if segments.is_unfinished(data, end) else "damaged"
 
-    def _judge_headless(self, number: int, cut: Cut) -> Cut:
+    def _classify_headerless(self, number: int, cut: Cut) -> Cut:
         """Classify a file after the last valid header as a spare, a torn write or damage."""
         data = self._read(number)
         if segments.is_blank(data, 0):

@@ -53,9 +53,9 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
     clock: int
 
 
-def damaged(file: str, offset: int, what: str) -> DataDamaged:
+def damaged(file: str, offset: int, problem: str) -> DataDamaged:
     """Return a DataDamaged error that names file and offset."""
-    return DataDamaged(f"{file} at byte {offset}: {what}", file=file, offset=offset)
+    return DataDamaged(f"{file} at byte {offset}: {problem}", file=file, offset=offset)
 
 
 def _piece_crc(offset: int, data: bytes) -> int:
@@ -66,23 +66,23 @@ def write_all(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> tuple[
     """Write a snapshot and sync all but its last block; return size and CRC of the file."""
     size, crc, count = 0, 0, 0
     block: list[bytes] = []
-    gathered = 0
+    buffered = 0
 
     def put(data: bytes) -> None:
-        nonlocal size, crc, gathered
+        nonlocal size, crc, buffered
         block.append(data)
         size += len(data)
         crc = crc32(data, crc)
-        gathered += len(data)
-        if gathered >= SYNC_EVERY:
+        buffered += len(data)
+        if buffered >= SYNC_EVERY:
             flush()
             file.sync()
 
     def flush() -> None:
-        nonlocal gathered
+        nonlocal buffered
         file.write(b"".join(block))
         block.clear()
-        gathered = 0
+        buffered = 0
 
     def piece(data: bytes) -> None:
         put(_PIECE.pack(len(data), _piece_crc(size, data)) + data)
@@ -114,7 +114,7 @@ class Reader:
         """Close the file."""
         self._file.close()
 
-    def _take(self, count: int, at: int) -> bytes:
+    def _read(self, count: int, at: int) -> bytes:
         data = self._file.read(self.offset, count)
         if len(data) < count:
             raise damaged(self.path, at, "the file ends before its end mark")
@@ -125,7 +125,7 @@ class Reader:
     def _piece(self, length: int, crc: int, at: int) -> bytes:
         if length > _PIECE_LIMIT:
             raise damaged(self.path, at, "the length of a piece is damaged")
-        data = self._take(length, at)
+        data = self._read(length, at)
         if _piece_crc(at, data) != crc:
             raise damaged(self.path, at, "the piece is damaged")
         return data
@@ -139,14 +139,14 @@ class Reader:
         Raises:
             DataDamaged, UnknownFormat, ConfigInvalid: see `Snapshots.load`.
         """
-        prefix = self._take(_PREFIX.size, 0)
+        prefix = self._read(_PREFIX.size, 0)
         magic, version, crc = _PREFIX.unpack(prefix)
         if magic != _MAGIC or crc != crc32(prefix[:12]):
             raise damaged(self.path, 0, "it does not begin as a snapshot does")
         if version != FORMAT:
             raise UnknownFormat.of(self.path, version, FORMAT, file=self.path)
         at = self.offset
-        length, crc = _PIECE.unpack(self._take(_PIECE.size, at))
+        length, crc = _PIECE.unpack(self._read(_PIECE.size, at))
         head = self._piece(length, crc, at)
         try:
             meta = msgspec.msgpack.decode(head, type=SnapshotMeta)
@@ -169,12 +169,12 @@ class Reader:
         count = 0
         while True:
             at, crc_before = self.offset, self.crc
-            length, second = _PIECE.unpack(self._take(_PIECE.size, at))
+            length, second = _PIECE.unpack(self._read(_PIECE.size, at))
             if length == 0:
                 break
             yield self._piece(length, second, at)
             count += 1
-        size, crc = _TAIL.unpack(self._take(_TAIL.size, at))
+        size, crc = _TAIL.unpack(self._read(_TAIL.size, at))
         if (second, size, crc) != (count, self.offset, crc_before):
             raise damaged(self.path, at, "the end mark is damaged")
         if self._file.size() != self.offset:

@@ -24,7 +24,7 @@ from raftcoord.errors import ConfigInvalid, DataDamaged, UnknownFormat
 
 __all__ = ["SnapshotMeta", "Snapshots"]
 
-_ASIDE: Final = ".tmp"
+_TEMPORARY: Final = ".tmp"
 FREED_AT_ONCE: Final = 8 << 20
 """Bytes of a removed file freed per step. On a file system mounted with `discard`, freeing 107 MB
 at once delayed a journal record by 31 to 40 ms; in steps, by 7 to 19 ms.
@@ -42,8 +42,8 @@ class _Incoming:
 class Snapshots:
     """The snapshot files of one node, all in one folder. Every method may block."""
 
-    def __init__(self, edges: Environment, path: str, *, cluster: str) -> None:
-        self._disk = edges.disk
+    def __init__(self, environment: Environment, path: str, *, cluster: str) -> None:
+        self._disk = environment.disk
         self._folder = path
         self._cluster = cluster
         self._incoming: _Incoming | None = None
@@ -62,17 +62,17 @@ class Snapshots:
             OSError: the disk is full or has failed. No file is left under the snapshot's name.
         """
         name = self.name(meta.index, meta.term)
-        aside = f"{self._folder}/{name}{_ASIDE}"
-        file = self._create(aside)
+        temporary = f"{self._folder}/{name}{_TEMPORARY}"
+        file = self._create(temporary)
         try:
             size, crc = write_all(file, meta, chunks)
             file.sync()
         except OSError:
             file.close()
-            self._disk.remove(aside)
+            self._disk.remove(temporary)
             raise
         file.close()
-        self._publish(aside, name)
+        self._publish(temporary, name)
         return SnapshotMarker(meta.index, meta.term, name, size, crc)
 
     def describe(self, name: str) -> SnapshotMarker:
@@ -136,7 +136,7 @@ class Snapshots:
     def begin(self, marker: SnapshotMarker) -> None:
         """Start receiving a snapshot, abandoning any unfinished one."""
         self.abandon()
-        path = f"{self._folder}/{self.name(marker.index, marker.term)}.in{_ASIDE}"
+        path = f"{self._folder}/{self.name(marker.index, marker.term)}.in{_TEMPORARY}"
         self._incoming = _Incoming(marker, self._create(path), path)
 
     def put(self, offset: int, data: bytes) -> None:
@@ -197,11 +197,11 @@ class Snapshots:
                 not yet marked.
         """
         kept = {*keep}
-        newest = max(kept, key=_place, default=None)
+        newest = max(kept, key=_sort_key, default=None)
         removed = []
         for name in self._disk.list(self._folder):
-            ours = name.startswith("snapshot-") and name.endswith((".snap", _ASIDE))
-            older = newest is not None and _place(name) < _place(newest)
+            ours = name.startswith("snapshot-") and name.endswith((".snap", _TEMPORARY))
+            older = newest is not None and _sort_key(name) < _sort_key(newest)
             unused = name not in kept and not self._downloads[name]
             if ours and unused and (newer or older):
                 self._remove(f"{self._folder}/{name}")
@@ -224,12 +224,12 @@ class Snapshots:
             self._disk.remove(path)
         return self._disk.open(path, create=True)
 
-    def _publish(self, aside: str, name: str) -> None:
-        self._disk.rename(aside, f"{self._folder}/{name}")
+    def _publish(self, temporary: str, name: str) -> None:
+        self._disk.rename(temporary, f"{self._folder}/{name}")
         self._disk.sync_dir(self._folder)
 
 
-def _place(name: str) -> str:
+def _sort_key(name: str) -> str:
     # The index in a file's name has a fixed width.
     return name.split("-")[1] if name.startswith("snapshot-") else ""
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.storage import records, segments
-from raftcoord.consensus.storage.preallocation import Segment, Space
+from raftcoord.consensus.storage.preallocation import Preallocator, Segment
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import Recovered
 
@@ -50,7 +50,7 @@ class _Batch:
         self.snapshot: SnapshotMarker | None = None
 
 
-class Stream:
+class JournalWriter:
     """Buffer of appended records that tracks how far they are durable.
 
     Attributes:
@@ -61,16 +61,21 @@ class Stream:
     """
 
     def __init__(
-        self, edges: Environment, folder: str, found: Recovered, segment: Segment, space: Space
+        self,
+        environment: Environment,
+        folder: str,
+        found: Recovered,
+        segment: Segment,
+        preallocator: Preallocator,
     ) -> None:
         """Continue in `segment`, after the recovered records."""
         self.position = 0
         self.synced = 0
         self.synced_index = found.contents.last
-        self._edges = edges
+        self._environment = environment
         self._folder = folder
         self._owner = found.header.owner
-        self._space = space
+        self._preallocator = preallocator
         self._contents = found.contents
         self._entries = found.contents.entries
         self._forgotten: list[Entry] = []
@@ -98,13 +103,13 @@ class Stream:
     @property
     def full(self) -> bool:
         """Whether the disk is too full for the next file. The current file may have space."""
-        return self._space.full
+        return self._preallocator.full
 
     @property
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Bytes that can be written without allocating more disk space."""
         left = self._limit - self._offset if self._segment.ready else 0
-        return max(0, left) + self._space.room
+        return max(0, left) + self._preallocator.free_bytes
 
     def fitting(self, sizes: Iterable[int]) -> int:
         """Return how many entries of these sizes fit, in order, into the allocated space.
@@ -114,7 +119,7 @@ class Stream:
         """
         opening = records.SYNCED_SIZE if self._batch is None else 0
         left = self._limit - self._offset - opening if self._segment.ready else 0
-        spare, file = self._space.room, self._space.segment_bytes
+        spare, file = self._preallocator.free_bytes, self._preallocator.segment_bytes
         reserved = min(_RESERVED, file // 4)
         count = 0
         for size in sizes:
@@ -131,29 +136,29 @@ class Stream:
     @property
     def wake(self) -> Callable[[], None]:
         """The driver's callback, run on the loop when a new file may unblock `next_job`."""
-        return self._space.wake
+        return self._preallocator.wake
 
     @wake.setter
     def wake(self, wake: Callable[[], None]) -> None:
-        self._space.wake = wake
+        self._preallocator.wake = wake
 
-    def retry_space(self) -> None:
+    def retry_allocation(self) -> None:
         """Retry a failed allocation of the next file. The driver calls this periodically."""
-        self._space.work()
+        self._preallocator.work()
 
     def _append(
         self, kind: Kind, payload: bytes, *, guarded: bool = False, wants_sync: bool = True
     ) -> None:
         size = records.OVERHEAD + len(payload)
         if self._batch is None or self._offset + size > self._limit:
-            self._make_room(size)
+            self._open_batch(size)
         assert self._batch is not None
         self._chunks.append(records.encode(kind, payload, self._offset, self._seed))
         self._offset += size
         self.position += wants_sync
         self._batch.guarded |= guarded
 
-    def _make_room(self, size: int) -> None:
+    def _open_batch(self, size: int) -> None:
         """Open a batch with space for `size` bytes, in the next file if necessary."""
         opening = records.SYNCED_SIZE if self._batch is None else 0
         if self._offset + opening + size > self._limit:
@@ -171,12 +176,12 @@ class Stream:
     def _roll(self, size: int) -> None:
         self._close_batch()
         previous = self._segment.number, self._offset
-        number = self._space.next_number
+        number = self._preallocator.next_number
         header, needed = segments.first_bytes(
-            self._contents, self._owner, previous, number, size, self._space.segment_bytes
+            self._contents, self._owner, previous, number, size, self._preallocator.segment_bytes
         )
         self._rolled.append(self._segment)
-        self._use(self._space.next(needed), 0)
+        self._use(self._preallocator.next(needed), 0)
         self._contents.begin(number)
         self._start_batch(header)
 
@@ -187,13 +192,13 @@ class Stream:
             self._batch.snapshot = self._contents.snapshot
             self._batch = None
 
-    def _fall(self, index: int) -> None:
+    def _lower_synced_index(self, index: int) -> None:
         """Stop counting entries after `index` as durable, even when pending writes finish."""
         self.synced_index = min(self.synced_index, index)
         for batch in (*self._job, *self._batches):
             batch.last = min(batch.last, index)
 
-    def take(self) -> Callable[[], None] | None:
+    def next_job(self) -> Callable[[], None] | None:
         """Return a job that writes and syncs the buffered records, to be run off the loop.
 
         Returns None if nothing is buffered, a job is running, or the next file is not ready. Report
@@ -229,7 +234,7 @@ class Stream:
         if batch is self._batch:
             self._offset += len(batch.closing)
 
-    def taken(self, error: BaseException | None) -> None:
+    def job_done(self, error: BaseException | None) -> None:
         """Record the end of the running job.
 
         Raises:

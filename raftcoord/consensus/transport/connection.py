@@ -13,7 +13,7 @@ from typing import Any, Protocol, cast
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader, FrameWriter
 from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
 from raftcoord.consensus.transport.peers import peer_node
-from raftcoord.consensus.transport.tls import Encrypted
+from raftcoord.consensus.transport.tls import TlsLayer
 
 # TCP keepalive: idle seconds before the first probe, seconds between probes, and number of probes.
 # Raft's own timeouts detect a dead peer much earlier.
@@ -98,15 +98,15 @@ class PeerConnection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._tls = tls
-        self._encrypted: Encrypted | None = None
+        self._tls_layer: TlsLayer | None = None
 
     def begin(self) -> asyncio.BufferedProtocol:
         """Return the protocol for a new socket: this connection or its TLS wrapper."""
         if self._tls is None:
             return self
         called = not self.dialed
-        self._encrypted = Encrypted(self, self._tls, called=called, failed=self._insecure)
-        return self._encrypted
+        self._tls_layer = TlsLayer(self, self._tls, called=called, failed=self._tls_failed)
+        return self._tls_layer
 
     @property
     def is_open(self) -> bool:
@@ -173,7 +173,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         if self._stage == _HANDSHAKE:
             self._refuse("closed")
         self.close()
-        self._transport = self._encrypted = None  # break the reference cycle
+        self._transport = self._tls_layer = None  # break the reference cycle
         self._owner.lost(self)
 
     # Handshake and frames.
@@ -197,8 +197,8 @@ class PeerConnection(asyncio.BufferedProtocol):
             self.id, self.incarnation, self.boot = peer.node, peer.incarnation, peer.boot
             self.level = peer.level
             self.node = peer_node(peer.node)
-            if self._encrypted is not None and peer.node not in self._encrypted.names:
-                names = ", ".join(sorted(self._encrypted.names)) or "nobody"
+            if self._tls_layer is not None and peer.node not in self._tls_layer.names:
+                names = ", ".join(sorted(self._tls_layer.names)) or "nobody"
                 self.problem = f"it says that it is {peer.node}, with a certificate for {names}"
                 self._refuse("name")
                 return
@@ -224,7 +224,7 @@ class PeerConnection(asyncio.BufferedProtocol):
             self._owner.refused(self, reason)
             self.close()
 
-    def _insecure(self, problem: str) -> None:
+    def _tls_failed(self, problem: str) -> None:
         """Close the connection after a TLS failure."""
         self.problem = problem
         self._refuse("tls")

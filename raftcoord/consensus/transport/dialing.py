@@ -3,7 +3,7 @@
 Both sides dial immediately at first, so a restarted node finds its peers however long they have
 been backing off. After a lost connection, the lower id redials immediately. The higher id follows a
 little later, in case the lower one does not know it yet or cannot reach it. The backoff then grows
-from `FIRST` to `LONGEST` seconds, with jitter, so a dead member costs almost nothing.
+from `MIN_BACKOFF` to `MAX_BACKOFF` seconds, with jitter, so a dead member costs almost nothing.
 
 A member may have moved, so each retry uses its next known address. Host names are resolved on every
 attempt. Each IP address gets a share of the timeout, because one of them may drop packets. If
@@ -18,9 +18,9 @@ from collections.abc import Callable, Sequence
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.peers import PeerAddress, is_ip
 
-FIRST = 0.02
-LONGEST = 1.0
-PATIENCE = 0.25
+MIN_BACKOFF = 0.02
+MAX_BACKOFF = 1.0
+REDIAL_DELAY = 0.25
 """Seconds that the higher id waits for the lower id to redial."""
 
 
@@ -43,16 +43,16 @@ class Dialing:
         addresses: Sequence[PeerAddress],
         connect: Callable[[], PeerConnection],
         random: Callable[[], float],
-        patience: float,
+        redial_delay: float,
         timeout: float,
     ) -> None:
         self.addresses = tuple(addresses)
         self.calls = 0
         self.problem = ""
-        self.calling: PeerConnection | None = None
+        self.attempt: PeerConnection | None = None
         self._connect = connect
         self._random = random
-        self._patience = patience
+        self._redial_delay = redial_delay
         self._timeout = timeout
         self._attempts = 0
         self._at = 0
@@ -68,33 +68,33 @@ class Dialing:
     @property
     def in_handshake(self) -> bool:
         """Whether an attempt has connected and is in its handshake."""
-        return self.calling is not None and self.calling.is_open and self.calling.order > 0
+        return self.attempt is not None and self.attempt.is_open and self.attempt.order > 0
 
     def start(self, delay: float = 0.0) -> None:
         """Dial after `delay` seconds, unless an attempt is scheduled or running."""
-        if self._task is None and self._timer is None and self.calling is None:
+        if self._task is None and self._timer is None and self.attempt is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(delay, self._call, loop)
 
     def linked(self, connection: PeerConnection) -> None:
         """Cancel all attempts except the one that established `connection`."""
         self.problem = ""
-        if self.calling is connection:
+        if self.attempt is connection:
             # Its task may not have returned yet, and cancelling it would close the connection.
-            self.calling = self._task = None
+            self.attempt = self._task = None
         self.stop()
 
     def lost(self, lasted: float) -> None:
         """Redial after losing a connection that lasted `lasted` seconds."""
-        if lasted > LONGEST:
+        if lasted > MAX_BACKOFF:
             self._attempts = 0
         pause = self._pause() if self._attempts else 0.0
         self._attempts += 1
-        self.start(self._patience + pause)
+        self.start(self._redial_delay + pause)
 
     def failed(self) -> None:
         """Schedule a retry with exponential backoff."""
-        self.calling = self._task = None
+        self.attempt = self._task = None
         self._at = (self._at + 1) % len(self.addresses)
         pause = self._pause()
         self._attempts += 1
@@ -108,12 +108,12 @@ class Dialing:
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        if self.calling is not None:
-            calling, self.calling = self.calling, None
-            calling.close()
+        if self.attempt is not None:
+            attempt, self.attempt = self.attempt, None
+            attempt.close()
 
     def _pause(self) -> float:
-        longest = min(LONGEST, FIRST * (1 << min(self._attempts, 16)))
+        longest = min(MAX_BACKOFF, MIN_BACKOFF * (1 << min(self._attempts, 16)))
         return longest * (0.5 + self._random() / 2)
 
     def _call(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -122,7 +122,7 @@ class Dialing:
 
     async def _dial(self, loop: asyncio.AbstractEventLoop) -> None:
         self.calls += 1
-        connection = self.calling = self._connect()
+        connection = self.attempt = self._connect()
         address = self.address
         reason = "it ended the handshake, and its log says why"
         try:
@@ -138,7 +138,7 @@ class Dialing:
         except (OSError, ValueError, OverflowError) as error:  # last two: bad name or port
             reason = _reason(error)
         self.problem = f"{address}: {reason}"
-        if self.calling is connection:
+        if self.attempt is connection:
             self._task = None
             if connection.order == 0:
                 self.failed()

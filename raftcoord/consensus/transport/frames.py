@@ -51,7 +51,7 @@ class FrameWriter:
         self.size = 0
         self.frames = 0
         self._bodies: list[list[bytes]] = []
-        self._room = 0
+        self._remaining = 0
 
     def add(self, message: object) -> bool:
         """Encode and buffer a message. Drop it and return False if it exceeds MESSAGE_LIMIT.
@@ -62,11 +62,11 @@ class FrameWriter:
         length = len(packed)
         if length > MESSAGE_LIMIT:
             return False
-        if length > self._room or len(self._bodies[-1]) >= MESSAGES_LIMIT:
+        if length > self._remaining or len(self._bodies[-1]) >= MESSAGES_LIMIT:
             self._bodies.append([])
-            self._room = MESSAGE_LIMIT
+            self._remaining = MESSAGE_LIMIT
         self._bodies[-1].append(packed)
-        self._room -= length
+        self._remaining -= length
         self.size += length
         return True
 
@@ -78,7 +78,7 @@ class FrameWriter:
             parts += (HEADER.pack(len(data), check(len(data)), zlib.crc32(data)), data)
         self.frames += len(self._bodies)
         self._bodies = []
-        self._room = self.size = 0
+        self._remaining = self.size = 0
         return b"".join(parts)
 
 
@@ -162,12 +162,12 @@ class FrameReader:
         try:
             messages: list[Any] = self._decoder.decode(body)
         except msgspec.ValidationError as error:
-            return self._without_news(body, error)
+            return self._skip_unknown(body, error)
         except (ValueError, RecursionError) as error:
             raise BadFrame("body") from error
         return messages
 
-    def _without_news(self, body: memoryview, error: Exception) -> list[Any]:
+    def _skip_unknown(self, body: memoryview, error: Exception) -> list[Any]:
         """Decode a body, skipping unknown message types. Raise BadFrame for any other fault."""
         structs = [kind for kind in get_args(self._shape) if isinstance(kind, type(_Kind))]
         kinds = {kind.__struct_config__.tag for kind in structs}

@@ -42,7 +42,7 @@ _NONCE = 16
 _PROOF = 32
 
 
-WHY: Final = {
+EXPLANATIONS: Final = {
     "cluster": "it is of another cluster; see cluster.name",
     "origin": "its data began otherwise; all are made from one backup, with the same --after",
     "secret": "it has another secret; see peers.secret_file",
@@ -147,7 +147,7 @@ class Handshake:
         self._me = me
         self._secret = secret
         self._nonce = nonce(_NONCE)
-        self._said = b""
+        self._transcript = b""
 
     def open(self) -> bytes:
         """Return the bytes that this side sends first."""
@@ -158,7 +158,7 @@ class Handshake:
         raise AssertionError
 
     def _proof(self, role: bytes) -> bytes:
-        return hmac.digest(self._secret, role + self._said, "sha256")
+        return hmac.digest(self._secret, role + self._transcript, "sha256")
 
     def _check_origin(self, other: Hello) -> None:
         """Reject a peer created from another backup: its state differs at the same index.
@@ -186,8 +186,8 @@ class Dialer(Handshake):
 
     def open(self) -> bytes:
         """Return the dialer's hello."""
-        self._said = Hello.of(self._me, self.target, self._nonce).pack()
-        return self._said
+        self._transcript = Hello.of(self._me, self.target, self._nonce).pack()
+        return self._transcript
 
     def receive(self, part: bytes) -> bytes:
         """Respond to the challenge with a proof, then verify the acceptor's hello and proof."""
@@ -195,7 +195,7 @@ class Dialer(Handshake):
             if not part.startswith(_CHALLENGE_MAGIC):
                 raise Refused("magic")
             self._challenged = True
-            self._said += part
+            self._transcript += part
             self.want = _HELLO.size + _PROOF
             return self._proof(b"dialer")
         welcome, proof = part[: _HELLO.size], part[_HELLO.size :]
@@ -206,7 +206,7 @@ class Dialer(Handshake):
         self._check_origin(hello)
         if hello.node != self.target or hello.target != self._me.node:
             raise Refused("target")
-        self._said += welcome
+        self._transcript += welcome
         self._check_proof(b"acceptor", proof)
         self.peer = hello
         return b""
@@ -232,7 +232,7 @@ class Acceptor(Handshake):
             hello = self._opening + part
             self._hello = Hello.unpack(hello)
             challenge = _CHALLENGE.pack(_CHALLENGE_MAGIC, self._nonce)
-            self._said = hello + challenge
+            self._transcript = hello + challenge
             self.want = _PROOF
             return challenge
         caller = self._hello
@@ -245,7 +245,7 @@ class Acceptor(Handshake):
             raise Refused("target")
         self._check_proof(b"dialer", part)
         welcome = Hello.of(self._me, caller.node, self._nonce).pack()
-        self._said += welcome
+        self._transcript += welcome
         self.peer = caller
         return welcome + self._proof(b"acceptor")
 

@@ -48,7 +48,7 @@ def names_in(certificate: Any) -> frozenset[str]:
     return frozenset(name for kind, name in found if kind == "DNS")
 
 
-class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
+class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
     """TLS layer: a protocol towards the loop, and a transport for the protocol above it.
 
     Writes are buffered until the TLS handshake completes. No close_notify is sent, because members
@@ -71,11 +71,11 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
         super().__init__()
         self._above = above
         self._failed = failed
-        self._came, self._leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._came, self._leaving, server_side=called)
-        self._agreed = False
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=called)
+        self._established = False
         self._early = b""
-        self._over = False
+        self._closed = False
         self._alerted = False
         self._buffer = memoryview(bytearray(_READ))
         self._transport: asyncio.Transport | None = None
@@ -90,34 +90,34 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._above.connection_made(self)
-        self._agree()
+        self._handshake()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._came.write(self._buffer[:nbytes])
-        if not self._agreed:
-            self._agree()
-        if self._agreed:
+        self._incoming.write(self._buffer[:nbytes])
+        if not self._established:
+            self._handshake()
+        if self._established:
             self._read()
 
     def eof_received(self) -> bool | None:
         return self._above.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._over = True
+        self._closed = True
         self._above.connection_lost(exc)
 
     # Transport interface, for the protocol above.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if not self._agreed:
+        if not self._established:
             self._early += data
             return
         rest = memoryview(data)
         try:
-            while rest and not self._over:
+            while rest and not self._closed:
                 rest = rest[self._tls.write(rest) :]  # one record at a time
         except ssl.SSLError as error:
             self._failed(_reason(error))
@@ -130,7 +130,7 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
         return default if self._transport is None else self._transport.get_extra_info(name, default)
 
     def abort(self) -> None:
-        self._over = True
+        self._closed = True
         if self._transport is not None and self._alerted:
             self._transport.close()  # flush the alert first
         elif self._transport is not None:
@@ -138,8 +138,8 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
 
     # Internals.
 
-    def _agree(self) -> None:
-        if self._over:
+    def _handshake(self) -> None:
+        if self._closed:
             return
         try:
             self._tls.do_handshake()
@@ -150,12 +150,12 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
             self._send()
             self._failed(_reason(error))
         else:
-            self._agreed = True
+            self._established = True
             self.write(self._early)  # even if empty, this flushes the end of the handshake
             self._early = b""
 
     def _read(self) -> None:
-        while not self._over:
+        while not self._closed:
             buffer = cast(memoryview, self._above.get_buffer(-1))
             try:
                 count = cast(int, self._tls.read(len(buffer), buffer))
@@ -171,25 +171,25 @@ class Encrypted(asyncio.BufferedProtocol, asyncio.Transport):
         self._send()  # TLS may have produced a response of its own
 
     def _send(self) -> None:
-        if self._leaving.pending and not self._over and self._transport is not None:
-            self._transport.write(self._leaving.read())
+        if self._outgoing.pending and not self._closed and self._transport is not None:
+            self._transport.write(self._outgoing.read())
 
 
 def _reason(error: ssl.SSLError) -> str:
     """Explain a TLS failure for the log."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate {wrong_with(error)}"
-    said = (error.reason or "").lower().replace("_", " ")
-    alert = said.partition("alert ")[2]
+    reason = (error.reason or "").lower().replace("_", " ")
+    alert = reason.partition("alert ")[2]
     if "certificate" in alert or alert == "unknown ca":
         return f"it does not take this node's certificate ({alert})"
-    if said in (
+    if reason in (
         "wrong version number",
         "http request",
         "unexpected message",
         "packet length too long",
     ):
         return "it speaks no TLS"
-    if said == "peer did not return a certificate":
+    if reason == "peer did not return a certificate":
         return "it shows no certificate"
-    return f"there is no TLS with it ({said or error})"
+    return f"there is no TLS with it ({reason or error})"

@@ -23,8 +23,14 @@ from pysyncobj.transport import Transport
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.transport.connection import PeerConnection
-from raftcoord.consensus.transport.dialing import PATIENCE, Dialing
-from raftcoord.consensus.transport.handshake import WHY, Acceptor, Dialer, Identity, check_name
+from raftcoord.consensus.transport.dialing import REDIAL_DELAY, Dialing
+from raftcoord.consensus.transport.handshake import (
+    EXPLANATIONS,
+    Acceptor,
+    Dialer,
+    Identity,
+    check_name,
+)
 from raftcoord.consensus.transport.peers import PeerAddress, PeerNode, peer_node
 from raftcoord.consensus.transport.tls import Contexts
 
@@ -38,7 +44,7 @@ _COUNTED = (
     *("refused_self", "refused_secret", "refused_timeout", "refused_closed", "refused_full"),
     *("refused_duplicate", "refused_origin", "refused_tls", "refused_name"),
 )
-_QUIET = 10.0
+_WARN_INTERVAL = 10.0
 """Seconds between two log lines for the same reason."""
 
 
@@ -67,7 +73,7 @@ class PeerTransport(Transport):
 
     def __init__(
         self,
-        edges: Environment,
+        environment: Environment,
         *,
         cluster: str,
         node: str,
@@ -88,7 +94,7 @@ class PeerTransport(Transport):
             raise ValueError("the cluster's secret is empty")
         self.on_unknown_peer: Callable[[str, int], None] | None = None
         self.counters = dict.fromkeys(_COUNTED, 0)
-        self._edges = edges
+        self._environment = environment
         self._me = Identity(cluster, node, incarnation, boot, level)
         self._secret = secret
         self._configured = dict(configured or {})
@@ -102,16 +108,16 @@ class PeerTransport(Transport):
         self._running = False
         self._order = 0
         self._peers: dict[str, Dialing] = {}
-        self._folders: dict[str, int | None] = {}
+        self._incarnations: dict[str, int | None] = {}
         self._links: dict[str, PeerConnection] = {}
-        self._greeting: dict[PeerConnection, None] = {}
+        self._handshaking: dict[PeerConnection, None] = {}
         self._unsent: dict[PeerConnection, None] = {}
         self._ended: dict[str, int] = {}
-        self._complaints: dict[str, tuple[float, int]] = {}
+        self._warnings: dict[str, tuple[float, int]] = {}
 
     # Public interface.
 
-    def introduce(self, origin: int) -> None:
+    def set_origin(self, origin: int) -> None:
         """Set the cluster origin presented in future handshakes."""
         if origin != self._me.origin:
             self._me = replace(self._me, origin=origin)
@@ -139,10 +145,10 @@ class PeerTransport(Transport):
             self._server.close()
         for peer in self._peers.values():
             peer.stop()
-        for connection in [*self._greeting, *self._links.values()]:
+        for connection in [*self._handshaking, *self._links.values()]:
             connection.close()
         self._links.clear()
-        self._greeting.clear()
+        self._handshaking.clear()
         self._unsent.clear()
 
     def destroy(self) -> None:
@@ -161,16 +167,20 @@ class PeerTransport(Transport):
             ValueError: the id is invalid.
         """
         check_name("node id", node_id)
-        self._folders[node_id] = incarnation
+        self._incarnations[node_id] = incarnation
         addresses = tuple(dict.fromkeys((address, self._configured.get(node_id, address))))
         known = self._peers.get(node_id)
         if known is not None:
             if known.addresses == addresses:
                 return
             known.stop()
-        patience = 0.0 if self._me.node < node_id else PATIENCE
+        redial_delay = 0.0 if self._me.node < node_id else REDIAL_DELAY
         peer = self._peers[node_id] = Dialing(
-            addresses, lambda: self._outgoing(node_id), self._edges.random, patience, self._timeout
+            addresses,
+            lambda: self._outgoing(node_id),
+            self._environment.random,
+            redial_delay,
+            self._timeout,
         )
         if self._running and node_id not in self._links:
             peer.start()
@@ -181,7 +191,7 @@ class PeerTransport(Transport):
         An existing connection stays open until the peer closes it. A removed node may still lead
         until its removal commits, or may need to learn of the removal.
         """
-        self._folders.pop(node_id, None)
+        self._incarnations.pop(node_id, None)
         peer = self._peers.pop(node_id, None)
         if peer is not None:
             peer.stop()
@@ -222,17 +232,17 @@ class PeerTransport(Transport):
             link.measure()
         if not link.writer.add(message):
             self.counters["dropped_sends"] += 1
-            self._complain("size", f"a message to {node.id} is too long and was not sent")
+            self._warn("size", f"a message to {node.id} is too long and was not sent")
             return False
         if link.unsent + link.writer.size <= self._write_limit:
             return True
         self.counters["dropped_sends"] += 1
         self.counters["slow_peers"] += 1
-        self._complain("slow", f"{link.id} does not read: the connection is given up")
+        self._warn("slow", f"{link.id} does not read: the connection is given up")
         link.close()
         return False
 
-    def takes_more(self, node: Node) -> bool:
+    def has_capacity(self, node: Node) -> bool:
         """Return whether another large message may be sent.
 
         Half of the write limit is reserved for small messages and one of maximum size.
@@ -264,10 +274,10 @@ class PeerTransport(Transport):
         if not self._running:
             return False
         if not connection.dialed:
-            if len(self._greeting) >= self._handshakes:
+            if len(self._handshaking) >= self._handshakes:
                 self.refused(connection, "full")
                 return False
-            self._greeting[connection] = None
+            self._handshaking[connection] = None
         return True
 
     def admits(self, connection: PeerConnection) -> bool:
@@ -278,8 +288,8 @@ class PeerTransport(Transport):
         incarnation can be replaced only by the same incarnation.
         """
         present = self._links.get(connection.id)
-        folder = self._folders.get(connection.id)
-        if present is not None and present.incarnation == folder != connection.incarnation:
+        incarnation = self._incarnations.get(connection.id)
+        if present is not None and present.incarnation == incarnation != connection.incarnation:
             connection.problem = (
                 f"it is {connection.id} with another data folder, and the member {connection.id} is"
                 " connected: stop the wrong one"
@@ -295,11 +305,11 @@ class PeerTransport(Transport):
 
     def linked(self, connection: PeerConnection) -> None:
         """Start using a connection after its handshake, replacing any older one."""
-        self._greeting.pop(connection, None)
+        self._handshaking.pop(connection, None)
         self.counters["connections"] += 1
         self._order += 1
         connection.linked_order = self._order
-        connection.linked_at = self._edges.monotonic()
+        connection.linked_at = self._environment.monotonic()
         old = self._links.pop(connection.id, None)
         self._links[connection.id] = connection
         peer = self._peers.get(connection.id)
@@ -335,13 +345,13 @@ class PeerTransport(Transport):
             self._ended[connection.id] = self._ended.get(connection.id, 0) + 1
             if self._ended[connection.id] % 10 == 0:
                 where = self._called(connection)
-                self._complain("answer", f"{where} ends handshakes; its log says why")
+                self._warn("answer", f"{where} ends handshakes; its log says why")
             return
         self.counters[f"refused_{reason}"] += 1
         if connection.problem or reason not in ("duplicate", "closed"):
             side = self._called(connection) if connection.dialed else "a caller"
-            why = connection.problem or WHY.get(reason, reason)
-            self._complain(f"{reason} {side}", f"{side} was refused: {why}")
+            why = connection.problem or EXPLANATIONS.get(reason, reason)
+            self._warn(f"{reason} {side}", f"{side} was refused: {why}")
 
     def _called(self, connection: PeerConnection) -> str:
         """Return the dialed member and its address, for log lines."""
@@ -351,12 +361,12 @@ class PeerTransport(Transport):
     def broken(self, connection: PeerConnection, reason: str) -> None:
         """Count and log an invalid frame."""
         self.counters[f"broken_{reason}"] += 1
-        self._complain(f"broken {reason}", f"{connection.id} sent what is no frame: {reason}")
+        self._warn(f"broken {reason}", f"{connection.id} sent what is no frame: {reason}")
 
     def lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection and redial if necessary."""
         self.counters["bytes_in"] += connection.bytes_in
-        self._greeting.pop(connection, None)
+        self._handshaking.pop(connection, None)
         self._unsent.pop(connection, None)
         if not self._running:
             return
@@ -365,21 +375,21 @@ class PeerTransport(Transport):
             del self._links[connection.id]
             _LOG.info("lost %s", connection.id)
             if peer is not None:
-                peer.lost(self._edges.monotonic() - connection.linked_at)
+                peer.lost(self._environment.monotonic() - connection.linked_at)
             self._onNodeDisconnected(connection.node)
             self._on_wake()
-        elif peer is not None and peer.calling is connection:
+        elif peer is not None and peer.attempt is connection:
             peer.failed()
 
     # Internals.
 
     def _incoming(self) -> PeerConnection:
-        handshake = Acceptor(self._me, self._secret, self._edges.random_bytes)
+        handshake = Acceptor(self._me, self._secret, self._environment.random_bytes)
         return self._connection(handshake, "")
 
     def _outgoing(self, node_id: str) -> PeerConnection:
         self.counters["calls"] += 1
-        handshake = Dialer(self._me, self._secret, self._edges.random_bytes, node_id)
+        handshake = Dialer(self._me, self._secret, self._environment.random_bytes, node_id)
         return self._connection(handshake, node_id)
 
     def _connection(self, handshake: Acceptor | Dialer, called: str) -> PeerConnection:
@@ -390,13 +400,13 @@ class PeerTransport(Transport):
             self, handshake, called=called, timeout=self._timeout, shape=self._shape, tls=tls
         )
 
-    def _complain(self, about: str, text: str) -> None:
+    def _warn(self, about: str, text: str) -> None:
         """Log a warning, rate-limited per topic so that an outsider cannot flood the log."""
-        now = self._edges.monotonic()
-        due, passed_over = self._complaints.get(about, (now, 0))
+        now = self._environment.monotonic()
+        due, suppressed = self._warnings.get(about, (now, 0))
         if now < due:
-            self._complaints[about] = (due, passed_over + 1)
+            self._warnings[about] = (due, suppressed + 1)
             return
-        self._complaints[about] = (now + _QUIET, 0)
-        more = f" ({passed_over} more like this since)" if passed_over else ""
+        self._warnings[about] = (now + _WARN_INTERVAL, 0)
+        more = f" ({suppressed} more like this since)" if suppressed else ""
         _LOG.warning("peers: %s%s", text, more)

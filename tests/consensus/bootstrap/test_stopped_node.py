@@ -13,7 +13,7 @@ from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataLocked, DataMissing
-from tests.consensus.harness.fakes import Log, StepEdges
+from tests.consensus.harness.fakes import Log, StepEnvironment
 from tests.consensus.harness.journal_world import NothingKept, killed
 from tests.consensus.harness.lockstep import CLUSTER, JOURNAL, SNAPSHOTS, World
 
@@ -30,7 +30,7 @@ def lost(snapshot_bytes: int = 1 << 20) -> World:
 
 @cache
 def _lost(snapshot_bytes: int) -> World:
-    world = World("ABC", segment=1 << 12, snapshot_bytes=snapshot_bytes, keep_behind=2)
+    world = World("ABC", segment=1 << 12, snapshot_bytes=snapshot_bytes, trailing_entries=2)
     world.elect("A")
     for number in range(12):
         world.propose("A", f"{number}" + "." * 300)
@@ -43,10 +43,10 @@ def _lost(snapshot_bytes: int) -> World:
     return world
 
 
-def remains_of(world: World, name: str = "C", *, cluster: str = "new") -> StoppedNodeData:
+def read_data(world: World, name: str = "C", *, cluster: str = "new") -> StoppedNodeData:
     addresses = {name: MemberAddress(f"{name}:1", f"{name}:2") for name in "ABCD"}
     settings = NodeSettings(name, cluster, "data", "", 0, b"", addresses, segment_bytes=1 << 12)
-    return StoppedNodeData(StepEdges(world, world.disks[name]), settings)
+    return StoppedNodeData(StepEnvironment(world, world.disks[name]), settings)
 
 
 class Seen(NamedTuple):
@@ -60,29 +60,29 @@ class Seen(NamedTuple):
 
 def seen(world: World) -> Seen:
     world.disks["C"].crash()
-    remains, machine = remains_of(world), Log()
-    remains.restore(machine)
-    remains.go_on(machine)
+    stopped, machine = read_data(world), Log()
+    stopped.restore(machine)
+    stopped.apply_uncommitted(machine)
     world.disks["C"].crash()
-    return Seen(remains.cluster, list(remains.members.members), remains.votes, machine.seen)
+    return Seen(stopped.cluster, list(stopped.members.members), stopped.votes, machine.seen)
 
 
 def force(world: World) -> None:
-    remains, machine = remains_of(world), Log()
-    remains.restore(machine)
-    remains.go_on(machine)
-    remains.fork_cluster(machine.pack(), index=remains.last + LEAP, clock=machine.clock)
+    stopped, machine = read_data(world), Log()
+    stopped.restore(machine)
+    stopped.apply_uncommitted(machine)
+    stopped.fork_cluster(machine.pack(), index=stopped.last + LEAP, clock=machine.clock)
 
 
 @pytest.mark.parametrize("snapshot_bytes", [1 << 20, 1_000], ids=["log", "snapshot"])
 def test_what_is_known_to_be_committed_is_told_apart(snapshot_bytes: int) -> None:
-    remains, machine = remains_of(lost(snapshot_bytes)), Log()
-    remains.restore(machine)
-    assert remains.commit < remains.last
-    assert (remains.cluster, remains.votes, remains.cut) == (CLUSTER, True, False)
-    assert others(remains.members, "C") == {"A": ("A:1", "A:2"), "B": ("B:1", "B:2")}
+    stopped, machine = read_data(lost(snapshot_bytes)), Log()
+    stopped.restore(machine)
+    assert stopped.commit < stopped.last
+    assert (stopped.cluster, stopped.votes, stopped.cut) == (CLUSTER, True, False)
+    assert others(stopped.members, "C") == {"A": ("A:1", "A:2"), "B": ("B:1", "B:2")}
     assert b"last" not in machine.seen
-    remains.go_on(machine)
+    stopped.apply_uncommitted(machine)
     assert len(machine.seen) == 13
     assert machine.seen[-1] == b"last"
 
@@ -111,7 +111,7 @@ def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
             found = seen(world)
             assert found in (old, new), (number, moment)
             outcomes.append(found.cluster)
-            Journal.open(StepEdges(world, disk), JOURNAL, cluster=found.cluster, node="C")
+            Journal.open(StepEnvironment(world, disk), JOURNAL, cluster=found.cluster, node="C")
             assert seen(world) == found, "what a start removes is not missed"
             if found == old:
                 force(world)
@@ -132,21 +132,21 @@ def test_the_old_members_name_opens_it_no_more() -> None:
 
 def test_what_cannot_be_trusted_is_refused() -> None:
     world = lost(1_000)
-    remains_of(world)
+    read_data(world)
     with pytest.raises(DataLocked):
-        remains_of(world)
+        read_data(world)
     world.disks["C"].crash()
     world.disks["A"] = world.disks["C"]
     with pytest.raises(ConfigInvalid, match="is of node C"):
-        remains_of(world, "A")
+        read_data(world, "A")
     world.disks["C"].crash()
     world.disks["B"] = SimDisk()
     with pytest.raises(DataMissing, match="no data of a member"):
-        remains_of(world, "B")
+        read_data(world, "B")
     for name in world.disks["C"].list(SNAPSHOTS):
         world.disks["C"].flip(f"{SNAPSHOTS}/{name}", 200)
     with pytest.raises(DataDamaged):
-        remains_of(world).restore(Log())
+        read_data(world).restore(Log())
 
 
 def test_who_has_no_vote_is_known() -> None:
@@ -154,7 +154,7 @@ def test_who_has_no_vote_is_known() -> None:
     world.elect("A")
     world.join("D", incarnation=7)
     world.kill("D")
-    assert not remains_of(world, "D").members.members, "it had only begun to join"
+    assert not read_data(world, "D").members.members, "it had only begun to join"
     world.disks["D"].crash()
     world.start("D")
     learner = Member("D:1", "D:2", incarnation=7, voter=False)
@@ -162,5 +162,5 @@ def test_who_has_no_vote_is_known() -> None:
     world["A"].change_configuration(wanted, lambda outcome: None)
     world.pump(rounds=4)
     world.kill("D")
-    found = remains_of(world, "D")
+    found = read_data(world, "D")
     assert (list(found.members.members), found.votes) == (["A", "B", "C", "D"], False)

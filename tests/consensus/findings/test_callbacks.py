@@ -60,7 +60,7 @@ def test_finding_12_stock_an_exception_in_apply_wedges_the_cluster() -> None:
         world.elect("A")
         world.pump()
         world["A"].half("x")
-        told = world.put("A", "later")
+        results = world.put("A", "later")
         for _ in range(30):
             for name in "ABC":
                 try:
@@ -69,7 +69,7 @@ def test_finding_12_stock_an_exception_in_apply_wedges_the_cluster() -> None:
                     continue
             for a, b in ("AB", "BA", "AC", "CA"):
                 world.deliver(a, b)
-        assert not told
+        assert not results
         assert world["A"].seen.count("half") > 1
 
 
@@ -93,14 +93,14 @@ def test_finding_12_an_exception_in_apply_wedges_the_cluster(
 
     for member in world.members.values():
         member.machine._handlers[JoinRing] = half(member.machine)
-    told: list = []
+    results: list = []
     for seq, name in enumerate(["poison", "fine"], 1):
         command = JoinRing(ring="r", member=name, weight=1.0)
         envelope = Envelope(gateway="A", boot=1, seq=seq, low=seq, identity="", command=command)
-        world["A"].proposals.propose(encode(envelope), told.append)
+        world["A"].proposals.propose(encode(envelope), results.append)
     world.pump(rounds=3)
-    assert kinds(told) == ["applied", "applied"]
-    assert isinstance(told[0].reply, InternalError)
+    assert kinds(results) == ["applied", "applied"]
+    assert isinstance(results[0].reply, InternalError)
     for name in "ABC":
         machine = world.members[name].machine
         assert [member.id for member in machine.rings.get("r").members] == ["fine"]
@@ -120,12 +120,12 @@ def test_finding_15_stock_a_restarted_follower_takes_an_old_answer() -> None:
             world.field("F", "raftLog").add(*entry)
         world.set_field("F", "raftCurrentTerm", 1)
         world.set_field("F", "raftLeader", Node("L"))
-        told = world.put("F", "new")
+        results = world.put("F", "new")
         world.drop("F", "L")  # it never reached the leader
         world.tick("L")
         world.deliver("L", "F")
         world.pump()
-        assert told == [("old", SUCCESS)]
+        assert results == [("old", SUCCESS)]
         assert world["L"].seen == ["old"]
 
 
@@ -136,17 +136,17 @@ def test_finding_15_a_restarted_follower_takes_an_old_answer() -> None:
     world.propose("F", "old")
     world.deliver("F", "L")
     world.tick("L")
-    late = [m for m in world.under_way("L", "F") if hasattr(m, "entry_term")]
+    late = [m for m in world.in_flight("L", "F") if hasattr(m, "entry_term")]
     assert len(late) == 1
     world.restart("F")
     world.pump(rounds=2)
-    told = world.propose("F", "new")
+    results = world.propose("F", "new")
     world.drop("F", "L")
-    world.hand("L", "F", late[0])
+    world.inject("L", "F", late[0])
     world.pump(rounds=5)
-    assert not told, "nothing is known of it yet"
+    assert not results, "nothing is known of it yet"
     world.pump(rounds=200)
-    assert kinds(told) == ["unknown"], "the leader did not answer in time"
+    assert kinds(results) == ["unknown"], "the leader did not answer in time"
     assert world.seen("L") == world.seen("F") == ["old"]
 
 
@@ -155,7 +155,7 @@ def test_finding_16_stock_nobody_is_told_after_a_snapshot() -> None:
         world.elect("A")
         world.pump()
         world.isolate("A")
-        told = world.put("A", "mine")
+        results = world.put("A", "mine")
         world.elect("B", "BC")
         world.put("B", *range(20))
         world.pump("BC", rounds=8)
@@ -164,16 +164,16 @@ def test_finding_16_stock_nobody_is_told_after_a_snapshot() -> None:
         world.heal("A")
         world.pump(rounds=200)
         assert world["A"].seen == world["B"].seen
-        assert not told
+        assert not results
         assert world.field("A", "commandsWaitingCommit"), "and it leaks"
 
 
 def test_finding_16_nobody_is_told_after_a_snapshot() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("A")
     world.pump()
     world.isolate("A")
-    told = world.propose("A", "mine")
+    results = world.propose("A", "mine")
     world.elect("B", "BC")
     world.propose("B", *map(str, range(20)))
     world.pump("BC", rounds=4)
@@ -183,7 +183,7 @@ def test_finding_16_nobody_is_told_after_a_snapshot() -> None:
     world.pump(rounds=8)
     assert world["A"].core.counters["installs"] == 1
     assert world.seen("A") == world.seen("B")
-    assert kinds(told) == ["unknown"]
+    assert kinds(results) == ["unknown"]
     assert not any(world["A"].proposals.backlog().values())
 
 
@@ -191,12 +191,12 @@ def test_finding_16_stock_nobody_is_told_when_a_forward_is_lost() -> None:
     with stock("FGL") as world:
         world.elect("L")
         world.pump()
-        told = world.put("F", "mine")
+        results = world.put("F", "mine")
         world.drop("F", "L")
         world.wire("F")._onNodeDisconnected(Node("L"))
         world.wire("F")._onNodeConnected(Node("L"))
         world.pump(rounds=3000)
-        assert not told
+        assert not results
         assert world.field("F", "commandsWaitingReply"), "and it leaks"
 
 
@@ -204,10 +204,10 @@ def test_finding_16_nobody_is_told_when_a_forward_is_lost() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
-    told = world.propose("F", "mine")
+    results = world.propose("F", "mine")
     world.connect("F", "L")
     world.pump()
-    assert kinds(told) == ["unknown"]
+    assert kinds(results) == ["unknown"]
     assert not any(world["F"].proposals.backlog().values())
 
 
@@ -229,9 +229,9 @@ def test_finding_23_an_unknown_version_is_skipped() -> None:
     world.pump()
     world.members["C"].machine.unknown = b"p"
     before = world["C"].core.applied
-    told = world.propose("A", "o", "p", "q")
+    results = world.propose("A", "o", "p", "q")
     world.pump("AB", rounds=2)
-    assert acknowledged(told) == ["o", "p", "q"]
+    assert acknowledged(results) == ["o", "p", "q"]
     with pytest.raises(Stopped, match="cannot be applied"):
         world.pump(rounds=3)
     assert world["C"].core.applied == before + 1, "it moved for what could be applied, not further"

@@ -43,10 +43,10 @@ def test_finding_10_stock_answers_alone_after_the_end_was_lost(tmp_path: Path) -
             world.deliver(name, "A")
         assert world.leads("A")
         world.isolate("A")
-        told = world.put("A", "alone")
+        results = world.put("A", "alone")
         for _ in range(5):
             world.tick("A", dt=0.05)
-        assert told == [("alone", SUCCESS)]
+        assert results == [("alone", SUCCESS)]
 
 
 def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
@@ -54,9 +54,9 @@ def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
-    told = world.propose("A", *(f"value-{n}" for n in range(9)))
+    results = world.propose("A", *(f"value-{n}" for n in range(9)))
     world.pump(rounds=2)
-    assert len(acknowledged(told)) == 9
+    assert len(acknowledged(results)) == 9
     for name in "ABC":
         world.kill(name)
         world.damage(name, "value-6")
@@ -68,9 +68,9 @@ def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
         world.exchange(rounds=6)
         assert world.leaders == ""
     world.isolate("A")
-    told = world.propose("A", "alone")
+    results = world.propose("A", "alone")
     world.pump("A", rounds=10)
-    assert not acknowledged(told)
+    assert not acknowledged(results)
 
 
 def test_finding_10_a_log_that_ends_before_its_commit_refuses() -> None:
@@ -96,9 +96,9 @@ def test_finding_11_stock_answers_and_syncs_nothing(
     monkeypatch.setattr(ResizableFile, "flush", synced.append)
     with stock("A", folder=tmp_path) as world:
         world.elect("A")
-        told = world.put("A", "value")
+        results = world.put("A", "value")
         world.pump(rounds=30)
-        assert told == [("value", SUCCESS)]
+        assert results == [("value", SUCCESS)]
         assert not synced
 
 
@@ -106,19 +106,19 @@ def test_finding_11_a_single_node_answers_and_syncs_nothing() -> None:
     world = World("A")
     world.elect("A")
     world.pump(rounds=2)
-    world.members["A"].edges.hold()
-    told = world.propose("A", "value")
+    world.members["A"].environment.hold()
+    results = world.propose("A", "value")
     world.pump(rounds=30)
-    assert not told
+    assert not results
     assert world.seen("A") == []
     world.restart("A", power=True)
     world.elect("A")
     assert world.seen("A") == []
-    world.members["A"].edges.hold()
-    told = world.propose("A", "value")
-    world.members["A"].edges.let_go()
+    world.members["A"].environment.hold()
+    results = world.propose("A", "value")
+    world.members["A"].environment.release()
     world.tick("A")
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world.restart("A", power=True)
     world.elect("A")
     world.tick("A")
@@ -131,29 +131,29 @@ def test_finding_11_a_leader_counts_itself_when_it_has_synced() -> None:
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
-    world.members["A"].edges.hold()
-    told = world.propose("A", "value")
+    world.members["A"].environment.hold()
+    results = world.propose("A", "value")
     world.deliver("A", "B")
     world.deliver("B", "A")
     world.tick("A")
     end = world["A"].core.last().index
     assert world["A"].core.match_index[PeerNode("B")] == end, "B has it on its disk"
     assert world["A"].core.commit < end
-    assert not told
-    world.members["A"].edges.let_go()
+    assert not results
+    world.members["A"].environment.release()
     world.tick("A")
     assert world["A"].core.commit == end
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
 
 
 def test_finding_11_two_followers_that_synced_are_a_majority() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
-    world.members["A"].edges.hold()
-    told = world.propose("A", "value")
+    world.members["A"].environment.hold()
+    results = world.propose("A", "value")
     world.exchange()
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world.restart("A", power=True)
     world.elect("B")
     world.pump(rounds=3)
@@ -165,33 +165,35 @@ def test_finding_11_a_follower_acknowledges_when_it_has_synced() -> None:
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
-    world.members["B"].edges.hold()
-    told = world.propose("A", "value")
+    world.members["B"].environment.hold()
+    results = world.propose("A", "value")
     world.deliver("A", "B")
     world.tick("B")
     assert world["B"].core.last() == world["A"].core.last()
-    assert not world.under_way("B", "A")
+    assert not world.in_flight("B", "A")
     world.restart("B", power=True)
     assert not world.holds("B", "value")
-    assert not told
+    assert not results
     world.pump("AB", rounds=2)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
 
 
 def test_finding_11_one_sync_serves_everything_that_gathered() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
-    edges = world.members["A"].edges
-    edges.hold()
-    told = [outcome for n in range(50) for outcome in [world.propose("A", f"value-{n:02}")]]
-    assert len(edges.held) == 1, "the job that is out took the first; the others gather"
-    edges.let_go(1)
-    assert len(edges.held) == 1
-    edges.let_go(1)
-    assert not edges.held
+    environment = world.members["A"].environment
+    environment.hold()
+    results = [outcome for n in range(50) for outcome in [world.propose("A", f"value-{n:02}")]]
+    assert len(environment.held) == 1, "the job that is out took the first; the others gather"
+    environment.release(1)
+    assert len(environment.held) == 1
+    environment.release(1)
+    assert not environment.held
     world.pump(rounds=3)
-    assert [acknowledged(outcomes) for outcomes in told] == [[f"value-{n:02}"] for n in range(50)]
+    assert [acknowledged(outcomes) for outcomes in results] == [
+        [f"value-{n:02}"] for n in range(50)
+    ]
 
 
 def test_finding_11_a_sync_that_failed_is_not_tried_again() -> None:
@@ -215,14 +217,14 @@ def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledge
         world.put("L", *(f"v{n}" for n in range(8)))
         world.pump(rounds=6)
         world.cut("L", "G")
-        told = world.put("L", *(f"w{n}" for n in range(4)))
+        results = world.put("L", *(f"w{n}" for n in range(4)))
         world.tick("L", dt=0.2)
         world.deliver("L", "F")
         world.compact("F")
         world.tick("F")  # writes the dump; the journal is cut in the next turn
         world.deliver("F", "L")
         world.tick("L")
-        assert len(told) == 4
+        assert len(results) == 4
         world.kill("F")
         world.start("F")
         world.tick("F")
@@ -236,17 +238,17 @@ def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledge
 def test_finding_07_a_kill_between_dump_and_cut_loses_what_was_acknowledged(power: bool) -> None:
     """Kill the follower after each disk operation of the snapshot in turn."""
     for number in itertools.count(1):
-        world = World("FGL", keep_behind=0)
+        world = World("FGL", trailing_entries=0)
         world.elect("L")
         world.propose("L", *(f"v{n}" for n in range(8)))
         world.pump(rounds=3)
         world.cut("L", "G")
-        told = world.propose("L", *(f"w{n}" for n in range(4)))
+        results = world.propose("L", *(f"w{n}" for n in range(4)))
         world.tick("L")
         world.deliver("L", "F")
         world.deliver("F", "L")
         world.tick("L")
-        assert len(acknowledged(told)) == 4
+        assert len(acknowledged(results)) == 4
         disk = world.disks["F"]
         disk.hook = kill_at(disk.operations + number, "after")
         try:
@@ -295,7 +297,7 @@ def test_finding_25_stock_leads_with_an_empty_state(tmp_path: Path) -> None:
 
 
 def test_finding_25_leads_with_an_empty_state() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("A")
     world.propose("A", *map(str, range(10)))
     world.pump(rounds=2)

@@ -60,11 +60,11 @@ def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
     world.campaign("A")
     world.deliver("A", "F")  # the pre-vote
     world.deliver("F", "A")
-    world.members["F"].edges.hold()
+    world.members["F"].environment.hold()
     world.deliver("A", "F")
     world.tick("F")
     assert world["F"].core.voted_for == "A"
-    assert not world.under_way("F", "A"), "it may still forget this vote"
+    assert not world.in_flight("F", "A"), "it may still forget this vote"
     world.restart("F", power=True)
     assert world["F"].core.voted_for is None
     world.connect("B", "F")
@@ -77,25 +77,25 @@ def test_finding_09_no_vote_leaves_before_it_is_durable() -> None:
 
 def test_finding_09_no_campaign_before_the_candidates_own_vote_is_durable() -> None:
     world = World()
-    world.members["A"].edges.hold()
+    world.members["A"].environment.hold()
     world.campaign("A")
     for name in "BC":
         world.deliver("A", name)
         world.deliver(name, "A")
     assert world["A"].core.role == CANDIDATE
-    assert not world.under_way("A", "B")
-    assert not world.under_way("A", "C")
+    assert not world.in_flight("A", "B")
+    assert not world.in_flight("A", "C")
     world.restart("A", power=True)
     assert (world["A"].core.term, world["A"].core.voted_for) == (0, None)
 
 
 def test_finding_09_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     world = World("A")
-    world.members["A"].edges.hold()
+    world.members["A"].environment.hold()
     world.campaign("A")
     world.tick("A")
     assert world["A"].core.role == CANDIDATE
-    world.members["A"].edges.let_go()
+    world.members["A"].environment.release()
     assert world["A"].core.role == LEADER
 
 
@@ -104,8 +104,8 @@ def test_finding_14_stock_counts_one_vote_twice() -> None:
         world.campaign("A")
         world.deliver("A", "B")
         [vote] = world.links["B", "A"]
-        world.hand("B", "A", vote)
-        world.hand("B", "A", vote)
+        world.inject("B", "A", vote)
+        world.inject("B", "A", vote)
         assert world.leads("A"), "with two of five votes"
 
 
@@ -115,7 +115,7 @@ def test_finding_14_stock_counts_a_strangers_vote() -> None:
         world.deliver("A", "B")
         [vote] = world.links["B", "A"]
         world.drop("B", "A")
-        world.hand("X", "A", vote)
+        world.inject("X", "A", vote)
         assert world.leads("A")
 
 
@@ -123,10 +123,10 @@ def test_finding_14_counts_one_vote_twice() -> None:
     world = World("ABCDE")
     stand(world, "A", "BC")
     world.deliver("A", "B")
-    [vote] = world.under_way("B", "A")
+    [vote] = world.in_flight("B", "A")
     assert isinstance(vote, msg.Vote)
     for _ in range(5):
-        world.hand("B", "A", vote)
+        world.inject("B", "A", vote)
     assert world["A"].core.role == CANDIDATE
     world.deliver("A", "D")
     world.deliver("D", "A")
@@ -137,10 +137,10 @@ def test_finding_14_counts_one_pre_vote_twice() -> None:
     world = World("ABCDE")
     world.campaign("A")
     world.deliver("A", "B")
-    [vote] = world.under_way("B", "A")
+    [vote] = world.in_flight("B", "A")
     assert isinstance(vote, msg.PreVote)
     for _ in range(5):
-        world.hand("B", "A", vote)
+        world.inject("B", "A", vote)
     assert world["A"].core.role == FOLLOWER
     assert world["A"].core.term == 0
 
@@ -149,7 +149,7 @@ def test_finding_14_counts_a_strangers_vote() -> None:
     world = World("ABCX", voters="ABC")
     stand(world, "A", "B")
     for stranger in "XY":  # one with a connection, one without
-        world.hand(stranger, "A", msg.Vote(term=world["A"].core.term))
+        world.inject(stranger, "A", msg.Vote(term=world["A"].core.term))
     assert world["A"].core.role == CANDIDATE
     world.deliver("A", "C")
     world.deliver("C", "A")
@@ -208,11 +208,11 @@ def test_finding_17_a_removed_node_goes_on_campaigning() -> None:
     world.elect("A")
     world.pump()
     world.isolate("C")  # C does not learn of its removal
-    told: list = []
+    results: list = []
     new = world["A"].core.history.current.without("C")
-    world["A"].change_configuration(new, told.append)
+    world["A"].change_configuration(new, results.append)
     world.pump("AB", rounds=3)
-    assert [outcome.kind for outcome in told] == ["applied"]
+    assert [outcome.kind for outcome in results] == ["applied"]
     assert world["C"].core.is_voter(), "as far as it knows"
     world.heal("C")
     for _ in range(20):
@@ -257,6 +257,6 @@ def test_finding_18_a_deposed_leader_goes_on() -> None:
     assert world.read("A") == [None]
     assert not world["A"].proposals.is_ready()
     world.elect("B", "BC")
-    told = world.propose("B", "2")
+    results = world.propose("B", "2")
     world.pump("BC", rounds=2)
-    assert acknowledged(told) == ["2"]
+    assert acknowledged(results) == ["2"]

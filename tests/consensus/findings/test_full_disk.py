@@ -55,9 +55,9 @@ def test_finding_11_a_full_disk_kills_the_stock_process_and_is_met_early_by_ours
     assert journal.full, "the second file does not fit, and that is known before it is needed"
     for index in range(1, 50):
         journal.add(b"x" * 1000, index, 1)
-    job = journal.take()
+    job = journal.next_job()
     assert job is not None
     job()
-    journal.taken(None)
+    journal.job_done(None)
     assert journal.synced_index == 49
     journal._destroy()

@@ -308,7 +308,7 @@ def test_finding_25_stock_runs_empty_on_a_damaged_dump(tmp_path: Path, ticker: T
 
 def test_finding_25_a_damaged_snapshot_refuses() -> None:
     world = World()
-    snapshots = Snapshots(world.edges, "data/snapshots", cluster=CLUSTER)
+    snapshots = Snapshots(world.environment, "data/snapshots", cluster=CLUSTER)
     meta = SnapshotMeta(CLUSTER, 9, 2, b"members", 1234)
     marker = snapshots.write(meta, [os.urandom(40) for _ in range(3)])
     path = f"data/snapshots/{marker.name}"

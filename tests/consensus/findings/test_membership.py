@@ -59,9 +59,9 @@ def test_finding_22_stock_an_empty_node_stops_the_writes() -> None:
         world.pump()
         world.isolate("C")
         world["A"].addNodeToCluster(Node("D"))
-        told = world.put("A", "value")
+        results = world.put("A", "value")
         world.pump("AB", rounds=50)
-        assert not told, "two of four"
+        assert not results, "two of four"
 
 
 def test_finding_22_an_empty_node_stops_the_writes() -> None:
@@ -73,10 +73,10 @@ def test_finding_22_an_empty_node_stops_the_writes() -> None:
     learner = Member("D:1", "D:2", incarnation=7, voter=False, promote=True)
     new = world["A"].core.history.current.with_member("D", learner)
     world["A"].change_configuration(new, added.append)
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.pump("AB", rounds=50)
     assert kinds(added) == ["applied"]
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     assert world["A"].core.voters == set("ABC"), "what never caught up is never promoted"
 
 
@@ -108,7 +108,7 @@ def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:
     assert world.leaders == "A"
     world.isolate("B")
     world.isolate("C")
-    told = world.propose("A", "two of four")
+    results = world.propose("A", "two of four")
     world.pump("AD", rounds=5)
-    assert not told, "now it counts among four"
+    assert not results, "now it counts among four"
     assert world["A"].core.role == LEADER

@@ -29,13 +29,13 @@ def test_finding_01_stock_stale_answer_commits_with_a_minority() -> None:
         for name in "DE":
             world.deliver("L", name)
             world.deliver(name, "L")
-        told = world.put("L", "mine")
+        results = world.put("L", "mine")
         world.tick("L", dt=0.2)
         world.deliver("L", "D")
         world.deliver("D", "L")
         world.deliver("F", "L", 2)
         world.tick("L")
-        assert told == [("mine", SUCCESS)]
+        assert results == [("mine", SUCCESS)]
         assert not world.holds("F", "mine"), "told SUCCESS, and held by two of five"
         world.kill("L")
         world.kill("D")
@@ -51,13 +51,13 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
     world.tick("L")
     world.drop("L", "C", "D", "E")
     world.deliver("L", "F")
-    slow = world.under_way("F", "L")
+    slow = world.in_flight("F", "L")
     world.drop("F", "L")
     assert [answer.index for answer in slow if answer.carried] == [5]
     world.elect("C", "CDE")
     world.pump("CDEFL", rounds=3)
     world.elect("L", "LDE")
-    told = world.propose("L", "mine")
+    results = world.propose("L", "mine")
     world.tick("L")
     assert world["L"].core.last().index == 5
     assert world.deliver("L", "D")
@@ -65,9 +65,9 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
     world.drop("L", "C", "E", "F")
     world.drop("F", "L")
     for answer in slow:
-        world.hand("F", "L", answer)
+        world.inject("F", "L", answer)
     world.tick("L")
-    assert not told, "F does not hold it"
+    assert not results, "F does not hold it"
     assert world["L"].core.match_index[PeerNode("F")] < 5
     world.kill("L")
     world.kill("D")
@@ -81,7 +81,7 @@ def test_finding_02_stock_a_resend_truncates_what_was_acknowledged() -> None:
     values = [f"value-{n:02}" for n in range(20)]
     with stock("FGL", appendEntriesBatchSizeBytes=100) as world:
         world.elect("L")
-        told = world.put("L", *values)
+        results = world.put("L", *values)
         world.tick("L", dt=0.2)
         world.drop("L", "G")
         world.deliver("L", "F")
@@ -90,7 +90,7 @@ def test_finding_02_stock_a_resend_truncates_what_was_acknowledged() -> None:
         world.drop("L", "G")
         world.deliver("F", "L")
         world.tick("L")
-        assert [error for _, error in told] == [SUCCESS] * 20
+        assert [error for _, error in results] == [SUCCESS] * 20
         world.deliver("L", "F", 1)
         world.kill("L")
         world.elect("F")
@@ -102,22 +102,22 @@ def test_finding_02_a_resend_truncates_what_was_acknowledged() -> None:
     values = [f"value-{n:02}" for n in range(20)]
     world = World("FGL", batch=100)
     world.elect("L")
-    told = world.propose("L", *values)
+    results = world.propose("L", *values)
     world.tick("L")
     world.drop("L", "G")
-    sent = world.under_way("L", "F")
+    sent = world.in_flight("L", "F")
     assert len(sent) > 2
     world.deliver("L", "F")
     world.deliver("F", "L", 2)
     world.tick("L", dt=0.06)
-    resent = world.under_way("L", "F")
+    resent = world.in_flight("L", "F")
     world.drop("L", "G")
     world.deliver("F", "L")
     world.tick("L")
-    assert acknowledged(told) == values
+    assert acknowledged(results) == values
     world.deliver("L", "F", 1)
     for message in (*resent, *sent):  # late duplicates
-        world.hand("L", "F", message)
+        world.inject("L", "F", message)
     world.kill("L")
     world.elect("F")
     world.pump()
@@ -131,13 +131,13 @@ def test_finding_02_the_next_index_never_falls_below_what_was_acknowledged() -> 
     world.tick("L")
     world.deliver("L", "F")
     matched = 0
-    answers = world.under_way("F", "L")
+    answers = world.in_flight("F", "L")
     while world.deliver("F", "L", 1):
         assert world["L"].core.match_index[PeerNode("F")] >= matched
         matched = world["L"].core.match_index[PeerNode("F")]
         assert world["L"].core.next_index[PeerNode("F")] == world["L"].core.last().index + 1
     assert matched == world["L"].core.last().index
-    world.hand("F", "L", answers[0])
+    world.inject("F", "L", answers[0])
     assert world["L"].core.match_index[PeerNode("F")] == matched
     assert world["L"].core.next_index[PeerNode("F")] == matched + 1
 
@@ -149,14 +149,14 @@ def test_finding_03_stock_a_message_of_the_old_socket_truncates() -> None:
         world.tick("L", dt=0.2)
         world.drop("L", "G")
         old = world.links["L", "F"].popleft()  # the heartbeat stays in the old socket
-        told = world.put("L", "value")
+        results = world.put("L", "value")
         world.tick("L", dt=0.2)
         world.drop("L", "G")
         world.deliver("L", "F")
         world.deliver("F", "L")
         world.tick("L")
-        assert told == [("value", SUCCESS)]
-        world.hand("L", "F", old)
+        assert results == [("value", SUCCESS)]
+        world.inject("L", "F", old)
         world.kill("L")
         world.elect("F")
         world.pump()
@@ -169,16 +169,16 @@ def test_finding_03_a_message_of_the_old_socket_truncates() -> None:
     world.pump()
     world.tick("L", dt=0.06)
     world.drop("L", "G")
-    [old] = world.under_way("L", "F")
+    [old] = world.in_flight("L", "F")
     world.connect("L", "F")
-    told = world.propose("L", "value")
+    results = world.propose("L", "value")
     world.tick("L", dt=0.06)
     world.drop("L", "G")
     world.deliver("L", "F")
     world.deliver("F", "L")
     world.tick("L")
-    assert acknowledged(told) == ["value"]
-    world.hand("L", "F", old)  # the transport would drop it, but Raft must not rely on that
+    assert acknowledged(results) == ["value"]
+    world.inject("L", "F", old)  # the transport would drop it, but Raft must not rely on that
     world.kill("L")
     world.elect("F")
     world.pump()
@@ -190,9 +190,9 @@ def test_finding_20_cuts_a_big_entry_by_the_wrong_length() -> None:
     world = World("FL", batch=100)
     world.elect("L")
     values = ["z" * size for size in range(190, 330)]
-    told = world.propose("L", *values)
+    results = world.propose("L", *values)
     world.pump(rounds=30)
-    assert acknowledged(told) == values
+    assert acknowledged(results) == values
     assert world.seen("F") == values
 
 
@@ -216,11 +216,11 @@ def test_finding_21_sends_no_previous_index_for_ever() -> None:
     wrong = msg.AppendAnswer(
         term=world["A"].core.term, round=0, ok=False, index=99, counts=True, full=False, digest=None
     )
-    world.hand("B", "A", wrong)
+    world.inject("B", "A", wrong)
     assert world["A"].core.next_index[PeerNode("B")] == world["A"].core.last().index + 1
     world.propose("A", "value")
     world.tick("A", dt=0.06)
-    assert all(m.prev_index <= world["A"].core.last().index for m in world.under_way("A", "B"))
+    assert all(m.prev_index <= world["A"].core.last().index for m in world.in_flight("A", "B"))
     world.pump(rounds=2)
     assert world.seen("B") == ["value"]
 
@@ -231,7 +231,7 @@ def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
     world.elect("A")
     world.pump()
     world.isolate("A")
-    told = world.propose("A", *(f"lost-{n}" for n in range(9)))
+    results = world.propose("A", *(f"lost-{n}" for n in range(9)))
     world.elect("B", "BC")
     world.pump("BC", rounds=2)
     for member in "BC":
@@ -239,7 +239,7 @@ def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
     world.pump(rounds=4)
     assert world.terms("A") == world.terms("B")
     assert world["A"].core.commit == world["B"].core.commit
-    assert not acknowledged(told)
+    assert not acknowledged(results)
 
 
 def test_finding_21_refusals_of_appends_under_way_at_once_do_not_take_turns() -> None:
@@ -262,7 +262,7 @@ def test_finding_24_stock_a_follower_learns_of_a_commit_by_the_timer() -> None:
     with stock("FGL") as world:
         world.elect("L")
         world.pump()
-        told = world.put("F", "value")
+        results = world.put("F", "value")
         world.deliver("F", "L")
         world.tick("L")
         world.tick("L", dt=0.11)
@@ -272,20 +272,20 @@ def test_finding_24_stock_a_follower_learns_of_a_commit_by_the_timer() -> None:
                 world.deliver(name, "L")
             world.tick()
         assert world["L"].seen == ["value"]
-        assert not told
+        assert not results
         world.tick("L", dt=0.11)
         world.deliver("L", "F")
         world.tick("F")
-        assert told
+        assert results
 
 
 def test_finding_24_a_follower_learns_of_a_commit_by_the_timer() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
-    told = world.propose("F", "value")
+    results = world.propose("F", "value")
     world.exchange(rounds=6)  # no time passes
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
 
 
 def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
@@ -293,22 +293,22 @@ def test_finding_24_a_pushed_commit_counts_as_far_as_the_logs_match() -> None:
     world.elect("L")
     world.pump()
     before = world["F"].core.commit
-    told = world.propose("F", "value")
+    results = world.propose("F", "value")
     world.deliver("F", "L")
     world.tick("L")
-    append = world.under_way("L", "F")
+    append = world.in_flight("L", "F")
     world.drop("L", "F")
     world.exchange("GL")
-    pushed = [m for m in world.under_way("L", "F") if isinstance(m, msg.Committed)]
+    pushed = [m for m in world.in_flight("L", "F") if isinstance(m, msg.Committed)]
     assert len(pushed) == 1
     world.drop("L", "F")
-    world.hand("L", "F", pushed[0])  # the entry has not arrived yet
+    world.inject("L", "F", pushed[0])  # the entry has not arrived yet
     assert world["F"].core.commit == before
     for message in append:
-        world.hand("L", "F", message)
-    world.hand("L", "F", pushed[0])
+        world.inject("L", "F", message)
+    world.inject("L", "F", pushed[0])
     world.tick("F")
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
 
 
 @pytest.mark.parametrize("through", ["L", "F"])
@@ -318,9 +318,9 @@ def test_finding_24_one_round_trip_is_enough(through: str) -> None:
     world.elect("L")
     world.pump()
     assert world["L"].core.role == LEADER
-    told = world.propose(through, "value")
+    results = world.propose(through, "value")
     steps = [("F", "L"), ("L", "F"), ("F", "L"), ("L", "F")]
     for a, b in steps if through == "F" else steps[1:3]:
         world.deliver(a, b)
         world.tick(b)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]

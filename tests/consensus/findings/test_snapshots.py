@@ -22,21 +22,21 @@ def behind(world: World, name: str = "A", *mine: str) -> list:
     world.elect(name)
     world.pump(rounds=2)
     world.isolate(name)
-    told = world.propose(name, *mine)
+    results = world.propose(name, *mine)
     world.elect("B", "BC")
     world.propose("B", *(f"b{n}" for n in range(20)))
     world.pump("BC", rounds=4)
     world["B"].snapshotter.take_snapshot()
     world.pump("BC", rounds=2)
     assert world["B"].core.log[0][1] > world[name].core.commit
-    return told
+    return results
 
 
 def ship(world: World, a: str = "B", b: str = "A") -> list[msg.SnapshotChunk]:
     """Transfer the snapshot from `a` to `b` and return its chunks."""
     chunks: list[msg.SnapshotChunk] = []
     for _ in range(100):
-        chunks += [m for m in world.under_way(a, b) if isinstance(m, msg.SnapshotChunk)]
+        chunks += [m for m in world.in_flight(a, b) if isinstance(m, msg.SnapshotChunk)]
         world.deliver(a, b)
         world.tick(b)
         world.deliver(b, a)
@@ -52,7 +52,7 @@ def test_finding_04_stock_commits_its_own_end_during_a_transfer() -> None:
         world.elect("A")
         world.pump()
         world.isolate("A")
-        told = world.put("A", "mine")
+        results = world.put("A", "mine")
         world.tick("A", dt=0.2)
         world.elect("B", "BC")
         world.put("B", *range(20))
@@ -67,13 +67,13 @@ def test_finding_04_stock_commits_its_own_end_during_a_transfer() -> None:
         world.tick("B", dt=0.2)
         world.deliver("B", "A", 1)  # the first chunk
         world.tick("A")
-        assert told == [("mine", SUCCESS)]
+        assert results == [("mine", SUCCESS)]
         assert "mine" not in world["B"].seen + world["C"].seen
 
 
 def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
-    world = World(keep_behind=0)
-    told = behind(world, "A", "mine")
+    world = World(trailing_entries=0)
+    results = behind(world, "A", "mine")
     before = world["A"].core.commit
     world.heal("A")
     world.propose("B", "after")
@@ -85,17 +85,17 @@ def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
     assert world["A"].snapshotter._receiver._marker is not None, "a transfer is under way"
     for _ in range(3):  # heartbeats during the transfer
         world.tick("B", dt=0.06)
-        beats = [m for m in world.under_way("B", "A") if not isinstance(m, msg.SnapshotChunk)]
+        beats = [m for m in world.in_flight("B", "A") if not isinstance(m, msg.SnapshotChunk)]
         for beat in beats:
-            world.hand("B", "A", beat)
-        world.hand(
+            world.inject("B", "A", beat)
+        world.inject(
             "B", "A", msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit)
         )
         world.tick("A")
         assert world["A"].core.commit == before
-        assert not told
+        assert not results
     world.pump(rounds=10)
-    assert kinds(told) == ["unknown"]
+    assert kinds(results) == ["unknown"]
     assert world.seen("A") == world.seen("B")
 
 
@@ -104,13 +104,13 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("A")
-    told = world.propose("A", "mine", "mine too")
+    results = world.propose("A", "mine", "mine too")
     common = world["C"].core.last()
     world.elect("B", "BC")
     world.propose("B", "theirs", "theirs too")
     world.pump("BC", rounds=2)
     pushed = msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit)
-    world.hand("B", "A", pushed)
+    world.inject("B", "A", pushed)
     assert world["A"].core.commit == common.index
     beat = msg.Append(
         term=world["B"].core.term,
@@ -120,11 +120,11 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
         prev_term=common.term,
         entries=[],
     )
-    world.hand("B", "A", beat)  # the logs match only up to here
-    world.hand("B", "A", pushed)
+    world.inject("B", "A", beat)  # the logs match only up to here
+    world.inject("B", "A", pushed)
     world.tick("A")
     assert world["A"].core.commit == common.index
-    assert not told
+    assert not results
 
 
 def test_finding_04_what_matched_in_an_older_term_says_nothing_in_this_one() -> None:
@@ -139,7 +139,7 @@ def test_finding_04_what_matched_in_an_older_term_says_nothing_in_this_one() -> 
     world.propose("B", "theirs", "theirs too")
     world.pump("BDE", rounds=2)
     assert common < world["B"].core.commit <= world["A"].core.last().index
-    world.hand("B", "A", msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit))
+    world.inject("B", "A", msg.Committed(term=world["B"].core.term, commit=world["B"].core.commit))
     world.tick("A")
     assert world["A"].core.commit == common
     assert world.seen("A") == []
@@ -163,14 +163,14 @@ def test_finding_05_stock_a_second_snapshot_clears_what_was_acknowledged() -> No
         world.deliver("A", "B", 1)
         world.tick("B", dt=0.2)
         world.cut("B", "C")
-        told = world.put("B", "new")
+        results = world.put("B", "new")
         world.tick("B", dt=0.2)
         world.deliver("B", "A")
         world.deliver("A", "B", 1)  # the second of them
         world.tick("B", dt=0.2)
         world.deliver("A", "B")
         world.tick("B")
-        assert told == [("new", SUCCESS)]
+        assert results == [("new", SUCCESS)]
         last = max(
             n for n, m in enumerate(world.links["B", "A"]) if (m.get("serialized") or [0] * 3)[2]
         )
@@ -182,18 +182,18 @@ def test_finding_05_stock_a_second_snapshot_clears_what_was_acknowledged() -> No
 
 
 def test_finding_05_a_second_snapshot_clears_what_was_acknowledged() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     behind(world)
     world.heal("A")
     chunks = ship(world)
     assert len(chunks) > 3
     world.isolate("C")
-    told = world.propose("B", "new")
+    results = world.propose("B", "new")
     world.pump("AB", rounds=2)
-    assert acknowledged(told) == ["new"]
+    assert acknowledged(results) == ["new"]
     written = world.disks["A"].operations
     for chunk in chunks:
-        world.hand("B", "A", chunk)
+        world.inject("B", "A", chunk)
     world.tick("A")
     assert world.disks["A"].operations == written
     assert world.holds("A", "new")
@@ -207,16 +207,16 @@ def test_finding_05_a_second_snapshot_clears_what_was_acknowledged() -> None:
 
 def test_finding_05_entries_behind_the_snapshot_that_match_are_kept() -> None:
     """The follower has acknowledged entries beyond its commit index."""
-    world = World("ABC", keep_behind=0)
+    world = World("ABC", trailing_entries=0)
     world.elect("B")
     world.pump(rounds=2)
     world.cut("B", "C")
-    told = world.propose("B", *(f"b{n}" for n in range(9)))
+    results = world.propose("B", *(f"b{n}" for n in range(9)))
     later = world.propose("B", "later")  # in an append of its own, sent before any answer
     world.deliver("B", "A")
     world.deliver("A", "B", 1)
     world.tick("B")
-    assert len(acknowledged(told)) == 9
+    assert len(acknowledged(results)) == 9
     world["B"].snapshotter.take_snapshot()
     world.tick("B")
     world.deliver("A", "B")
@@ -257,9 +257,9 @@ def test_finding_06_stock_acknowledges_a_snapshot_that_it_cannot_load(
         world.heal("A")
         world.isolate("C")
         monkeypatch.setattr(world.field("A", "serializer"), "deserialize", unreadable)
-        told = world.put("B", "alone")
+        results = world.put("B", "alone")
         world.pump("AB", rounds=60)
-        assert told == [("alone", SUCCESS)]
+        assert results == [("alone", SUCCESS)]
         assert not world.holds("A", "alone"), "one copy of three"
 
 
@@ -269,11 +269,11 @@ def test_finding_06_acknowledges_a_snapshot_that_it_cannot_load(
     fault: str, chunk: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_transfer, "CHUNK", chunk)
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     behind(world, "A", *(f"mine-{n}" for n in range(60)))
     world.heal("A")
     world.isolate("C")
-    told = world.propose("B", "alone")
+    results = world.propose("B", "alone")
     disk = world.disks["A"]
     if fault == "no room":
         disk.capacity = disk.used() + 100
@@ -282,20 +282,20 @@ def test_finding_06_acknowledges_a_snapshot_that_it_cannot_load(
     for _ in range(60):
         world.tick("A", "B", dt=0.05)
         world.deliver("A", "B")
-        for message in world.under_way("B", "A"):
+        for message in world.in_flight("B", "A"):
             is_chunk = isinstance(message, msg.SnapshotChunk)
             if fault == "damaged on its way" and is_chunk and message.offset in (0, 64):
                 data = message.data[:40] + bytes([message.data[40] ^ 4]) + message.data[41:]
                 message = msgspec.structs.replace(message, data=data)  # noqa: PLW2901
-            world.hand("B", "A", message)
+            world.inject("B", "A", message)
         world.drop("B", "A")
-        assert not told
+        assert not results
         assert world["B"].core.match_index[PeerNode("A")] == 0
     assert world["A"].core.counters["installs"] == 0
     assert world["B"].core.role == LEADER, "it hears A, and that is all it hears"
     disk.capacity = disk.hook = None
     world.pump("AB", rounds=20)
-    assert acknowledged(told) == ["alone"], "when it gets through it is tried again"
+    assert acknowledged(results) == ["alone"], "when it gets through it is tried again"
     assert world.seen("A") == world.seen("B")
 
 

@@ -19,7 +19,14 @@ from pysyncobj.transport import Transport
 
 from cluster.places import free_port
 from raftcoord.consensus.transport.frames import HEADER
-from tests.consensus.harness.peers_world import BOUND, HOST, Caller, World, frame, on_each_loop
+from tests.consensus.harness.peers_world import (
+    BOUND,
+    HOST,
+    RawConnection,
+    World,
+    frame,
+    on_each_loop,
+)
 
 RAN: list[str] = []
 
@@ -91,12 +98,12 @@ def test_finding_3_stock_still_hears_the_old_connection():
 @on_each_loop
 async def test_finding_3_a_newer_connection_silences_the_older(world: World):
     peer = await world.peer("n1")
-    old = await Caller.member(peer, "n9", boot=1)
-    await world.until(lambda: peer.told == [("linked", "n9")])
+    old = await RawConnection.member(peer, "n9", boot=1)
+    await world.until(lambda: peer.events == [("linked", "n9")])
     old_link = peer.net.connection("n9")
     assert old_link is not None
-    new = await Caller.member(peer, "n9", boot=2)
-    await world.until(lambda: len(peer.told) == 3)
+    new = await RawConnection.member(peer, "n9", boot=2)
+    await world.until(lambda: len(peer.events) == 3)
     # Send over the socket, and also as data that the loop read before the new connection came.
     old.writer.write(frame({"type": "late"}))
     late = frame({"type": "late"})
@@ -104,15 +111,15 @@ async def test_finding_3_a_newer_connection_silences_the_older(world: World):
     old_link.buffer_updated(len(late))
     await old.closed()
     new.writer.write(frame({"type": "new"}))
-    await world.until(lambda: len(peer.heard("n9")) > 0)
+    await world.until(lambda: len(peer.received("n9")) > 0)
     new_link = peer.net.connection("n9")
     assert new_link is not None
     assert new_link.boot == 2
-    assert peer.told == [
+    assert peer.events == [
         *[("linked", "n9"), ("lost", "n9"), ("linked", "n9")],
         ("n9", {"type": "new"}),
     ]
-    assert peer.say("n9", {"type": "answer"})
+    assert peer.send("n9", {"type": "answer"})
     size, _, _ = HEADER.unpack(await new.read(HEADER.size))
     assert b"answer" in await new.read(size)
     new.writer.close()
@@ -123,15 +130,15 @@ async def test_finding_3_what_was_gathered_for_the_old_connection_is_not_sent_on
     world: World,
 ):
     peer = await world.peer("n1")
-    await Caller.member(peer, "n9", boot=1)
+    await RawConnection.member(peer, "n9", boot=1)
     await world.until(lambda: "n9" in peer.net.connected)
     link = peer.net.connection("n9")
     assert link is not None
     assert peer.net.send(link.node, {"type": "old"})
-    new = await Caller.member(peer, "n9", boot=2)
-    await world.until(lambda: len(peer.told) == 3)
+    new = await RawConnection.member(peer, "n9", boot=2)
+    await world.until(lambda: len(peer.events) == 3)
     peer.net.flush()
-    peer.say("n9", {"type": "fresh"})
+    peer.send("n9", {"type": "fresh"})
     size, _, _ = HEADER.unpack(await new.read(HEADER.size))
     assert b"fresh" in await new.read(size)
     new.writer.close()
@@ -182,15 +189,15 @@ async def test_finding_19_a_pickle_is_not_even_read(world: World, words: object)
     """Send a pickle both before and after a successful handshake."""
     RAN.clear()
     peer = await world.peer("n1")
-    stranger = await Caller.call(peer, stock_frame(words))
+    stranger = await RawConnection.call(peer, stock_frame(words))
     assert await stranger.closed() == b""
     assert sum(peer.refused().values()) == 1
-    assert peer.told == []
-    member = await Caller.member(peer)
+    assert peer.events == []
+    member = await RawConnection.member(peer)
     pickled = pickle.dumps(words, 2)
     member.writer.write(struct.pack("!II", len(pickled), zlib.crc32(pickled)) + pickled)
     await member.closed()
-    assert peer.told == [("linked", "n9"), ("lost", "n9")]
+    assert peer.events == [("linked", "n9"), ("lost", "n9")]
     assert RAN == []
 
 
@@ -233,11 +240,11 @@ def test_finding_20_stock_cuts_one_entry_by_the_wrong_length():
 @on_each_loop
 async def test_finding_20_an_entry_of_any_size_arrives_whole(world: World):
     first, second = await world.peer("n1"), await world.peer("n2")
-    second.knows(first)
+    second.add_peers(first)
     await world.until(lambda: "n2" in first.net.connected)
     sizes = [*range(330), *(2**n + d for n in range(9, 22) for d in (-9, -1, 0, 1))]
     wanted = [{"entries": [[1, bytes([size % 256]) * size]]} for size in sizes]
     for message in wanted:
-        assert first.say("n2", message)
-        await world.until(lambda: second.told[-1:] == [("n1", message)])  # noqa: B023
-    assert second.heard("n1") == wanted
+        assert first.send("n2", message)
+        await world.until(lambda: second.events[-1:] == [("n1", message)])  # noqa: B023
+    assert second.received("n1") == wanted

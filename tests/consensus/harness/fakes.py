@@ -91,7 +91,7 @@ class Log:
         return hash(tuple(self.seen)) & 0xFFFFFFFF
 
 
-class StepEdges:
+class StepEnvironment:
     """Environment that runs jobs immediately unless their lane is held."""
 
     def __init__(self, world: "World", disk: SimDisk) -> None:
@@ -113,7 +113,7 @@ class StepEdges:
         return self._draw.to_bytes(count, "big")
 
     def hold(self, *lanes: str) -> None:
-        """Hold the jobs of these lanes ("journal" by default) until `let_go`."""
+        """Hold the jobs of these lanes ("journal" by default) until `release`."""
         self.lanes.update(lanes or ("journal",))
 
     def run(self, job: Any, done: Any, *, lane: str = "journal") -> None:
@@ -122,7 +122,7 @@ class StepEdges:
         else:
             self._do(job, done)
 
-    def let_go(self, count: int | None = None) -> None:
+    def release(self, count: int | None = None) -> None:
         """Run `count` held jobs, or run all and stop holding."""
         if count is None:
             self.lanes.clear()
@@ -155,7 +155,7 @@ class Link:
     level: int = 1
 
 
-class Wire(Transport):
+class FakeTransport(Transport):
     """In-memory replacement for `PeerTransport`."""
 
     def __init__(self, world: "World", me: str) -> None:
@@ -181,9 +181,9 @@ class Wire(Transport):
         """Return the peers with a cut link."""
         return sorted(other for me, other in self.world.cuts if me == self.me)
 
-    def takes_more(self, node: PeerNode) -> bool:
+    def has_capacity(self, node: PeerNode) -> bool:
         """Return False if the test has marked the link as congested."""
-        return (self.me, node.id) not in self.world.crowded
+        return (self.me, node.id) not in self.world.congested
 
     def send(self, node: PeerNode, message: Message) -> bool:
         """Queue the message on the link, after encoding and decoding it."""

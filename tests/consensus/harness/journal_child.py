@@ -14,13 +14,13 @@ from raftcoord.consensus.storage.records import SnapshotMarker
 
 
 async def main(path: str, seed: int) -> None:
-    edges, rng = RealEnvironment(), Random(seed)
+    environment, rng = RealEnvironment(), Random(seed)
     sizes = {"cluster": "c", "node": "n", "segment_bytes": 64 << 10}
-    if Journal.exists(edges, path):
-        journal = Journal.open(edges, path, **sizes)
+    if Journal.exists(environment, path):
+        journal = Journal.open(environment, path, **sizes)
     else:
         base = [(b"\x01", 0, 0)]
-        journal = Journal.create(edges, path, incarnation=1, base=base, commit=0, **sizes)
+        journal = Journal.create(environment, path, incarnation=1, base=base, commit=0, **sizes)
     loop = asyncio.get_running_loop()
     for turn in itertools.count():
         for _ in range(rng.randint(1, 20)):
@@ -33,12 +33,12 @@ async def main(path: str, seed: int) -> None:
         if turn % 40 == 39:
             commit = journal.getRaftCommitIndex()
             journal.mark_snapshot(SnapshotMarker(commit, 1, "s", 1, 1))
-        while (job := journal.take()) is None:
+        while (job := journal.next_job()) is None:
             await asyncio.sleep(0.001)
         ended = loop.create_future()
         term, marker = journal.getCurrentTerm(), journal.snapshot
-        edges.run(job, lambda _, error, ended=ended: ended.set_result(error))
-        journal.taken(await ended)
+        environment.run(job, lambda _, error, ended=ended: ended.set_result(error))
+        journal.job_done(await ended)
         snapshot = 0 if marker is None else marker.index
         if turn % 40 == 39 and not journal.dirty:
             journal.forget(max(journal[0][1], snapshot - 50))

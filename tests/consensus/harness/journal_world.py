@@ -23,7 +23,7 @@ class Stopped(Exception):
     """Error raised in place of a process exit."""
 
 
-class DirectEdges:
+class DirectEnvironment:
     """Environment that runs jobs immediately, or with `hold`, when the test releases them."""
 
     def __init__(self, disk: SimDisk) -> None:
@@ -43,9 +43,9 @@ class DirectEdges:
     def run(self, job: Callable[[], Any], done: Callable[..., None], *, lane: str = "") -> None:
         self.held.append((job, done))
         if not self.hold:
-            self.let_go()
+            self.release()
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Run the held jobs."""
         while self.held:
             job, done = self.held.popleft()
@@ -138,7 +138,7 @@ class World:
 
     def __init__(self, segment_bytes: int = 2048) -> None:
         self.disk = SimDisk()
-        self.edges = DirectEdges(self.disk)
+        self.environment = DirectEnvironment(self.disk)
         self.segment_bytes = segment_bytes
         self.model = Model()
         self.history = [self.model.copy()]
@@ -150,7 +150,7 @@ class World:
 
     def create(self) -> None:
         self.journal = Journal.create(
-            self.edges,
+            self.environment,
             FOLDER,
             cluster=CLUSTER,
             node=NODE,
@@ -163,7 +163,7 @@ class World:
 
     def open(self) -> Journal:
         self.journal = Journal.open(
-            self.edges, FOLDER, cluster=CLUSTER, node=NODE, segment_bytes=self.segment_bytes
+            self.environment, FOLDER, cluster=CLUSTER, node=NODE, segment_bytes=self.segment_bytes
         )
         assert self.journal.boot > self.boots
         self.boots = self.journal.boot
@@ -241,32 +241,32 @@ class World:
 
     def sync(self) -> None:
         """Write and sync the buffered records."""
-        job = self.journal.take()
+        job = self.journal.next_job()
         if job is None:
             return
         upto = len(self.history) - 1
         used = self.disk.used()
         job()
         assert self.disk.used() == used, "a write needed room that was not reserved"
-        self.journal.taken(None)
+        self.journal.job_done(None)
         if not self.journal._batches:
             self.durable = upto
             assert not self.journal.dirty
             assert self.journal.synced == self.journal.position
             return
         # Some records are waiting for a file; only the steps before them are durable.
-        assert self.edges.hold or self.disk.capacity is not None
+        assert self.environment.hold or self.disk.capacity is not None
         while self.durable < upto and self.positions[self.durable + 1] <= self.journal.synced:
             self.durable += 1
 
     def hold(self) -> None:
         """Pause the bulk lane."""
-        self.edges.hold = True
+        self.environment.hold = True
 
     def go(self) -> None:
         """Resume the bulk lane."""
-        self.edges.hold = False
-        self.edges.let_go()
+        self.environment.hold = False
+        self.environment.release()
 
     def fill(self) -> None:
         """Fill the disk."""
@@ -275,12 +275,12 @@ class World:
     def empty(self) -> None:
         """Free the disk and retry the allocation, as the driver's timer does."""
         self.disk.capacity = None
-        self.journal.retry_space()
+        self.journal.retry_allocation()
 
     def crash(self, rng: Random | None = None) -> None:
         """Simulate a kill, or with `rng`, a power cut."""
-        self.edges.held.clear()
-        self.edges.hold = False
+        self.environment.held.clear()
+        self.environment.hold = False
         self.disk.capacity = None
         self.disk.crash(rng, power=rng is not None)
 

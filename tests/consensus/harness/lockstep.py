@@ -22,7 +22,7 @@ from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.transport.peers import PeerNode
-from tests.consensus.harness.fakes import Host, Link, Log, StepEdges, Stopped, Wire
+from tests.consensus.harness.fakes import FakeTransport, Host, Link, Log, StepEnvironment, Stopped
 
 __all__ = ["Log", "Stopped", "World", "acknowledged", "kinds"]
 
@@ -50,26 +50,26 @@ def kinds(outcomes: list[Outcome]) -> list[str]:
     return [outcome.kind for outcome in outcomes]
 
 
-class Running:
+class RunningMember:
     """One running member."""
 
     def __init__(self, world: "World", name: str, disk: SimDisk) -> None:
         self.world, self.name, self.disk = world, name, disk
-        self.edges = StepEdges(world, disk)
+        self.environment = StepEnvironment(world, disk)
         self.machine: Any = world.machine()
         self.host = Host()
-        self.wire = Wire(world, name)
+        self.wire = FakeTransport(world, name)
         self.journal = Journal.open(
-            self.edges, JOURNAL, cluster=CLUSTER, node=name, segment_bytes=world.segment
+            self.environment, JOURNAL, cluster=CLUSTER, node=name, segment_bytes=world.segment
         )
-        self.snapshots = Snapshots(self.edges, SNAPSHOTS, cluster=CLUSTER)
+        self.snapshots = Snapshots(self.environment, SNAPSHOTS, cluster=CLUSTER)
         self.raft = Raft(
             name,
             journal=self.journal,
             snapshots=self.snapshots,
             transport=self.wire,
             machine=self.machine,
-            edges=self.edges,
+            environment=self.environment,
             host=self.host,
             settings=world.settings,
         )
@@ -84,14 +84,14 @@ class Running:
         """Start a sync if one is needed and none is running."""
         if self._job_out or not self.journal.dirty:
             return
-        job = self.journal.take()
+        job = self.journal.next_job()
         if job is not None:
             self._job_out = True
-            self.edges.run(job, self._synced)
+            self.environment.run(job, self._synced)
 
     def _synced(self, _: Any, error: BaseException | None) -> None:
         self._job_out = False
-        self.journal.taken(error)
+        self.journal.job_done(error)
         self.raft.replication.synced()
         self.sync()
 
@@ -122,8 +122,8 @@ class World:
         self.links: dict[tuple[str, str], deque[Message]] = defaultdict(deque)
         self.ends: dict[tuple[str, str], Link] = {}
         self.cuts: set[tuple[str, str]] = set()
-        self.crowded: set[tuple[str, str]] = set()
-        self.members: dict[str, Running] = {}
+        self.congested: set[tuple[str, str]] = set()
+        self.members: dict[str, RunningMember] = {}
         self.disks: dict[str, SimDisk] = {}
         self.first = Configuration(
             {name: Member(f"{name}:1", f"{name}:2") for name in voters or names}
@@ -137,12 +137,12 @@ class World:
     def create(self, name: str, *, incarnation: int = 0) -> None:
         """Create a data folder: for a joining node if `incarnation` is set, else a founder's."""
         disk = self.disks[name] = SimDisk()
-        edges = StepEdges(self, disk)
+        environment = StepEnvironment(self, disk)
         base = [(NO_OP, 0, 0)]
         if not incarnation:
             base.append((stamp(CONFIGURATION, 0, encode_configuration(self.first)), 1, 0))
         Journal.create(
-            edges,
+            environment,
             JOURNAL,
             cluster=CLUSTER,
             node=name,
@@ -152,15 +152,15 @@ class World:
             segment_bytes=self.segment,
         )
 
-    def start(self, name: str) -> Running:
+    def start(self, name: str) -> RunningMember:
         """Start a member on its disk and connect it, except over cut links."""
-        self.members[name] = Running(self, name, self.disks[name])
+        self.members[name] = RunningMember(self, name, self.disks[name])
         for other in sorted(self.members):
             if other != name and (name, other) not in self.cuts:
                 self._link(name, other)
         return self.members[name]
 
-    def join(self, name: str, incarnation: int) -> Running:
+    def join(self, name: str, incarnation: int) -> RunningMember:
         """Start a member with a new, empty folder, discarding any old one."""
         if name in self.members:
             self.kill(name)
@@ -174,7 +174,7 @@ class World:
         for other in list(self.disks):
             self._unlink(name, other)
 
-    def restart(self, name: str, *, power: bool = False) -> Running:
+    def restart(self, name: str, *, power: bool = False) -> RunningMember:
         """Kill a member and start it again."""
         self.kill(name, power=power)
         return self.start(name)
@@ -256,16 +256,16 @@ class World:
         queue, done = self.links[a, b], 0
         while queue and (count is None or done < count):
             done += 1
-            self.hand(a, b, queue.popleft())
+            self.inject(a, b, queue.popleft())
         return done
 
-    def hand(self, a: str, b: str, message: Message) -> None:
+    def inject(self, a: str, b: str, message: Message) -> None:
         """Deliver an arbitrary message to `b` as if `a` had sent it."""
         if b in self.members:
             self.members[b].wire._onMessageReceived(PeerNode(a), message)
             self.members[b].sync()
 
-    def under_way(self, a: str, b: str) -> list[Message]:
+    def in_flight(self, a: str, b: str) -> list[Message]:
         """Return the undelivered messages from `a` to `b`."""
         return list(self.links[a, b])
 
@@ -290,7 +290,7 @@ class World:
         self.now += self.settings.election_max + 0.01
         for other, member in self.members.items():
             if other != name:
-                member.raft.core.rearm()
+                member.raft.core.reset_election_timer()
         self.members[name].raft.core.deadline = self.now
         self.tick(name)
 

@@ -27,7 +27,7 @@ BOUND = 60.0
 """Seconds after which a wait fails the test."""
 
 
-def on_each_loop(story: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+def on_each_loop(scenario: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     """Turn a coroutine that takes a `World` into a test on both asyncio's loop and uvloop.
 
     Any call of the loop's exception handler fails the test.
@@ -44,7 +44,7 @@ def on_each_loop(story: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
             loop.set_exception_handler(lambda _, context: trouble.append(context))
             world = World()
             try:
-                await story(world, **arguments)
+                await scenario(world, **arguments)
             finally:
                 world.close()
 
@@ -52,12 +52,12 @@ def on_each_loop(story: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
             runner.run(whole())
         assert trouble == []
 
-    parameters = list(inspect.signature(story).parameters.values())[1:]
+    parameters = list(inspect.signature(scenario).parameters.values())[1:]
     loop_name = inspect.Parameter("loop_name", inspect.Parameter.KEYWORD_ONLY)
     test.__signature__ = inspect.Signature([*parameters, loop_name])  # type: ignore[attr-defined]
-    test.__name__, test.__doc__ = story.__name__, story.__doc__
-    test.__module__ = story.__module__
-    test.pytestmark = getattr(story, "pytestmark", [])  # type: ignore[attr-defined]
+    test.__name__, test.__doc__ = scenario.__name__, scenario.__doc__
+    test.__module__ = scenario.__module__
+    test.pytestmark = getattr(scenario, "pytestmark", [])  # type: ignore[attr-defined]
     return pytest.mark.parametrize("loop_name", ["asyncio", "uvloop"])(test)
 
 
@@ -65,7 +65,7 @@ class World:
     """The peers of one test, and an event that is set on any of their callbacks."""
 
     def __init__(self) -> None:
-        self.bell = asyncio.Event()
+        self.changed = asyncio.Event()
         self.peers: list[Peer] = []
 
     async def peer(self, name: str, **options: Any) -> "Peer":
@@ -80,8 +80,8 @@ class World:
         """Wait until the condition holds, for at most `BOUND` seconds."""
         async with asyncio.timeout(BOUND):
             while not condition():
-                await self.bell.wait()
-                self.bell.clear()
+                await self.changed.wait()
+                self.changed.clear()
 
     def close(self) -> None:
         """Close all peers."""
@@ -89,22 +89,22 @@ class World:
             peer.net.close()
 
 
-class RingingTransport(PeerTransport):
+class NotifyingTransport(PeerTransport):
     """Transport that also signals the events that Raft never sees."""
 
-    bell: asyncio.Event
+    changed: asyncio.Event
 
     def refused(self, connection: PeerConnection, reason: str) -> None:
         super().refused(connection, reason)
-        self.bell.set()
+        self.changed.set()
 
     def _outgoing(self, node_id: str) -> PeerConnection:
-        self.bell.set()
+        self.changed.set()
         return super()._outgoing(node_id)
 
     def lost(self, connection: PeerConnection) -> None:
         super().lost(connection)
-        self.bell.set()
+        self.changed.set()
 
 
 class Peer:
@@ -122,32 +122,32 @@ class Peer:
         **options: Any,
     ) -> None:
         self.name = name
-        self.told: list[tuple[Any, ...]] = []
+        self.events: list[tuple[Any, ...]] = []
         self.on_message: Callable[[], None] | None = None
-        self._bell = world.bell
-        self.net = RingingTransport(
+        self._changed = world.changed
+        self.net = NotifyingTransport(
             RealEnvironment(),
             cluster=cluster,
             node=name,
             incarnation=incarnation,
             boot=boot,
             secret=secret,
-            on_wake=self._bell.set,
+            on_wake=self._changed.set,
             **options,
         )
-        self.net.bell = self._bell
+        self.net.changed = self._changed
         self.net.setOnMessageReceivedCallback(self._message)
-        self.net.setOnNodeConnectedCallback(lambda node: self._tell("linked", node))
-        self.net.setOnNodeDisconnectedCallback(lambda node: self._tell("lost", node))
+        self.net.setOnNodeConnectedCallback(lambda node: self._record("linked", node))
+        self.net.setOnNodeDisconnectedCallback(lambda node: self._record("lost", node))
 
-    def _tell(self, what: str, node: Node) -> None:
+    def _record(self, what: str, node: Node) -> None:
         assert isinstance(node, PeerNode)
-        self.told.append((what, node.id))
-        self._bell.set()
+        self.events.append((what, node.id))
+        self._changed.set()
 
     def _message(self, node: Node, message: Any) -> None:
         assert isinstance(node, PeerNode)
-        self.told.append((node.id, message))
+        self.events.append((node.id, message))
         if self.on_message is not None:
             self.on_message()
 
@@ -155,16 +155,16 @@ class Peer:
     def address(self) -> PeerAddress:
         return PeerAddress(HOST, self.net.port)
 
-    def heard(self, name: str) -> list[Any]:
+    def received(self, name: str) -> list[Any]:
         """Return the messages received from a node."""
-        return [message for source, message in self.told if source == name]
+        return [message for source, message in self.events if source == name]
 
-    def knows(self, *others: "Peer") -> None:
+    def add_peers(self, *others: "Peer") -> None:
         """Add the other peers as members."""
         for other in others:
             self.net.add_peer(other.name, other.address)
 
-    def say(self, name: str, *messages: Any) -> bool:
+    def send(self, name: str, *messages: Any) -> bool:
         """Send and flush."""
         sent = [self.net.send(PeerNode(name), message) for message in messages]
         self.net.flush()
@@ -179,21 +179,21 @@ class Peer:
         }
 
 
-class Caller:
+class RawConnection:
     """A raw connection to a peer."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
     @classmethod
-    async def call(cls, peer: Peer, data: bytes = b"") -> "Caller":
+    async def call(cls, peer: Peer, data: bytes = b"") -> "RawConnection":
         """Connect, and write data."""
         caller = cls(*await asyncio.open_connection(HOST, peer.net.port))
         caller.writer.write(data)
         return caller
 
     @classmethod
-    async def member(cls, peer: Peer, name: str = "n9", **changes: Any) -> "Caller":
+    async def member(cls, peer: Peer, name: str = "n9", **changes: Any) -> "RawConnection":
         """Connect and pass the handshake as a member. `heard` receives all bytes sent."""
         heard = changes.get("heard", lambda _: None)
         caller = await cls.call(peer)
@@ -244,7 +244,7 @@ async def rogue(world: World, handler: Handler) -> AsyncIterator[PeerAddress]:
         with suppress(ConnectionError, asyncio.IncompleteReadError):
             await handler(reader, writer)
         writer.close()
-        world.bell.set()
+        world.changed.set()
 
     def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         tasks.append(asyncio.create_task(serve(reader, writer)))

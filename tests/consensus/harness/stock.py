@@ -25,7 +25,7 @@ SUCCESS, DISCARDED = FAIL_REASON.SUCCESS, FAIL_REASON.DISCARDED
 _NEVER = 1e9  # seconds; tests start elections explicitly
 
 
-class StockWire(Transport):
+class StockTransport(Transport):
     """In-memory replacement for the library's TCP transport."""
 
     def __init__(self, world: "StockWorld", me: str, others: str) -> None:
@@ -48,7 +48,7 @@ class StockWire(Transport):
 class StockMember(SyncObj):
     """Unmodified `SyncObj` with one replicated method."""
 
-    def __init__(self, wire: StockWire, conf: SyncObjConf) -> None:
+    def __init__(self, wire: StockTransport, conf: SyncObjConf) -> None:
         super().__init__(Node(wire.me), list(wire.nodes.values()), conf, transport=wire)
         self.seen: list[Any] = []
 
@@ -105,7 +105,7 @@ class StockWorld:
             **conf,
         )
         others = (others or self.names).replace(name, "")
-        self.members[name] = member = self.kind(StockWire(self, name, others), settings)
+        self.members[name] = member = self.kind(StockTransport(self, name, others), settings)
         for other in others:
             self.wire(name)._onNodeConnected(Node(other))
         return member
@@ -113,7 +113,7 @@ class StockWorld:
     def __getitem__(self, name: str) -> StockMember:
         return self.members[name]
 
-    def wire(self, name: str) -> StockWire:
+    def wire(self, name: str) -> StockTransport:
         """Return a member's transport."""
         return self.field(name, "transport")
 
@@ -167,10 +167,10 @@ class StockWorld:
         queue, done = self.links[a, b], 0
         while queue and (count is None or done < count):
             done += 1
-            self.hand(a, b, queue.popleft())
+            self.inject(a, b, queue.popleft())
         return done
 
-    def hand(self, a: str, b: str, message: dict[str, Any]) -> None:
+    def inject(self, a: str, b: str, message: dict[str, Any]) -> None:
         """Deliver an arbitrary message to `b` as if `a` had sent it."""
         if b in self.members:
             wire = self.wire(b)
@@ -199,11 +199,11 @@ class StockWorld:
 
     def put(self, name: str, *values: Any) -> list[tuple[Any, int]]:
         """Call the replicated method. Return a list that collects (result, error) pairs."""
-        told: list[tuple[Any, int]] = []
+        results: list[tuple[Any, int]] = []
         for value in values:
-            self[name].put(value, callback=lambda *answer: told.append(answer))
+            self[name].put(value, callback=lambda *answer: results.append(answer))
         self.tick(name)
-        return told
+        return results
 
     def leads(self, name: str) -> bool:
         """Return whether a member considers itself the leader."""

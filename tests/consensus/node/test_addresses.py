@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus import messages as msg
-from raftcoord.consensus.addresses import PATIENCE, Addresses
-from raftcoord.consensus.raft.raft import RETURN
+from raftcoord.consensus.addresses import REPORT_AFTER, AddressMonitor
+from raftcoord.consensus.raft.raft import MOVE_BACK_DELAY
 from raftcoord.consensus.settings import MemberAddress
 from tests.consensus.harness.lockstep import World
 from tests.consensus.harness.peers_world import HOST, PeerAddress, on_each_loop
@@ -33,14 +33,14 @@ def peer_of(world: World, at: str, name: str) -> str:
 def test_the_leader_records_what_a_member_announces() -> None:
     world = led_by_a()
     before = world["A"].core.history.current.members["C"]
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     for at in "ABC":
         after = world[at].core.history.current.members["C"]
         assert (after.peer, after.http) == ("new:1", "new:2")
         assert (after.incarnation, after.voter) == (before.incarnation, before.voter)
     end = world["A"].core.last()
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert world["A"].core.last() == end, "what the log has is not written again"
 
@@ -48,18 +48,18 @@ def test_the_leader_records_what_a_member_announces() -> None:
 def test_a_follower_records_nothing() -> None:
     world = led_by_a()
     end = world["B"].core.last()
-    world.hand("C", "B", MOVED)
+    world.inject("C", "B", MOVED)
     world.pump(rounds=2)
     assert world["B"].core.last() == end
 
 
 def test_a_move_waits_for_the_change_before_it() -> None:
     world = led_by_a()
-    world.hand("B", "A", MOVED)
-    world.hand("C", "A", MOVED)
+    world.inject("B", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert (peer_of(world, "A", "B"), peer_of(world, "A", "C")) == ("new:1", "C:1")
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert peer_of(world, "B", "C") == "new:1"
 
@@ -68,13 +68,13 @@ def test_a_leader_that_dies_takes_an_uncommitted_move_along() -> None:
     world = led_by_a()
     for other in "BC":
         world.cut("A", other)
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     assert peer_of(world, "A", "C") == "new:1"
     world.kill("A")
     world.elect("B")
     world.pump(rounds=2)
     assert peer_of(world, "C", "C") == "C:1"
-    world.hand("C", "B", MOVED)
+    world.inject("C", "B", MOVED)
     world.pump(rounds=2)
     world.start("A")
     world.pump(rounds=4)
@@ -87,16 +87,16 @@ def test_two_processes_with_one_member_s_data_are_reported(
     """The old machine is started again after a move, and announces its address in turn."""
     world = led_by_a()
     old = msg.Moved(term=1, peer="C:1", http="C:2")
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     for announced in (old, MOVED, old, MOVED):
-        world.hand("C", "A", announced)
+        world.inject("C", "A", announced)
         world.pump(rounds=2)
     assert peer_of(world, "A", "C") == "new:1"
     (line,) = [text for text in caplog.messages if "two processes" in text]
     assert line.startswith("C is at new:1 and at C:1: ")
-    world.pump(rounds=int(RETURN / 0.06) + 1)
-    world.hand("C", "A", old)
+    world.pump(rounds=int(MOVE_BACK_DELAY / 0.06) + 1)
+    world.inject("C", "A", old)
     world.pump(rounds=2)
     assert peer_of(world, "A", "C") == "C:1", "it may come back later"
 
@@ -105,7 +105,7 @@ def test_a_removed_member_does_not_come_back_by_moving() -> None:
     world = led_by_a()
     world["A"].change_configuration(world["A"].core.history.current.without("C"), lambda _: None)
     world.pump(rounds=2)
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert world["A"].core.history.current.members.keys() == {"A", "B"}
 
@@ -114,7 +114,7 @@ def test_another_data_folder_does_not_move_a_member() -> None:
     """The node has the secret and the member's name, but another incarnation."""
     world = led_by_a()
     world.join("C", 7)
-    world.hand("C", "A", MOVED)
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert peer_of(world, "A", "C") == "C:1"
 
@@ -122,10 +122,10 @@ def test_another_data_folder_does_not_move_a_member() -> None:
 # Announcements and warnings.
 
 
-def node(world: World, name: str, **changed: str) -> Addresses:
+def node(world: World, name: str, **changed: str) -> AddressMonitor:
     """Return the address monitor of a member configured with the `changed` peer addresses."""
     members = world[name].core.history.current.members
-    return Addresses(
+    return AddressMonitor(
         name,
         {
             one: MemberAddress(changed.get(one, member.peer), member.http)
@@ -137,23 +137,23 @@ def node(world: World, name: str, **changed: str) -> Addresses:
 def test_a_moved_node_announces_itself_until_the_log_has_its_address() -> None:
     world = led_by_a()
     moved = node(world, "C", C="new:1")
-    moved.look(world["C"])
-    moved.look(world["C"])
-    assert [type(m) for m in world.under_way("C", "A")] == [msg.Moved], "once a second"
+    moved.check(world["C"])
+    moved.check(world["C"])
+    assert [type(m) for m in world.in_flight("C", "A")] == [msg.Moved], "once a second"
     world.drop("C", "A")
     world.pump(rounds=20)
-    moved.look(world["C"])
+    moved.check(world["C"])
     world.pump(rounds=2)
     assert peer_of(world, "A", "C") == "new:1"
     assert moved.differing(world["C"]) == {}
     world.pump(rounds=20)
-    moved.look(world["C"])
-    assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+    moved.check(world["C"])
+    assert not [m for m in world.in_flight("C", "A") if isinstance(m, msg.Moved)]
 
 
 def test_a_leader_that_moved_records_itself() -> None:
     world = led_by_a()
-    node(world, "A", A="new:1").look(world["A"])
+    node(world, "A", A="new:1").check(world["A"])
     world.pump(rounds=2)
     assert peer_of(world, "B", "A") == "new:1"
 
@@ -161,24 +161,24 @@ def test_a_leader_that_moved_records_itself() -> None:
 def test_a_loopback_address_is_not_announced_to_other_machines() -> None:
     world = led_by_a()
     local = node(world, "C", C="127.0.0.1:1")
-    local.look(world["C"])
-    assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+    local.check(world["C"])
+    assert not [m for m in world.in_flight("C", "A") if isinstance(m, msg.Moved)]
     assert local.differing(world["C"])
     alone = node(world, "C", A="localhost:3", B="[::1]:2", C="127.0.0.1:1")
-    alone.look(world["C"])
-    assert [m for m in world.under_way("C", "A") if isinstance(m, msg.Moved)]
+    alone.check(world["C"])
+    assert [m for m in world.in_flight("C", "A") if isinstance(m, msg.Moved)]
 
 
 def test_a_stale_configuration_is_told_of_after_a_while(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "raftcoord.node")
     world = led_by_a()
     stale = node(world, "B", C="old:1")
-    stale.look(world["B"])
+    stale.check(world["B"])
     assert stale.differing(world["B"]) == {"C": MemberAddress("old:1", "C:2")}
     assert caplog.text == ""
-    world.pump(rounds=int(PATIENCE / 0.06) + 2)
-    stale.look(world["B"])
-    stale.look(world["B"])
+    world.pump(rounds=int(REPORT_AFTER / 0.06) + 2)
+    stale.check(world["B"])
+    stale.check(world["B"])
     said = "the configuration of B gives C the peer address old:1; the cluster has recorded C:1"
     assert caplog.messages == [said]
 
@@ -186,8 +186,8 @@ def test_a_stale_configuration_is_told_of_after_a_while(caplog: pytest.LogCaptur
 def test_a_member_that_moves_while_a_node_runs_is_no_fault_of_that_node() -> None:
     world = led_by_a()
     running = node(world, "B")
-    running.look(world["B"])
-    world.hand("C", "A", MOVED)
+    running.check(world["B"])
+    world.inject("C", "A", MOVED)
     world.pump(rounds=2)
     assert peer_of(world, "B", "C") == "new:1"
     assert running.differing(world["B"]) == {}
@@ -217,14 +217,14 @@ async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
     n1.net.add_peer("n2", new.address, 7)
     await world.until(lambda: "n2" in n1.net.connected)
     old = await world.peer("n2", incarnation=0)
-    old.knows(n1)
+    old.add_peers(n1)
     await world.until(lambda: n1.refused().get("duplicate", 0) > 2)
-    assert ("lost", "n2") not in n1.told
+    assert ("lost", "n2") not in n1.events
     assert "a caller was refused: it is n2 with another data folder" in caplog.text
     new.net.close()
-    await world.until(lambda: n1.told[-2:] == [("lost", "n2"), ("linked", "n2")])
+    await world.until(lambda: n1.events[-2:] == [("lost", "n2"), ("linked", "n2")])
     again = await world.peer("n2", incarnation=7, boot=2)
-    again.knows(n1)
+    again.add_peers(n1)
     await world.until(lambda: "n1" in again.net.connected)
     assert n1.net.connection("n2").incarnation == 7
 
@@ -247,7 +247,7 @@ class Resolver:
 
 
 def test_a_name_is_resolved_for_every_call(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         world = PeerWorld()
         resolver = Resolver(monkeypatch, "127.0.0.2")  # has no listener
         n1, n2 = await world.peer("n1"), await world.peer("n2")
@@ -272,4 +272,4 @@ def test_a_name_is_resolved_for_every_call(monkeypatch: pytest.MonkeyPatch) -> N
         finally:
             world.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.raft.pending import Outcome, ProposalQueue
-from raftcoord.consensus.stall_log import Leaderless, StalledCommitLog
+from raftcoord.consensus.stall_log import LeaderlessLog, StalledCommitLog
 from tests.consensus.harness.lockstep import World
 
 SLOW = 0.3
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
+def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
     return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
 
 
@@ -32,21 +32,21 @@ def mark(world: World, name: str, payload: bytes, called: str) -> list[Outcome]:
 
 
 def test_a_node_that_finds_no_leader_says_whom_it_misses(caplog: pytest.LogCaptureFixture) -> None:
-    world, leaderless = led_by_a(), Leaderless()
+    world, leaderless = led_by_a(), LeaderlessLog()
 
-    def said_after(seconds: int) -> list[str]:
+    def logged_after(seconds: int) -> list[str]:
         caplog.clear()
         for _ in range(seconds * 10):
             world.tick("C", dt=0.1)
-            leaderless.look(world["C"])
+            leaderless.check(world["C"])
         return caplog.messages
 
     world.isolate("C")
-    assert said_after(4) == []
-    (line,) = said_after(4)
+    assert logged_after(4) == []
+    (line,) = logged_after(4)
     assert line.startswith("C has found no leader for 5 s; not connected: A, B")
-    assert said_after(50) == []
-    assert len(said_after(20)) == 1
+    assert logged_after(50) == []
+    assert len(logged_after(20)) == 1
     world.heal("C")
     world.elect("B")
     assert world["C"].elections.leaderless() == 0
@@ -56,19 +56,19 @@ def test_entries_that_wait_for_a_majority_are_told_once(caplog: pytest.LogCaptur
     world, late = led_by_a(), StalledCommitLog(SLOW)
     world.propose("A", "first")
     world.exchange()
-    late.look(world["A"])
+    late.check(world["A"])
     world.cut("A", "B")
     world.cut("A", "C")
     mark(world, "A", b"second", "orders-7 00-trace")
     world.propose("A", "third")
     for _ in range(5):
-        late.look(world["A"])
-        assert told(caplog) == []
+        late.check(world["A"])
+        assert logged_fields(caplog) == []
         world.tick("A", dt=SLOW / 6)
     for _ in range(3):
         world.tick("A", dt=SLOW / 6)
-        late.look(world["A"])
-    (line,) = told(caplog)
+        late.check(world["A"])
+    (line,) = logged_fields(caplog)
     assert line.pop("seconds") == pytest.approx(SLOW, abs=SLOW / 3)
     assert line == {"entry": 4, "entries": 2, "missing_at": "B,C", "requests": "orders-7,third"}
 
@@ -105,7 +105,7 @@ def test_what_the_leader_refuses_is_told_with_its_request(caplog: pytest.LogCapt
     mark(world, "B", b"one", "orders-7")
     world.propose("B", "two")
     world.exchange()
-    assert told(caplog) == [
+    assert logged_fields(caplog) == [
         {"request": "orders-7", "reason": "overloaded"},
         {"request": "two", "reason": "overloaded"},
     ]

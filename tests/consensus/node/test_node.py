@@ -15,7 +15,7 @@ from raftcoord.errors import CannotListen, ConfigInvalid, DataDamaged, DataLocke
 from tests.consensus.harness.lockstep import Log, NothingKept, Stopped
 
 
-class LoopEdges:
+class LoopEnvironment:
     """Environment with a simulated disk on a real loop."""
 
     def __init__(self, disk: SimDisk, chance: float = 0.5) -> None:
@@ -68,17 +68,17 @@ def settings(start: str = "normal", *, node: str = "n1", cluster: str = "c") -> 
 async def proposed(node: Node, *payloads: bytes) -> list[Outcome]:
     """Propose the payloads and wait for their outcomes."""
     outcomes: list[Outcome] = []
-    all_told = asyncio.Event()
+    all_done = asyncio.Event()
 
     def done(outcome: Outcome) -> None:
         outcomes.append(outcome)
         if len(outcomes) == len(payloads):
-            all_told.set()
+            all_done.set()
 
     for payload in payloads:
         node.propose(payload, done)
     async with asyncio.timeout(60):
-        await all_told.wait()
+        await all_done.wait()
     return outcomes
 
 
@@ -92,9 +92,9 @@ async def leads(node: Node) -> None:
 def run(disk: SimDisk, chosen: NodeSettings, *payloads: bytes) -> Log:
     """Start a node, propose the payloads, stop it and return its machine."""
 
-    async def life() -> Log:
+    async def scenario() -> Log:
         machine = Log()
-        node = Node(chosen, machine, LoopEdges(disk), None)
+        node = Node(chosen, machine, LoopEnvironment(disk), None)
         await node.start()
         try:
             await leads(node)
@@ -105,7 +105,7 @@ def run(disk: SimDisk, chosen: NodeSettings, *payloads: bytes) -> Log:
             await node.stop()
         return machine
 
-    return asyncio.run(life())
+    return asyncio.run(scenario())
 
 
 def test_amnesia_an_empty_folder_refuses_to_start() -> None:
@@ -173,11 +173,11 @@ def test_an_address_that_cannot_be_had_yet_is_worth_another_start() -> None:
             run(SimDisk(), replace(settings("init"), port=taken.getsockname()[1]))
 
 
-class Order(LoopEdges, Log):
+class Order(LoopEnvironment, Log):
     """Combined environment and machine that records the order of syncs and applies."""
 
     def __init__(self, chance: float) -> None:
-        LoopEdges.__init__(self, SimDisk(), chance)
+        LoopEnvironment.__init__(self, SimDisk(), chance)
         Log.__init__(self)
         self.began: list[str] = []
 
@@ -200,7 +200,7 @@ def test_a_follower_syncs_what_comes_before_it_applies_what_is_committed() -> No
     ports = {"n1": port, "n2": port + 1}
     both = {name: MemberAddress(f"127.0.0.1:{at}", "127.0.0.1:1") for name, at in ports.items()}
 
-    async def life() -> None:
+    async def scenario() -> None:
         orders = {"n1": Order(0.1), "n2": Order(0.9)}
         nodes = {
             name: Node(
@@ -233,7 +233,7 @@ def test_a_follower_syncs_what_comes_before_it_applies_what_is_committed() -> No
             for node in nodes.values():
                 await node.stop()
 
-    asyncio.run(life())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("start", ["init", "join"])
@@ -249,9 +249,9 @@ def test_members_find_each_other_by_addresses_in_brackets(start: str) -> None:
     def member(name: str, start: str, members: dict[str, MemberAddress]) -> Node:
         chosen = replace(settings(start, node=name), host="::1", port=ports[name], members=members)
         # With equal timeouts, the nodes could split the vote forever.
-        return Node(chosen, Log(), LoopEdges(SimDisk(), 0.1 if name == "n1" else 0.9), None)
+        return Node(chosen, Log(), LoopEnvironment(SimDisk(), 0.1 if name == "n1" else 0.9), None)
 
-    async def life() -> None:
+    async def scenario() -> None:
         first = member("n1", "init", both if start == "init" else {"n1": both["n1"]})
         nodes = first, member("n2", start, both)
         for node in nodes:
@@ -264,7 +264,7 @@ def test_members_find_each_other_by_addresses_in_brackets(start: str) -> None:
             for node in nodes:
                 await node.stop()
 
-    asyncio.run(life())
+    asyncio.run(scenario())
 
 
 def test_a_damaged_folder_refuses() -> None:
@@ -292,8 +292,8 @@ def test_what_follows_a_turn_comes_behind_its_messages(
     """Client responses must not delay peer messages, and their errors must not stop Raft."""
     seen: list[str] = []
 
-    async def life() -> None:
-        node = Node(settings("init"), Log(), LoopEdges(SimDisk()), None)
+    async def scenario() -> None:
+        node = Node(settings("init"), Log(), LoopEnvironment(SimDisk()), None)
         await node.start()
         await leads(node)
         flush = node._net.flush
@@ -317,7 +317,7 @@ def test_what_follows_a_turn_comes_behind_its_messages(
                 await asyncio.sleep(0)
         await node.stop()
 
-    asyncio.run(life())
+    asyncio.run(scenario())
     at = seen.index("outcome")
     assert seen[at : at + 3] == ["outcome", "messages", "answer"]
     assert "ZeroDivisionError" in caplog.text

@@ -73,17 +73,17 @@ def test_another_data_folder_has_not_the_position_of_the_one_before() -> None:
 def test_a_silent_member_is_told_from_one_that_has_no_leader_either() -> None:
     """C's connections to A and B stay open, as they do when a cable is cut."""
     world = working()
-    assert world["C"].elections.speaking() is None, "it has a leader"
+    assert world["C"].elections.responsive_peers() is None, "it has a leader"
     world.cut("A", "C")
     world.cut("B", "C")
     for _ in range(10):
         world.tick("C", dt=0.1)
-    assert (world["C"].core.leader, world["C"].elections.speaking()) == (None, None), (
+    assert (world["C"].core.leader, world["C"].elections.responsive_peers()) == (None, None), (
         "it has just begun to look"
     )
     for _ in range(30):
         world.tick("C", dt=0.1)
-    assert world["C"].elections.speaking() == frozenset()
+    assert world["C"].elections.responsive_peers() == frozenset()
     world.connect("B", "C")
-    world.hand("B", "C", msg.PreVoteRequest(term=0, next_term=1, last_term=0, last_index=0))
-    assert world["C"].elections.speaking() == {"B"}
+    world.inject("B", "C", msg.PreVoteRequest(term=0, next_term=1, last_term=0, last_index=0))
+    assert world["C"].elections.responsive_peers() == {"B"}

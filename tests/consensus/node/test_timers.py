@@ -8,24 +8,26 @@ from cluster.places import free_port
 from raftcoord.consensus.node import MemberAddress, Node
 from raftcoord.consensus.settings import CoreSettings
 from tests.consensus.harness.lockstep import Log
-from tests.consensus.node.test_node import LoopEdges, settings
+from tests.consensus.node.test_node import LoopEnvironment, settings
 
-PATIENT = CoreSettings(election_min=1.0, election_max=5.0)
+LONG_TIMEOUTS = CoreSettings(election_min=1.0, election_max=5.0)
 
 
 class Pair:
-    """Two nodes led by n1. The follower draws its election timeouts from `edges`."""
+    """Two nodes led by n1. The follower draws its election timeouts from `environment`."""
 
     def __init__(self) -> None:
-        self.edges = LoopEdges(SimDisk(), 1.0)
+        self.environment = LoopEnvironment(SimDisk(), 1.0)
         port = free_port(2)
         ports = {"n1": port, "n2": port + 1}
         both = {name: MemberAddress(f"127.0.0.1:{at}", "127.0.0.1:1") for name, at in ports.items()}
         self.leader, self.follower = (
             Node(
-                replace(settings("init", node=name), port=ports[name], members=both, core=PATIENT),
+                replace(
+                    settings("init", node=name), port=ports[name], members=both, core=LONG_TIMEOUTS
+                ),
                 Log(),
-                LoopEdges(SimDisk(), 0.0) if name == "n1" else self.edges,
+                LoopEnvironment(SimDisk(), 0.0) if name == "n1" else self.environment,
             )
             for name in both
         )
@@ -55,23 +57,23 @@ class Pair:
 
 
 def test_a_follower_takes_leadership_over_at_once() -> None:
-    async def life() -> float:
+    async def scenario() -> float:
         async with Pair() as pair:
             await asyncio.sleep(0.2)
             pair.leader.transfer("n2", lambda _: None)
             return await pair.seconds_until_follower_stands()
 
-    assert asyncio.run(life()) < 0.5
+    assert asyncio.run(scenario()) < 0.5
 
 
 def test_a_follower_stands_when_its_latest_election_timeout_is_over() -> None:
     """Each heartbeat draws a new timeout, which may end before the one drawn earlier."""
 
-    async def life() -> float:
+    async def scenario() -> float:
         async with Pair() as pair:
-            pair.edges.chance = 0.0  # shorten the timeout from 5 s to 1 s
+            pair.environment.chance = 0.0  # shorten the timeout from 5 s to 1 s
             await asyncio.sleep(0.2)
             pair.leader._net.flush = lambda: None  # type: ignore[method-assign]
             return await pair.seconds_until_follower_stands()
 
-    assert asyncio.run(life()) < 2.0
+    assert asyncio.run(scenario()) < 2.0

@@ -32,7 +32,7 @@ def test_the_slower_follower_gets_one_append_at_the_end_of_the_period() -> None:
     assert world["A"].is_idle()
     assert world["A"].wake_at() == world.now + PERIOD
     world.tick("A", dt=PERIOD)
-    assert [len(append.entries) for append in world.under_way("A", "B")] == [3]
+    assert [len(append.entries) for append in world.in_flight("A", "B")] == [3]
     world.exchange()
     assert world.seen("B") == ["first", "x", "y", "z"]
 

@@ -14,15 +14,21 @@ from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import BodyTooLarge, Malformed, StorageFull
 from tests.consensus.harness.lockstep import Stopped, World, kinds
-from tests.consensus.raft.test_transfer import chores, decided, fill, led_by_a, write_until_full
+from tests.consensus.raft.test_transfer import (
+    fill,
+    led_by_a,
+    propose_and_settle,
+    retry_allocations,
+    write_until_full,
+)
 
 
 def with_member(world: World, name: str, member: Member) -> list[Outcome]:
-    told: list[Outcome] = []
+    results: list[Outcome] = []
     present = world["A"].core.history.current
-    world["A"].change_configuration(present.with_member(name, member), told.append)
+    world["A"].change_configuration(present.with_member(name, member), results.append)
     world.exchange()
-    return told
+    return results
 
 
 def test_a_request_of_a_wiped_folder_is_not_taken_for_one_of_the_old() -> None:
@@ -43,22 +49,22 @@ def test_a_request_of_a_wiped_folder_is_not_taken_for_one_of_the_old() -> None:
             world.deliver("A", name)
             world.tick(name)
             world.deliver(name, "A")
-    told = world.propose("B", "new")
+    results = world.propose("B", "new")
     world.deliver("B", "A")
     for _ in range(40):
         world.pump("ABDE", rounds=1, dt=0.05)
-    assert [outcome.reply for outcome in told if outcome.kind == "applied"] in ([], [b"new"])
+    assert [outcome.reply for outcome in results if outcome.kind == "applied"] in ([], [b"new"])
 
 
 def test_what_a_connection_cannot_take_waits_and_ends_nothing() -> None:
     world = led_by_a()
-    world.crowded = {("A", "B"), ("C", "A")}
+    world.congested = {("A", "B"), ("C", "A")}
     here, there = world.propose("A", "p"), world.propose("C", "q")
     world.pump(rounds=20)
     assert (kinds(here), kinds(there)) == (["applied"], [])
     assert world["A"].core.role == LEADER
     assert not world.holds("B", "p")
-    world.crowded.clear()
+    world.congested.clear()
     world.pump(rounds=5)
     assert kinds(there) == ["applied"]
     assert world.holds("B", "p")
@@ -80,7 +86,7 @@ def test_a_new_leader_of_a_full_majority_refuses_with_the_reason() -> None:
     read = world.read("B")
     for _ in range(20):
         world.pump("BC", rounds=1)
-        chores(world)
+        retry_allocations(world)
     assert kinds(here) == kinds(there) == ["refused"]
     assert all(isinstance(outcome.error, StorageFull) for outcome in here + there)
     assert read == [world["B"].core.commit]
@@ -104,10 +110,10 @@ def test_a_member_that_nobody_could_dial_is_refused_before_it_is_written(
     name: str, peer: str
 ) -> None:
     world = led_by_a()
-    told = with_member(world, name, Member(peer, "host:2", voter=False))
-    assert [type(outcome.error) for outcome in told] == [Malformed]
+    results = with_member(world, name, Member(peer, "host:2", voter=False))
+    assert [type(outcome.error) for outcome in results] == [Malformed]
     end = world["A"].core.last()
-    world.hand("B", "A", msg.Join(term=0, incarnation=7, peer=peer, http="h:1"))
+    world.inject("B", "A", msg.Join(term=0, incarnation=7, peer=peer, http="h:1"))
     world.pump(rounds=2)
     if name == "D":
         assert world["A"].core.last() == end
@@ -128,7 +134,7 @@ def test_a_member_that_came_back_is_not_judged_by_what_it_said_before() -> None:
 
 
 def test_a_state_that_cannot_be_taken_stops_the_node() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
@@ -155,7 +161,7 @@ def test_a_fork_that_fails_is_tried_again_later(monkeypatch: pytest.MonkeyPatch)
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
     with monkeypatch.context() as patch:
-        patch.setattr(world.members["A"].edges, "fork", fork)
+        patch.setattr(world.members["A"].environment, "fork", fork)
         world["A"].snapshotter.take_snapshot()
     world.now += 6
     world["A"].snapshotter.take_snapshot()
@@ -179,18 +185,21 @@ def test_numbers_that_no_member_sends_break_the_connection(fields: dict[str, Any
 
 def test_a_command_that_fits_into_no_frame_is_refused() -> None:
     world = led_by_a()
-    told = decided(world, "A", "x" * (MAX_PAYLOAD + 1)) + decided(world, "B", "y" * (3 << 20))
-    assert kinds(told) == ["refused", "refused"]
-    assert all(isinstance(outcome.error, BodyTooLarge) for outcome in told)
-    assert kinds(decided(world, "A", "small")) == ["applied"]
+    results = propose_and_settle(world, "A", "x" * (MAX_PAYLOAD + 1)) + propose_and_settle(
+        world, "B", "y" * (3 << 20)
+    )
+    assert kinds(results) == ["refused", "refused"]
+    assert all(isinstance(outcome.error, BodyTooLarge) for outcome in results)
+    assert kinds(propose_and_settle(world, "A", "small")) == ["applied"]
 
 
 def test_what_is_shipped_to_a_removed_member_ends() -> None:
     world = led_by_a()
     raft = world["A"]
-    told: list[Outcome] = []
+    results: list[Outcome] = []
     raft.change_configuration(
-        raft.core.history.current.with_member("D", Member("d:1", "d:2", voter=False)), told.append
+        raft.core.history.current.with_member("D", Member("d:1", "d:2", voter=False)),
+        results.append,
     )
     world.exchange()
     raft.snapshotter.take_snapshot()
@@ -198,19 +207,19 @@ def test_what_is_shipped_to_a_removed_member_ends() -> None:
     assert raft.core.log.snapshot is not None
     raft.snapshotter.sender.start("D", raft.core.log.snapshot)
     assert raft.snapshotter.sender.sends_to("D")
-    raft.change_configuration(raft.core.history.current.without("D"), told.append)
+    raft.change_configuration(raft.core.history.current.without("D"), results.append)
     world.exchange()
-    assert kinds(told) == ["applied", "applied"]
+    assert kinds(results) == ["applied", "applied"]
     assert not raft.snapshotter.sender.sends_to("D")
 
 
 def test_a_learner_drops_a_silent_leader() -> None:
     world = World("ABCD", voters="ABC")
     world.elect("A", "ABC")
-    told: list[Outcome] = []
+    results: list[Outcome] = []
     raft = world["A"]
     learner = Member("D:1", "D:2", voter=False)
-    raft.change_configuration(raft.core.history.current.with_member("D", learner), told.append)
+    raft.change_configuration(raft.core.history.current.with_member("D", learner), results.append)
     world.pump(rounds=3)
     assert world["D"].core.leader == PeerNode("A")
     world.isolate("D")
@@ -220,8 +229,8 @@ def test_a_learner_drops_a_silent_leader() -> None:
 
 def test_an_order_to_stand_ends_with_its_term() -> None:
     world = led_by_a()
-    world.hand("A", "B", msg.TimeoutNow(term=1))
-    world.hand("C", "B", msg.VoteRequest(term=2, last_term=1, last_index=99))
+    world.inject("A", "B", msg.TimeoutNow(term=1))
+    world.inject("C", "B", msg.VoteRequest(term=2, last_term=1, last_index=99))
     world.tick("B")
     assert world["B"].core.term == 2
     assert world["B"].core.role != LEADER
@@ -230,11 +239,11 @@ def test_an_order_to_stand_ends_with_its_term() -> None:
 
 def test_a_committed_entry_that_the_leader_contradicts_stops_the_node() -> None:
     world = led_by_a()
-    decided(world, "A", "x")
+    propose_and_settle(world, "A", "x")
     world.pump(rounds=2)
     commit = world["C"].core.commit
     with pytest.raises(Stopped, match="is committed in term"):
-        world.hand(
+        world.inject(
             "A",
             "C",
             msg.Append(term=1, round=1, commit=commit, prev_index=commit, prev_term=9, entries=[]),
@@ -289,9 +298,9 @@ def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() ->
     raft = world["A"]
     due = raft.proposals.cluster_time() + 200
     machine.next_deadline = lambda: due if machine.clock < due else None  # type: ignore[method-assign]
-    told: list[Outcome] = []
-    raft.proposals.propose(b"other", told.append)
-    raft.proposals.propose(b"keepalive", told.append, priority=True)
+    results: list[Outcome] = []
+    raft.proposals.propose(b"other", results.append)
+    raft.proposals.propose(b"keepalive", results.append, priority=True)
     world.now += 0.45  # the leader was suspended
     world.tick("A")
     first, second = raft.core.log[-2][0], raft.core.log[-1][0]

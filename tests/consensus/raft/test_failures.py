@@ -26,7 +26,7 @@ def test_prevote_a_refusal_carries_the_term() -> None:
     """Two of three connected members: one has the longer log, the other the higher term."""
     world = led_by_a()
     world.isolate("A")
-    told = world.propose("A", *(f"mine-{n}" for n in range(3)))
+    results = world.propose("A", *(f"mine-{n}" for n in range(3)))
     world.campaign("B")
     world.deliver("B", "C")
     world.deliver("C", "B")  # C grants the pre-vote; B campaigns in term 2
@@ -39,14 +39,14 @@ def test_prevote_a_refusal_carries_the_term() -> None:
     world.exchange()
     assert world["A"].core.term == 2, "what refused it said that its term is old"
     world.elect("A")
-    assert acknowledged(told) == [f"mine-{n}" for n in range(3)]
+    assert acknowledged(results) == [f"mine-{n}" for n in range(3)]
 
 
 def test_prevote_is_refused_while_a_leader_is_heard() -> None:
     world = led_by_a()
     world["C"].core.deadline = world.now
     world.tick("C")
-    assert [type(m) for m in world.under_way("C", "B")] == [msg.PreVoteRequest]
+    assert [type(m) for m in world.in_flight("C", "B")] == [msg.PreVoteRequest]
     world.exchange()
     assert world.leaders == "A"
     assert world["C"].core.term == 1
@@ -55,7 +55,7 @@ def test_prevote_is_refused_while_a_leader_is_heard() -> None:
     world["C"].core.deadline = world.now
     world.tick("C")
     world.deliver("C", "B")
-    [answer] = [m for m in world.under_way("B", "C") if isinstance(m, msg.PreVote)]
+    [answer] = [m for m in world.in_flight("B", "C") if isinstance(m, msg.PreVote)]
     assert not answer.granted, "B hears A"
 
 
@@ -121,14 +121,14 @@ def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
-    told = world.propose("A", *values)
-    edges = world.members["F"].edges
-    edges.hold()  # one write for the first entry, and a second for the rest
+    results = world.propose("A", *values)
+    environment = world.members["F"].environment
+    environment.hold()  # one write for the first entry, and a second for the rest
     world.deliver("A", "F")
-    edges.let_go()
+    environment.release()
     world.deliver("F", "A")
     world.tick("A")
-    assert acknowledged(told) == values
+    assert acknowledged(results) == values
     for name in "AF":
         world.kill(name)
     world.damage("F", "value-1")
@@ -159,14 +159,14 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
         world.exchange("AF", rounds=6)
         assert world.leaders == "", "F alone could make A a leader"
     elected_by_c_alone(world)
-    told = world.propose("A", "new")
+    results = world.propose("A", "new")
     world.pump("AF", rounds=5)
     assert world["F"].core.last() == world["A"].core.last()
     assert world["A"].core.match_index[PeerNode("F")] == 0
     assert world["A"].core.commit < world["A"].core.noop_index
     world.connect("A", "C")
     world.pump(rounds=3)
-    assert acknowledged(told) == ["new"]
+    assert acknowledged(results) == ["new"]
     assert not world["F"].core.log.tail_cut, "A committed in its own term, and F holds all of that"
     assert world.seen("F") == [*values, "new"]
     world.isolate("C")
@@ -177,15 +177,15 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
 
 def test_tail_cut_gives_no_vote_to_whoever_asks() -> None:
     world, _ = damaged()
-    world.hand("A", "F", msg.PreVoteRequest(term=1, next_term=2, last_term=1, last_index=99))
-    [refusal] = world.under_way("F", "A")
+    world.inject("A", "F", msg.PreVoteRequest(term=1, next_term=2, last_term=1, last_index=99))
+    [refusal] = world.in_flight("F", "A")
     assert isinstance(refusal, msg.PreVote)
     assert not refusal.granted
     world.drop("F", "A")
-    world.hand("A", "F", msg.VoteRequest(term=9, last_term=1, last_index=99))
+    world.inject("A", "F", msg.VoteRequest(term=9, last_term=1, last_index=99))
     assert world["F"].core.term == 9
     assert world["F"].core.voted_for is None
-    assert not world.under_way("F", "A")
+    assert not world.in_flight("F", "A")
 
 
 def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term() -> None:
@@ -226,7 +226,7 @@ def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term()
 def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
     """Unsynced entries were never acknowledged."""
     world = led_by_a()
-    world.members["B"].edges.hold()
+    world.members["B"].environment.hold()
     world.propose("A", "value")
     world.deliver("A", "B")
     world.restart("B", power=True)
@@ -251,11 +251,11 @@ def test_a_wiped_member_does_not_count() -> None:
     assert world["A"].core.match_index[PeerNode("C")] == world["A"].core.last().index
     wiped(world)
     world.isolate("B")
-    told = world.propose("A", "with a stranger")
+    results = world.propose("A", "with a stranger")
     world.pump("AC", rounds=5)
     assert world.holds("C", "with a stranger")
     assert world["A"].core.match_index[PeerNode("C")] == 0
-    assert not told
+    assert not results
     world.pump("AC", rounds=12)
     assert world["A"].core.role == FOLLOWER
 
@@ -264,9 +264,9 @@ def test_a_wiped_member_does_not_vote() -> None:
     """B was cut off when A and C acknowledged; then C is wiped, and A is away."""
     world = led_by_a()
     world.isolate("B")
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.pump("AC", rounds=2)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world.join("C", 9)
     world.isolate("A")
     world.connect("B", "C")
@@ -285,9 +285,9 @@ def test_a_wiped_members_vote_is_not_counted() -> None:
     world.deliver("C", "B")  # pre-vote from C's original incarnation
     assert world["B"].core.role == CANDIDATE
     world.join("C", 9)
-    world.hand("B", "C", msg.VoteRequest(term=2, last_term=1, last_index=2))
-    [vote] = [m for m in world.under_way("C", "B") if isinstance(m, msg.Vote)]
-    world.hand("C", "B", vote)
+    world.inject("B", "C", msg.VoteRequest(term=2, last_term=1, last_index=2))
+    [vote] = [m for m in world.in_flight("C", "B") if isinstance(m, msg.Vote)]
+    world.inject("C", "B", vote)
     assert world["B"].core.role == CANDIDATE
 
 
@@ -298,23 +298,23 @@ def test_a_wiped_member_comes_back_as_a_learner_and_is_promoted(killed: str) -> 
     world.pump(rounds=2)
     world.join("C", 9)
     join = msg.Join(term=0, incarnation=9, peer="C:1", http="C:2")
-    world.hand("C", "A", join)
-    world.hand("C", "A", join)  # a retry
+    world.inject("C", "A", join)
+    world.inject("C", "A", join)  # a retry
     assert world["A"].core.voters == {"A", "B"}
     assert not world["A"].core.history.current.members["C"].voter
     world.pump(rounds=6)
     assert world["A"].core.voters == set("ABC")
     assert world["C"].core.history.current.members["C"] == Member("C:1", "C:2", incarnation=9)
     assert world["C"].core.is_voter()
-    world.hand("C", "A", join)  # a late retry
+    world.inject("C", "A", join)  # a late retry
     assert world["A"].core.voters == set("ABC")
     world.kill(killed)
     other = "B" if killed == "A" else "A"
     if killed == "A":
         world.elect("B")
-    told = world.propose(other, "with the new one")
+    results = world.propose(other, "with the new one")
     world.pump(rounds=3)
-    assert acknowledged(told) == ["with the new one"]
+    assert acknowledged(results) == ["with the new one"]
     assert world.seen("C") == ["value", "with the new one"]
 
 
@@ -322,12 +322,12 @@ def test_a_follower_sends_a_join_on_to_its_leader_once() -> None:
     world = led_by_a()
     world.join("D", 7)
     join = msg.Join(term=0, incarnation=7, peer="D:1", http="D:2")
-    world.hand("D", "B", join)
-    [forwarded] = [m for m in world.under_way("B", "A") if isinstance(m, msg.Join)]
+    world.inject("D", "B", join)
+    [forwarded] = [m for m in world.in_flight("B", "A") if isinstance(m, msg.Join)]
     assert (forwarded.node, forwarded.incarnation, forwarded.peer) == ("D", 7, "D:1")
-    world.hand("A", "C", forwarded)
-    assert not [m for m in world.under_way("C", "A") if isinstance(m, msg.Join)]
-    world.hand("B", "A", forwarded)
+    world.inject("A", "C", forwarded)
+    assert not [m for m in world.in_flight("C", "A") if isinstance(m, msg.Join)]
+    world.inject("B", "A", forwarded)
     learner = world["A"].core.history.current.members["D"]
     assert (learner.incarnation, learner.voter) == (7, False)
     assert "B" in world["A"].core.voters
@@ -337,8 +337,8 @@ def test_a_join_adopts_no_term_and_is_for_the_leader_only() -> None:
     world = led_by_a()
     world.join("D", 7)
     join = msg.Join(term=99, incarnation=7, peer="D:1", http="D:2")
-    world.hand("D", "B", join)
+    world.inject("D", "B", join)
     assert "D" not in world["B"].core.history.current.members
-    world.hand("D", "A", join)
+    world.inject("D", "A", join)
     assert "D" in world["A"].core.history.current.members
     assert world["A"].core.term == world["B"].core.term == 1

@@ -7,7 +7,7 @@ from raftcoord.consensus.raft.pending import Outcome, Proposal
 from tests.consensus.harness.lockstep import JOURNAL, World, kinds
 from tests.consensus.raft.test_transfer import led_by_a
 
-PATIENCE = keepalive_batcher.PATIENCE
+MAX_DELAY = keepalive_batcher.MAX_DELAY
 
 
 def merging() -> World:
@@ -15,37 +15,37 @@ def merging() -> World:
 
 
 def gather(world: World, name: str, payload: str) -> list[Outcome]:
-    told: list[Outcome] = []
-    world[name].proposals.propose(payload.encode(), told.append, priority=True, gather=True)
+    results: list[Outcome] = []
+    world[name].proposals.propose(payload.encode(), results.append, priority=True, gather=True)
     world.tick(name)
-    return told
+    return results
 
 
-def replies(*told: list[Outcome]) -> list[list[tuple[int, bytes]]]:
-    return [[(outcome.index, outcome.reply) for outcome in outcomes] for outcomes in told]
+def replies(*results: list[Outcome]) -> list[list[tuple[int, bytes]]]:
+    return [[(outcome.index, outcome.reply) for outcome in outcomes] for outcomes in results]
 
 
 def test_what_comes_to_the_leader_within_the_patience_is_one_entry() -> None:
     world = merging()
     before = world["A"].core.last().index
-    told = [gather(world, name, name.lower()) for name in "BAC"]
+    results = [gather(world, name, name.lower()) for name in "BAC"]
     world.exchange()
     assert world["A"].core.last().index == before
-    assert world["A"].wake_at() <= world.now + PATIENCE
-    world.now += PATIENCE
+    assert world["A"].wake_at() <= world.now + MAX_DELAY
+    world.now += MAX_DELAY
     world.exchange()
     assert world["A"].core.last().index == before + 1
     world.pump(rounds=2)
-    assert replies(*told) == [[(before + 1, b"a+b+c")]] * 3
+    assert replies(*results) == [[(before + 1, b"a+b+c")]] * 3
 
 
 def test_others_do_not_wait_with_it() -> None:
     world = merging()
-    told = gather(world, "A", "kept")
+    results = gather(world, "A", "kept")
     world.propose("A", "other")
     assert (world.holds("A", "other"), world.holds("A", "kept")) == (True, False)
     world.pump(rounds=2)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
 
 
 def test_it_waits_for_nobody_where_something_is_due() -> None:
@@ -54,11 +54,11 @@ def test_it_waits_for_nobody_where_something_is_due() -> None:
     machine, raft = world.members["A"].machine, world["A"]
     due = raft.proposals.cluster_time() + 10
     machine.next_deadline = lambda: due if machine.clock < due else None
-    told: list[Outcome] = []
-    raft.proposals.propose(b"kept", told.append, priority=True, gather=True)
+    results: list[Outcome] = []
+    raft.proposals.propose(b"kept", results.append, priority=True, gather=True)
     world.tick("A")
     assert not world.holds("A", "kept")
-    raft.proposals.propose(b"other", told.append)
+    raft.proposals.propose(b"other", results.append)
     world.tick("A", dt=0.011)
     assert [raft.core.log[at][0][9:] for at in (-2, -1)] == [b"kept", b"other"]
 
@@ -80,23 +80,23 @@ def test_what_waits_at_a_leader_that_is_none_any_more_is_told_so_and_not_execute
 def test_one_entry_is_not_larger_than_applying_it_may_take(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(keepalive_batcher, "BUNDLE", 10)
+    monkeypatch.setattr(keepalive_batcher, "MAX_MERGED_BYTES", 10)
     monkeypatch.setattr(keepalive_batcher, "LIMIT", 4)
     waiting = keepalive_batcher.KeepaliveBatcher(b"+".join)
     taken = [
         waiting.put(Proposal(text, True), 1.0) for text in (b"1234567", b"89", b"1", b"23", b"4")
     ]
     assert taken == [True, True, True, True, False]
-    assert (waiting.is_ripe(1.0), waiting.is_ripe(1.0 + PATIENCE)) == (False, True)
-    assert [bundle.payload for bundle in waiting.bundles()] == [b"1234567+89+1", b"23"]
-    assert (len(waiting), waiting.ripe_at) == (0, None)
+    assert (waiting.is_due(1.0), waiting.is_due(1.0 + MAX_DELAY)) == (False, True)
+    assert [bundle.payload for bundle in waiting.drain_merged()] == [b"1234567+89+1", b"23"]
+    assert (len(waiting), waiting.due_at) == (0, None)
 
 
 def test_what_cannot_be_one_is_several_entries() -> None:
     world = led_by_a(merge=lambda payloads: None)
-    told = [gather(world, "A", text) for text in ("a", "b")]
+    results = [gather(world, "A", text) for text in ("a", "b")]
     world.pump(rounds=3)
-    assert [outcome.reply for outcomes in told for outcome in outcomes] == [b"a", b"b"]
+    assert [outcome.reply for outcomes in results for outcome in outcomes] == [b"a", b"b"]
 
 
 def test_an_idle_cluster_writes_nothing_but_what_a_due_deadline_needs() -> None:

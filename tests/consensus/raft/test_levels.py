@@ -13,7 +13,7 @@ from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
 from raftcoord.server.operations.leader_duties import features, merge_keepalives
-from tests.consensus.harness.lockstep import Running, Stopped, World, kinds
+from tests.consensus.harness.lockstep import RunningMember, Stopped, World, kinds
 
 OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest
 
@@ -32,20 +32,20 @@ def mixed(names: str = "ABC") -> World:
     return world
 
 
-def upgrade(world: World, name: str, levels: Levels = NEW) -> Running:
+def upgrade(world: World, name: str, levels: Levels = NEW) -> RunningMember:
     build(world, levels)
     return world.restart(name)
 
 
-def ask(world: World, name: str, command: Any) -> list[Outcome]:
+def submit(world: World, name: str, command: Any) -> list[Outcome]:
     """Propose a command at a member, in the version that its gateway would choose."""
     machine = world.members[name].machine
     version = machine.levels.version(command, machine.level)
-    told: list[Outcome] = []
+    results: list[Outcome] = []
     payload = encode(Envelope(name, 1, 0, 0, "", command, version), machine.levels)
-    world[name].proposals.propose(payload, told.append)
+    world[name].proposals.propose(payload, results.append)
     world.pump()
-    return told
+    return results
 
 
 def levels_of(world: World) -> dict[str, int]:
@@ -66,16 +66,18 @@ def test_the_level_rises_when_the_last_member_is_upgraded(last: str) -> None:
         upgrade(world, name)
         world.pump(rounds=30)
         assert set(levels_of(world).values()) == {OLD_LEVEL}
-        for asked in "ABC":
-            assert kinds(ask(world, asked, ORDINARY)) == ["applied"], "old and new serve together"
-        (outcome,) = ask(world, others[0], ADVANCED)
+        for member in "ABC":
+            assert kinds(submit(world, member, ORDINARY)) == ["applied"], (
+                "old and new serve together"
+            )
+        (outcome,) = submit(world, others[0], ADVANCED)
         assert isinstance(outcome.error, UpgradeUnfinished)
         assert outcome.error.fields == {"level": OLD_LEVEL}
     upgrade(world, last)
     world.pump(rounds=30)
     assert set(levels_of(world).values()) == {NEW_LEVEL}
-    for asked in "ABC":
-        (outcome,) = ask(world, asked, ADVANCED)
+    for member in "ABC":
+        (outcome,) = submit(world, member, ADVANCED)
         assert isinstance(outcome.reply, SessionOpened)
 
 
@@ -84,7 +86,7 @@ def test_nothing_above_the_level_is_in_any_log_and_one_entry_raises_it() -> None
     for name in "CBA":
         upgrade(world, name)
         world.pump(rounds=30)
-        ask(world, name, ADVANCED)
+        submit(world, name, ADVANCED)
     for name in "ABC":
         needed = [
             level_of(command[9:])
@@ -104,13 +106,13 @@ def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
     world.elect("A")
     upgrade(world, "B")
     world.pump()
-    told: dict[int, list[Outcome]] = {1: [], 2: []}
-    for version, heard in told.items():
+    results: dict[int, list[Outcome]] = {1: [], 2: []}
+    for version, heard in results.items():
         payload = encode(Envelope("B", 1, 0, 0, "", KeepAlive((1,)), version), OLD)
         world["B"].proposals.propose(payload, heard.append, priority=True, gather=True)
     world.pump()
-    assert kinds(told[1]) == ["applied"]
-    assert isinstance(told[2][0].error, UpgradeUnfinished)
+    assert kinds(results[1]) == ["applied"]
+    assert isinstance(results[2][0].error, UpgradeUnfinished)
     assert world.leaders == "A"
 
 
@@ -123,11 +125,11 @@ def test_a_leader_that_has_not_applied_the_raise_takes_what_it_allows() -> None:
     assert world[leader].proposals.raised == (raised, NEW_LEVEL)
     machine._ledger.counters.clear()
     assert machine.level == OLD_LEVEL
-    told: list[Outcome] = []
+    results: list[Outcome] = []
     payload = encode(Envelope("x", 1, 0, 0, "", ADVANCED, 2), NEW)
-    world[leader].proposals.propose(payload, told.append)
+    world[leader].proposals.propose(payload, results.append)
     world.pump(rounds=1)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
 
 
 def test_a_member_that_is_not_there_has_not_said_that_it_can() -> None:
@@ -146,7 +148,7 @@ def test_a_member_that_is_not_there_has_not_said_that_it_can() -> None:
 def test_a_learner_counts_too() -> None:
     world = mixed()
     world.join("D", 7)
-    world.hand("D", "A", join_of(OLD_LEVEL))
+    world.inject("D", "A", join_of(OLD_LEVEL))
     world.pump(rounds=5)
     assert "D" in world["A"].core.history.current.members
     for name in "ABC":
@@ -164,7 +166,7 @@ def upgraded() -> World:
     return world
 
 
-SENTENCE = (
+TOO_OLD_MESSAGE = (
     f"feature level {NEW_LEVEL}, and this version of raftcoord knows up to level {OLD_LEVEL}:"
     " upgrade this node"
 )
@@ -172,7 +174,7 @@ SENTENCE = (
 
 def test_a_member_that_is_downgraded_is_refused_at_its_start() -> None:
     world = upgraded()
-    with pytest.raises(NodeTooOld, match=SENTENCE):
+    with pytest.raises(NodeTooOld, match=TOO_OLD_MESSAGE):
         upgrade(world, "C", OLD)
 
 
@@ -195,7 +197,9 @@ def test_a_member_that_is_downgraded_before_it_heard_stops_when_it_meets_the_oth
     started = world.start(deaf)
     applied = started.machine.applied
     world.connect(leader, deaf)
-    with pytest.raises(Stopped, match=f"{deaf} stops: the cluster has {SENTENCE}") as stopped:
+    with pytest.raises(
+        Stopped, match=f"{deaf} stops: the cluster has {TOO_OLD_MESSAGE}"
+    ) as stopped:
         world.deliver(leader, deaf)
     assert stopped.value.status == NodeTooOld.exit_code, "it is not started again"
     assert started.machine.applied == applied
@@ -222,14 +226,14 @@ def test_an_old_build_cannot_join() -> None:
     world = upgraded()
     build(world, OLD)
     world.join("D", 7)
-    world.hand("D", world.leaders, join_of(OLD_LEVEL))
+    world.inject("D", world.leaders, join_of(OLD_LEVEL))
     world.tick()
     assert "D" not in world[world.leaders].core.history.current.members
-    with pytest.raises(Stopped, match=f"D stops: the cluster has {SENTENCE}"):
+    with pytest.raises(Stopped, match=f"D stops: the cluster has {TOO_OLD_MESSAGE}"):
         world.deliver(world.leaders, "D")
 
 
 def test_a_snapshot_of_a_higher_level_is_refused() -> None:
     machine = upgraded().members["A"].machine
-    with pytest.raises(NodeTooOld, match=f"the snapshot has {SENTENCE}"):
+    with pytest.raises(NodeTooOld, match=f"the snapshot has {TOO_OLD_MESSAGE}"):
         Machine(OLD).restore(machine.pack())

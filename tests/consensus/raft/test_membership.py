@@ -12,10 +12,10 @@ from tests.consensus.harness.lockstep import World, acknowledged, kinds
 
 def change(world: World, leader: str, new: Configuration) -> list[Outcome]:
     """Request a configuration change. Return a list that collects the outcome."""
-    told: list[Outcome] = []
-    world[leader].change_configuration(new, told.append)
+    results: list[Outcome] = []
+    world[leader].change_configuration(new, results.append)
     world.tick(leader)
-    return told
+    return results
 
 
 def present(world: World, name: str) -> Configuration:
@@ -37,8 +37,8 @@ def led_by_a(names: str = "ABC") -> World:
 
 def test_section_4_1_in_force_at_append_on_every_node() -> None:
     world = led_by_a()
-    told = change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
-    assert not told
+    results = change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
+    assert not results
     assert "D" in present(world, "A").members
     assert "D" not in present(world, "B").members
     world.deliver("A", "B")
@@ -50,12 +50,12 @@ def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
     """A and B alone may have committed C's removal, so B and C must not form a quorum."""
     world = led_by_a()
     world.cut("A", "C")
-    told = change(world, "A", present(world, "A").without("C"))
+    results = change(world, "A", present(world, "A").without("C"))
     world.deliver("A", "B")
     assert world["B"].core.voters == {"A", "B"}
     world.deliver("B", "A")
     world.tick("A")
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
     world.isolate("A")
     world.connect("B", "C")
     for name in "BCB":
@@ -69,7 +69,7 @@ def test_section_4_1_undone_at_truncation_and_after_a_restart() -> None:
     world.cut("A", "C")
     world.cut("A", "D")
     world.cut("A", "E")
-    told = change(world, "A", present(world, "A").without("E"))
+    results = change(world, "A", present(world, "A").without("E"))
     world.exchange("AB")
     assert world["B"].core.voters == set("ABCD")
     world.restart("B")
@@ -83,21 +83,21 @@ def test_section_4_1_undone_at_truncation_and_after_a_restart() -> None:
     world.heal("A")
     world.pump(rounds=5)
     assert world["A"].core.voters == set("ABCDE")
-    assert kinds(told) == ["unknown"]
+    assert kinds(results) == ["unknown"]
 
 
 def test_section_4_1_a_snapshot_brings_its_configuration() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
-    told = change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
+    results = change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
     world.pump("AB", rounds=2)
     world.propose("A", *map(str, range(9)))
     world.pump("AB", rounds=2)
     world["A"].snapshotter.take_snapshot()
     world.pump("AB", rounds=2)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
     assert "D" not in present(world, "C").members
     world.heal("C")
     world.pump(rounds=5)
@@ -110,11 +110,11 @@ def test_section_4_1_a_snapshot_brings_its_configuration() -> None:
 
 def test_section_4_1_a_snapshot_brings_back_what_the_log_had_changed() -> None:
     """An isolated leader has an uncommitted change, which the snapshot must undo."""
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("A")
-    told = change(world, "A", present(world, "A").without("C"))
+    results = change(world, "A", present(world, "A").without("C"))
     world.elect("B", "BC")
     world.propose("B", *map(str, range(9)))
     world.pump("BC", rounds=2)
@@ -125,7 +125,7 @@ def test_section_4_1_a_snapshot_brings_back_what_the_log_had_changed() -> None:
     world.pump(rounds=5)
     assert world["A"].core.counters["installs"] == 1
     assert world["A"].core.voters == set("ABC")
-    assert kinds(told) == ["unknown"]
+    assert kinds(results) == ["unknown"]
     world.restart("A")
     assert world["A"].core.voters == set("ABC")
 
@@ -175,9 +175,9 @@ def test_not_before_an_entry_of_the_own_term_is_committed() -> None:
     new = present(world, "B").with_member("D", learner("D", 7))
     assert kinds(change(world, "B", new)) == ["refused"]
     world.pump("BC", rounds=2)
-    told = change(world, "B", new)
+    results = change(world, "B", new)
     world.pump("BC", rounds=2)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
 
 
 def test_two_overlapping_changes_commit_one_index_once() -> None:
@@ -188,13 +188,13 @@ def test_two_overlapping_changes_commit_one_index_once() -> None:
     world.connect("A", "D")
     change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
     world.pump("ACD", rounds=3)
-    told = change(world, "A", present(world, "A").promoted("D"))
+    results = change(world, "A", present(world, "A").promoted("D"))
     world.deliver("A", "C")
     world.deliver("C", "A")  # C acknowledged it, and hears nothing more
     world.cut("A", "C")
     world.cut("C", "D")
     world.pump("AD", rounds=3)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
     assert world["C"].core.commit < world["C"].core.history.index
     world.join("E", 8)
     world.cut("B", "E")
@@ -222,13 +222,13 @@ def test_two_overlapping_changes_commit_one_index_once() -> None:
 def test_section_4_2_2_a_leader_that_removes_itself() -> None:
     world = led_by_a()
     world.isolate("C")
-    told = change(world, "A", present(world, "A").without("A"))
+    results = change(world, "A", present(world, "A").without("A"))
     world.pump("AB", rounds=3)
     assert world["A"].core.role == LEADER, "it leads on until that is committed"
-    assert not told, "and does not count itself: of B and C it needs both"
+    assert not results, "and does not count itself: of B and C it needs both"
     world.heal("C")
     world.pump(rounds=3)
-    assert kinds(told) == ["applied"]
+    assert kinds(results) == ["applied"]
     assert world["A"].core.role == FOLLOWER
     for _ in range(5):
         world["A"].core.deadline = world.now
@@ -238,9 +238,9 @@ def test_section_4_2_2_a_leader_that_removes_itself() -> None:
     term = world["A"].core.term
     world.elect("B")
     assert world["B"].core.term == term + 1
-    told = world.propose("B", "without A")
+    results = world.propose("B", "without A")
     world.pump(rounds=2)
-    assert acknowledged(told) == ["without A"]
+    assert acknowledged(results) == ["without A"]
 
 
 def test_section_4_2_2_a_leader_whose_removal_is_not_committed_is_still_needed() -> None:
@@ -261,7 +261,7 @@ def test_section_4_2_2_a_leader_whose_removal_is_not_committed_is_still_needed()
     for _ in range(3):
         world["A"].core.deadline = world.now
         world.tick("A")
-        assert not [m for m in world.under_way("A", "B") if isinstance(m, msg.PreVoteRequest)]
+        assert not [m for m in world.in_flight("A", "B") if isinstance(m, msg.PreVoteRequest)]
     world.elect("B")
 
 
@@ -284,14 +284,14 @@ def test_who_is_taken_out_while_it_asks_in_stays_out() -> None:
     world = led_by_a()
     world.join("D", 9)
     join = msg.Join(term=0, incarnation=9, peer="D:1", http="D:2")
-    world.hand("D", "A", join)
+    world.inject("D", "A", join)
     world.pump("ABC", rounds=2)
     assert "D" in present(world, "A").members
     change(world, "A", present(world, "A").without("D"))
     world.pump("ABC", rounds=2)
-    world.hand("D", "A", join)  # D has learned of neither change
+    world.inject("D", "A", join)  # D has learned of neither change
     assert "D" not in present(world, "A").members
-    world.hand("D", "A", msg.Join(term=0, incarnation=10, peer="D:1", http="D:2"))
+    world.inject("D", "A", msg.Join(term=0, incarnation=10, peer="D:1", http="D:2"))
     assert "D" in present(world, "A").members, "with new data it may"
 
 
@@ -301,16 +301,16 @@ def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
     change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
     world.pump(rounds=3)
     assert world["D"].core.last() == world["A"].core.last()
-    told = world.propose("D", "through a learner")
+    results = world.propose("D", "through a learner")
     world.pump(rounds=2)
-    assert acknowledged(told) == ["through a learner"]
+    assert acknowledged(results) == ["through a learner"]
     assert world["A"].core.match_index[PeerNode("D")] == world["A"].core.last().index
     for name in "BC":
         world.isolate(name)
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.pump("AD", rounds=3)
     assert world["D"].core.last() == world["A"].core.last()
-    assert not told
+    assert not results
     read = world.read("A")
     world.pump("AD", rounds=3)
     assert read == []
@@ -320,4 +320,4 @@ def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
         world["D"].core.deadline = world.now
         world.tick("D")
         assert world["D"].core.role == FOLLOWER
-        assert not [m for m in world.under_way("D", "A") if isinstance(m, msg.PreVoteRequest)]
+        assert not [m for m in world.in_flight("D", "A") if isinstance(m, msg.PreVoteRequest)]

@@ -17,15 +17,15 @@ def led_by_a(names: str = "ABC") -> World:
 
 def sent(world: World, a: str, b: str, kind: type) -> list:
     """Return the in-flight messages of one type."""
-    return [m for m in world.under_way(a, b) if isinstance(m, kind)]
+    return [m for m in world.in_flight(a, b) if isinstance(m, kind)]
 
 
 @pytest.mark.parametrize("through", ["A", "B"])
 def test_section_8_a_read_sees_what_was_acknowledged_before_it(through: str) -> None:
     world = led_by_a()
-    told = world.propose("C", "value")
+    results = world.propose("C", "value")
     world.exchange(rounds=6)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     read = world.read(through)
     world.exchange(rounds=6)
     assert read == [world["A"].core.commit]
@@ -39,9 +39,9 @@ def test_section_8_a_deposed_leader_serves_nothing() -> None:
     world.isolate("A")
     read = world.read("A")
     world.elect("B", "BC")
-    told = world.propose("B", "value")
+    results = world.propose("B", "value")
     world.pump("BC", rounds=2)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     assert read == []
     world.heal("A")
     world.pump(rounds=2)
@@ -57,19 +57,19 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
     world = led_by_a()
     world.tick("A", dt=0.06)
     world.deliver("A", "B")
-    old = world.under_way("B", "A")
+    old = world.in_flight("B", "A")
     assert old
     world.isolate("A")
     world.elect("C", "BC")
-    told = world.propose("C", "value")
+    results = world.propose("C", "value")
     world.pump("BC", rounds=1)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world["A"].core.heard = dict.fromkeys(
         world["A"].core.heard, world.now
     )  # keep A from stepping down
     read = world.read("A")
     for answer in old:
-        world.hand("B", "A", answer)
+        world.inject("B", "A", answer)
     world.tick("A")
     assert world["A"].core.role == LEADER
     assert read == []
@@ -78,12 +78,12 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
 def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> None:
     """Until then, its commit index may be below acknowledged writes."""
     world = led_by_a()
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.tick("A")
     world.deliver("A", "B")
     world.deliver("B", "A")
     world.tick("A")
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world.isolate("A")
     world.drop("A", "B")
     world.campaign("B")
@@ -97,7 +97,7 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
     read = world.read("B")
     world.tick("B", dt=0.06)
     world.drop("B", "C")
-    world.hand(
+    world.inject(
         "C",
         "B",
         msg.AppendAnswer(
@@ -120,14 +120,14 @@ def test_section_8_a_new_leader_serves_after_its_first_entry_is_committed() -> N
 def test_section_8_a_follower_waits_until_it_applied() -> None:
     world = led_by_a()
     world.cut("A", "C")
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.exchange("AB")
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     world.connect("A", "C")
     world.tick("A", dt=0.06)
-    appends = world.under_way("A", "C")
+    appends = world.in_flight("A", "C")
     world.drop("A", "C")
-    world.hand("A", "C", msg.Heartbeat(term=1, round=0))
+    world.inject("A", "C", msg.Heartbeat(term=1, round=0))
     read = world.read("C")
     world.deliver("C", "A")
     world.tick("A")
@@ -135,12 +135,12 @@ def test_section_8_a_follower_waits_until_it_applied() -> None:
     world.deliver("B", "A")
     world.tick("A")
     [answer] = sent(world, "A", "C", msg.ReadAnswer)
-    world.hand("A", "C", answer)
+    world.inject("A", "C", answer)
     world.tick("C")
     assert answer.index == world["A"].core.commit > world["C"].core.applied
     assert read == [], "it knows the index, and has not got there"
     for append in appends:
-        world.hand("A", "C", append)
+        world.inject("A", "C", append)
     world.drop("C", "A")
     world.tick("C")
     world.pump(rounds=3)
@@ -164,7 +164,7 @@ def test_one_round_serves_all_reads_of_a_turn() -> None:
     for _ in range(100):
         world["A"].reads.read(answers.append)
     world.tick("A")
-    assert [len(world.under_way("A", name)) for name in "BC"] == [1, 1]
+    assert [len(world.in_flight("A", name)) for name in "BC"] == [1, 1]
     world.deliver("A", "B")
     world.deliver("B", "A")
     assert answers == [world["A"].core.commit] * 100
@@ -235,7 +235,7 @@ def test_a_read_that_was_asked_of_a_lost_leader_is_answered(how: str) -> None:
 
 def test_a_question_to_one_that_does_not_lead_is_answered() -> None:
     world = led_by_a()
-    world.hand("B", "C", msg.ReadRequest(term=1, id=(1, 1)))
+    world.inject("B", "C", msg.ReadRequest(term=1, id=(1, 1)))
     [answer] = sent(world, "C", "B", msg.ReadAnswer)
     assert (answer.id, answer.index) == ((1, 1), None)
 

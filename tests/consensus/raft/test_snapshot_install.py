@@ -18,12 +18,12 @@ def begun(*, steps: int = 5) -> World:
     """Return a cluster in which C has received the snapshot and partly loaded it."""
     world = behind()
     for _ in range(200):
-        if world["C"].snapshotter._coming is not None:
+        if world["C"].snapshotter._installation is not None:
             break
         world.pump(rounds=1)
     for _ in range(steps):
         world.tick("C")
-    assert world["C"].snapshotter._coming is not None
+    assert world["C"].snapshotter._installation is not None
     assert world["C"].core.counters["installs"] == 0
     return world
 
@@ -31,7 +31,7 @@ def begun(*, steps: int = 5) -> World:
 def test_the_former_state_stays_until_the_new_one_is_whole() -> None:
     world = begun()
     turns = 0
-    while world["C"].snapshotter._coming is not None:
+    while world["C"].snapshotter._installation is not None:
         assert world.seen("C") == []
         assert world["C"].core.applied < world["A"].core.log.snapshot.index
         world.tick("C")
@@ -78,6 +78,6 @@ def test_entries_that_come_from_another_leader_are_enough() -> None:
     world.kill("A")
     world.elect("B")
     world.pump("BC", rounds=6)
-    assert world["C"].snapshotter._coming is None
+    assert world["C"].snapshotter._installation is None
     assert world["C"].core.counters["installs"] == 0
     assert world.seen("C") == VALUES

@@ -25,7 +25,7 @@ VALUES = [f"value-{n:02}" for n in range(60)]
 
 def behind(**core: int) -> World:
     """Return a cluster in which C has just reconnected and needs leader A's snapshot."""
-    world = World(**{"keep_behind": 0, **core})
+    world = World(**{"trailing_entries": 0, **core})
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
@@ -40,7 +40,7 @@ def behind(**core: int) -> World:
 
 def chunks(world: World) -> list[msg.SnapshotChunk]:
     """Return the chunks in flight to C."""
-    return [m for m in world.under_way("A", "C") if isinstance(m, msg.SnapshotChunk)]
+    return [m for m in world.in_flight("A", "C") if isinstance(m, msg.SnapshotChunk)]
 
 
 def until_chunks(world: World, count: int) -> None:
@@ -62,9 +62,9 @@ def arrives(world: World, *, installs: int = 1) -> None:
     world.pump(rounds=20)
     assert world.leaders, "somebody leads"
     [leader] = world.leaders
-    told = world.propose(leader, "later")
+    results = world.propose(leader, "later")
     world.pump(rounds=3)
-    assert acknowledged(told) == ["later"]
+    assert acknowledged(results) == ["later"]
     assert world["C"].core.counters["installs"] == installs
     assert world.seen("C") == world.seen("A") == [*VALUES, "later"]
     assert world["C"].core.machine.clock == world["A"].core.machine.clock
@@ -125,7 +125,7 @@ def test_an_older_leaders_chunk_is_refused() -> None:
     expected = world["C"].snapshotter._receiver._expected
     assert old[0].offset == expected
     for chunk in old:
-        world.hand("A", "C", chunk)
+        world.inject("A", "C", chunk)
     assert world["C"].snapshotter._receiver._expected == expected
     assert world["C"].core.leader is None
 
@@ -151,12 +151,12 @@ def test_a_damaged_chunk_is_acknowledged_to_nobody(position: int) -> None:
         world.tick("A", dt=0.05)
         world.deliver("A", "B")
         world.deliver("B", "A")
-        for message in world.under_way("A", "C"):
+        for message in world.in_flight("A", "C"):
             is_chunk = isinstance(message, msg.SnapshotChunk)
-            world.hand("A", "C", change(message) if is_chunk else message)
+            world.inject("A", "C", change(message) if is_chunk else message)
         world.drop("A", "C")
         world.tick("C")
-        answers = world.under_way("C", "A")
+        answers = world.in_flight("C", "A")
         assert not [m for m in answers if isinstance(m, msg.SnapshotAnswer) and m.done]
         world.deliver("C", "A")
     assert world["C"].core.applied == world["C"].core.commit
@@ -186,7 +186,7 @@ def test_killed_after_every_operation_of_an_install(power: bool) -> None:
 
 
 def test_callers_of_entries_that_a_snapshot_covers_are_answered() -> None:
-    world = World(keep_behind=0)
+    world = World(trailing_entries=0)
     world.elect("C")
     world.pump(rounds=2)
     world.isolate("C")
@@ -211,7 +211,7 @@ def test_a_read_that_waits_is_served_by_a_snapshot() -> None:
 
 
 def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
-    world = World(keep_behind=100)
+    world = World(trailing_entries=100)
     world.elect("A")
     world.pump(rounds=2)
     world.isolate("C")
@@ -225,7 +225,7 @@ def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
 
 
 def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
-    world = World("A", snapshot_bytes=2_000, segment=1 << 12, keep_behind=2)
+    world = World("A", snapshot_bytes=2_000, segment=1 << 12, trailing_entries=2)
     world.elect("A")
     for n in range(120):
         world.propose("A", f"{n:03}" + "x" * 100)
@@ -243,7 +243,7 @@ def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
 
 
 def test_one_that_cannot_be_written_is_tried_again_later() -> None:
-    world = World("A", keep_behind=0)
+    world = World("A", trailing_entries=0)
     world.elect("A")
     world.propose("A", *VALUES)
     world.tick("A")
@@ -259,14 +259,14 @@ def test_one_that_cannot_be_written_is_tried_again_later() -> None:
     world["A"].snapshotter.take_snapshot()
     world.tick("A")
     assert world["A"].core.log.snapshot is not None
-    told = world.propose("A", "later")
+    results = world.propose("A", "later")
     world.tick("A")
-    assert acknowledged(told) == ["later"]
+    assert acknowledged(results) == ["later"]
 
 
 def test_many_small_entries_are_a_reason_for_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """A restart replays all of them, however small they are."""
-    monkeypatch.setattr(snapshotter, "REPLAYED", 50)
+    monkeypatch.setattr(snapshotter, "MAX_REPLAY_COMMANDS", 50)
     world = World()
     world.elect("A")
     world.propose("A", *VALUES[:40])
@@ -321,13 +321,13 @@ def test_a_turn_stops_applying_when_it_took_long() -> None:
 def test_a_members_own_snapshot_gives_way_to_a_newer_one_of_the_leaders() -> None:
     """C installs the leader's snapshot while its own snapshot child is still running."""
     world = behind()
-    edges = world.members["C"].edges
-    edges.hold("fork")
+    environment = world.members["C"].environment
+    environment.hold("fork")
     world["C"].snapshotter.take_snapshot()
     world.pump(rounds=20)
     newest = world["C"].core.log.snapshot
     assert newest.index > 2
-    edges.let_go()
+    environment.release()
     world.tick("C")
     assert world["C"].core.log.snapshot == newest
     world.restart("C")
@@ -337,16 +337,16 @@ def test_a_members_own_snapshot_gives_way_to_a_newer_one_of_the_leaders() -> Non
 def test_the_end_of_an_install_is_told_when_it_is_durable() -> None:
     world = behind()
     until_chunks(world, 12)
-    edges = world.members["C"].edges
-    edges.hold("journal")
+    environment = world.members["C"].environment
+    environment.hold("journal")
     for _ in range(5):
         world.tick("A", dt=0.01)
         world.deliver("A", "C")
         world.tick("C")
-        answers = [m for m in world.under_way("C", "A") if isinstance(m, msg.SnapshotAnswer)]
+        answers = [m for m in world.in_flight("C", "A") if isinstance(m, msg.SnapshotAnswer)]
         assert not any(answer.done for answer in answers)
         world.deliver("C", "A")
     assert world["C"].core.counters["installs"] == 1
-    edges.let_go()
-    answers = [m for m in world.under_way("C", "A") if isinstance(m, msg.SnapshotAnswer)]
+    environment.release()
+    answers = [m for m in world.in_flight("C", "A") if isinstance(m, msg.SnapshotAnswer)]
     assert any(answer.done for answer in answers)

@@ -24,11 +24,11 @@ def led_by_a(names: str = "ABC", **core: Any) -> World:
     return world
 
 
-def decided(world: World, name: str, payload: str) -> list[Outcome]:
+def propose_and_settle(world: World, name: str, payload: str) -> list[Outcome]:
     """Propose a payload and exchange messages until it has an outcome."""
-    told = world.propose(name, payload)
+    results = world.propose(name, payload)
     world.exchange(rounds=6)
-    return told
+    return results
 
 
 # Transfer (dissertation §3.10).
@@ -41,7 +41,7 @@ def test_section_3_10_a_transfer_moves_leadership_and_loses_no_write() -> None:
     world["A"].transfer("C", moved.append)
     meanwhile = world.propose("A", "meanwhile") + world.propose("B", "also")
     since = world.now
-    told = [before, meanwhile]
+    results = [before, meanwhile]
     while world["C"].core.role != LEADER or not world["C"].proposals.is_ready():
         world.tick(dt=0.001)
         world.exchange()
@@ -50,8 +50,8 @@ def test_section_3_10_a_transfer_moves_leadership_and_loses_no_write() -> None:
     world.pump(rounds=3)
     assert world.leaders == "C"
     assert acknowledged(before) == ["before"]
-    assert all(outcome.kind != "unknown" for outcomes in told for outcome in outcomes)
-    assert acknowledged(decided(world, "A", "after")) == ["after"]
+    assert all(outcome.kind != "unknown" for outcomes in results for outcome in outcomes)
+    assert acknowledged(propose_and_settle(world, "A", "after")) == ["after"]
 
 
 def test_section_3_10_the_target_catches_up_first_while_writes_wait() -> None:
@@ -64,18 +64,18 @@ def test_section_3_10_the_target_catches_up_first_while_writes_wait() -> None:
     world["A"].transfer("C", moved.append)
     end = world["A"].core.last().index
     later = world.propose("A", "later")
-    told = deque[str]()
+    results = deque[str]()
     for _ in range(50):
-        told += [type(m).__name__ for m in world.under_way("A", "C")]
+        results += [type(m).__name__ for m in world.in_flight("A", "C")]
         caught_up = world["A"].core.match_index[PeerNode("C")] == end
-        assert caught_up or "TimeoutNow" not in told
+        assert caught_up or "TimeoutNow" not in results
         assert world["A"].core.last().index == end, "writes wait"
         world.deliver("A", "C")
         world.deliver("C", "A")
         if world["C"].core.term > 1:
             break
         world.tick("A", "C", dt=0.002)
-    assert "TimeoutNow" in told
+    assert "TimeoutNow" in results
     world.exchange(rounds=4)
     world.pump(rounds=2)
     assert world.leaders == "C"
@@ -95,7 +95,7 @@ def test_section_3_10_a_transfer_that_comes_to_nothing_ends_in_a_second() -> Non
     while not moved:
         assert not later
         world.pump("AB", rounds=1, dt=0.02)
-        assert world.now - since <= world.settings.transfer_patience + 0.1
+        assert world.now - since <= world.settings.transfer_timeout + 0.1
     assert moved == [False]
     world.pump("AB", rounds=2)
     assert acknowledged(later) == ["later"], "writes go on"
@@ -143,9 +143,9 @@ def test_section_3_10_only_to_a_voter(target: str) -> None:
     assert moved == [False]
     world["B"].transfer("C", moved.append)
     assert moved == [False, False], "and only by the leader"
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.exchange()
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
 
 
 def test_section_3_10_one_at_a_time() -> None:
@@ -160,11 +160,11 @@ def test_section_3_10_one_at_a_time() -> None:
 
 def test_section_3_10_only_the_leader_may_say_so() -> None:
     world = led_by_a()
-    world.hand("B", "C", msg.TimeoutNow(term=1))
+    world.inject("B", "C", msg.TimeoutNow(term=1))
     world.tick("C")
     assert world["C"].core.term == 1
-    world.hand("A", "C", msg.TimeoutNow(term=1))
-    world.hand("A", "C", msg.Heartbeat(term=1, round=1))  # a later heartbeat has no effect
+    world.inject("A", "C", msg.TimeoutNow(term=1))
+    world.inject("A", "C", msg.Heartbeat(term=1, round=1))  # a later heartbeat has no effect
     world.tick("C")
     assert world["C"].core.term == 2
 
@@ -179,19 +179,19 @@ def fill(world: World, name: str) -> None:
 
 def write_until_full(world: World, name: str, through: str = "A") -> int:
     """Write until the member reports a full disk. Return the number of acknowledged writes."""
-    told = []
+    results = []
     for n in range(200):
         if world[name].core.log.full:
-            return sum(len(acknowledged(outcomes)) for outcomes in told)
-        told.append(world.propose(through, f"{n:03}" + "x" * 1000))
+            return sum(len(acknowledged(outcomes)) for outcomes in results)
+        results.append(world.propose(through, f"{n:03}" + "x" * 1000))
         world.exchange()
     raise AssertionError("it never was")
 
 
-def chores(world: World) -> None:
+def retry_allocations(world: World) -> None:
     """Retry failed allocations, as the driver does periodically."""
     for member in world.members.values():
-        member.journal.retry_space()
+        member.journal.retry_allocation()
 
 
 def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> None:
@@ -199,13 +199,15 @@ def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> N
     world = led_by_a(segment=1 << 15)
     for name in "ABC":
         fill(world, name)
-    told = world.propose("A", *(f"{n:03}" + "x" * 1000 for n in range(200)))
+    results = world.propose("A", *(f"{n:03}" + "x" * 1000 for n in range(200)))
     for _ in range(20):
         world.pump(rounds=1)
-        chores(world)
+        retry_allocations(world)
     assert world.leaders == "A"
-    assert {type(outcome.error) for outcome in told if outcome.kind == "refused"} == {StorageFull}
-    assert len(told) == 200
+    assert {type(outcome.error) for outcome in results if outcome.kind == "refused"} == {
+        StorageFull
+    }
+    assert len(results) == 200
     read = world.read("B")
     world.pump(rounds=2)
     assert read == [world["A"].core.commit]
@@ -215,9 +217,9 @@ def test_a_burst_that_meets_full_disks_leaves_a_leader_that_answers_reads() -> N
     assert world.leaders == "B"
     for name in "BC":
         world.disks[name].capacity = None
-    chores(world)
+    retry_allocations(world)
     world.pump("BC", rounds=4)
-    assert acknowledged(decided(world, "B", "value")) == ["value"]
+    assert acknowledged(propose_and_settle(world, "B", "value")) == ["value"]
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -229,13 +231,13 @@ def test_a_leader_whose_tail_finds_no_room_leaves_it_to_others(seed: int) -> Non
     world.propose("A", *(f"{n:03}" + "x" * 1000 for n in range(200)))
     for _ in range(20):
         world.pump(rounds=1)
-        chores(world)
+        retry_allocations(world)
     world.restart("A")
     world.chance = Random(seed).random
     world.campaign("A")
     for _ in range(1_500):
         world.pump(rounds=1, dt=0.01)
-        chores(world)
+        retry_allocations(world)
     assert any(world[name].proposals.is_ready() for name in world.leaders)
     read = world.read("B")
     world.pump(rounds=3)
@@ -267,13 +269,13 @@ def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room() -> None:
     world.pump(rounds=3, dt=0.02)
     [leader] = world.leaders
     assert leader in "BC"
-    told = world.propose(leader, "value")
+    results = world.propose(leader, "value")
     world.pump(rounds=2)
-    assert acknowledged(told) == ["value"], "of three, one may be full"
+    assert acknowledged(results) == ["value"], "of three, one may be full"
     assert not world.holds("A", "value"), "it acknowledges nothing more"
     assert world[leader].replication.peer_full["A"]
     world.disks["A"].capacity = None
-    chores(world)
+    retry_allocations(world)
     world.pump(rounds=4)
     assert world.holds("A", "value")
     assert world.seen("A") == world.seen("B") == world.seen("C")
@@ -287,19 +289,19 @@ def test_a_full_leader_refuses_with_the_reason_where_nobody_has_room() -> None:
     world.pump(rounds=3, dt=0.02)
     [leader] = world.leaders
     for through in "ABC":
-        told = decided(world, through, "value")
-        assert kinds(told) == ["refused"]
-        assert isinstance(told[0].error, StorageFull)
+        results = propose_and_settle(world, through, "value")
+        assert kinds(results) == ["refused"]
+        assert isinstance(results[0].error, StorageFull)
     read = world.read(leader)
     world.exchange()
     assert read == [world[leader].core.commit], "reads need no room"
     for name in "ABC":
         world.disks[name].capacity = None
-    chores(world)
+    retry_allocations(world)
     world.pump(rounds=4)
-    told = decided(world, leader, "value")
+    results = propose_and_settle(world, leader, "value")
     world.pump(rounds=1)
-    assert acknowledged(told) == ["value"]
+    assert acknowledged(results) == ["value"]
     assert world.seen("A") == world.seen("B") == world.seen("C")
 
 
@@ -308,21 +310,21 @@ def test_a_follower_whose_disk_is_full_acknowledges_nothing_more() -> None:
     fill(world, "C")
     write_until_full(world, "C")
     end = world["C"].core.last().index
-    told = world.propose("A", "value")
+    results = world.propose("A", "value")
     world.pump(rounds=4)
-    assert acknowledged(told) == ["value"], "A and B are a majority"
+    assert acknowledged(results) == ["value"], "A and B are a majority"
     assert world["C"].core.last().index == end
     assert not world.holds("C", "value")
     assert world["A"].core.match_index[PeerNode("C")] <= end
     assert world.leaders == "A"
     world.isolate("B")
-    told = world.propose("A", "with C alone")
+    results = world.propose("A", "with C alone")
     world.pump("AC", rounds=3)
-    assert not acknowledged(told)
+    assert not acknowledged(results)
     world.disks["C"].capacity = None
-    chores(world)
+    retry_allocations(world)
     world.pump("AC", rounds=3)
-    assert acknowledged(told) == ["with C alone"]
+    assert acknowledged(results) == ["with C alone"]
 
 
 def test_what_was_acknowledged_before_the_disk_was_full_survives_power_cuts() -> None:
@@ -365,9 +367,9 @@ def test_a_member_whose_state_differs_stops(name: str) -> None:
     if name == "A":
         world.elect("B")
     [leader] = world.leaders
-    told = world.propose(leader, "value")
+    results = world.propose(leader, "value")
     world.pump(rounds=2)
-    assert acknowledged(told) == ["value"], "the majority goes on"
+    assert acknowledged(results) == ["value"], "the majority goes on"
     world.start(name)  # replays its log, correctly this time
     world.pump(rounds=4)
     assert world.seen(name) == world.seen(leader)
@@ -376,11 +378,11 @@ def test_a_member_whose_state_differs_stops(name: str) -> None:
 @pytest.mark.usefixtures("often")
 def test_a_member_whose_state_differs_is_told_by_the_leader_only() -> None:
     world = led_by_a()
-    world.hand("B", "C", msg.Diverged(term=1, index=10))
-    world.hand("A", "C", msg.Diverged(term=0, index=10))
+    world.inject("B", "C", msg.Diverged(term=1, index=10))
+    world.inject("A", "C", msg.Diverged(term=0, index=10))
     assert world["C"].core.role == FOLLOWER
     with pytest.raises(Stopped):
-        world.hand("A", "C", msg.Diverged(term=1, index=10))
+        world.inject("A", "C", msg.Diverged(term=1, index=10))
 
 
 @pytest.mark.usefixtures("often")

@@ -11,7 +11,7 @@ from raftcoord.consensus.storage.records import Kind, SnapshotMarker
 from tests.consensus.harness.journal_world import FOLDER, NothingKept, World
 
 
-def made(*steps: tuple, segment_bytes: int = 4096) -> World:
+def new_world(*steps: tuple, segment_bytes: int = 4096) -> World:
     world = World(segment_bytes)
     world.create()
     world.run(steps)
@@ -19,7 +19,7 @@ def made(*steps: tuple, segment_bytes: int = 4096) -> World:
 
 
 def test_it_is_a_list_of_entries() -> None:
-    journal = made(("add", 5)).journal
+    journal = new_world(("add", 5)).journal
     assert isinstance(journal, LibraryJournal)
     assert len(journal) == 6
     assert journal[0] == (b"\x01", 0, 0)
@@ -34,14 +34,14 @@ def test_it_is_a_list_of_entries() -> None:
 
 
 def test_an_index_that_does_not_follow_is_refused() -> None:
-    journal = made(("add", 5)).journal
+    journal = new_world(("add", 5)).journal
     for index in (5, 7):
         with pytest.raises(AssertionError):
             journal.add(b"", index, 0)
 
 
 def test_a_new_journal_is_durable() -> None:
-    world = made()
+    world = new_world()
     assert (world.journal.position, world.journal.synced) == (1, 1)
     assert not world.journal.dirty
     world.crash(NothingKept())
@@ -55,7 +55,7 @@ def test_its_first_entries_and_commit_index() -> None:
     world = World()
     base = [(b"\x01", 41, 3), (b"\x02" + bytes(5000), 42, 3), (b"\x00", 43, 4)]
     journal = Journal.create(
-        world.edges,
+        world.environment,
         "elsewhere/deep/journal",
         cluster="c",
         node="n",
@@ -71,34 +71,34 @@ def test_its_first_entries_and_commit_index() -> None:
 
 
 def test_the_boot_count_rises_with_every_open() -> None:
-    world = made()
+    world = new_world()
     for boot in range(2, 6):
         world.crash(NothingKept())
         assert world.open().boot == boot
 
 
 def test_what_wants_a_sync() -> None:
-    journal = made().journal
-    assert journal.take() is None
+    journal = new_world().journal
+    assert journal.next_job() is None
     journal.add(b"x", 1, 0)
     position = journal.position
     assert journal.dirty
-    journal.take()()
+    journal.next_job()()
     assert not journal.dirty
     assert journal.synced < position, "until the driver was told"
     journal.add(b"y", 2, 0)
     assert journal.dirty
-    assert journal.take() is None, "one job at a time"
-    journal.taken(None)
+    assert journal.next_job() is None, "one job at a time"
+    journal.job_done(None)
     assert journal.synced == position
     assert journal.synced_index == 1
-    journal.take()()
-    journal.taken(None)
+    journal.next_job()()
+    journal.job_done(None)
     assert journal.synced_index == 2
 
 
 def test_a_commit_index_travels_with_the_next_batch() -> None:
-    world = made(("add", 3), ("sync",))
+    world = new_world(("add", 3), ("sync",))
     journal, position = world.journal, world.journal.position
     journal.setRaftCommitIndex(2)
     assert not journal.dirty
@@ -114,16 +114,16 @@ def test_a_commit_index_travels_with_the_next_batch() -> None:
 
 
 def test_the_same_term_and_vote_again_write_nothing() -> None:
-    journal = made(("vote", "n2"), ("sync",)).journal
+    journal = new_world(("vote", "n2"), ("sync",)).journal
     position = journal.position
     journal.setCurrentTerm(1, "n2")
     assert journal.position == position
     journal.setRaftCommitIndex(journal.getRaftCommitIndex())
-    assert journal.take() is None
+    assert journal.next_job() is None
 
 
 def test_a_vote_is_not_changed_and_a_term_does_not_fall() -> None:
-    journal = made(("vote", None), ("vote", "n2")).journal
+    journal = new_world(("vote", None), ("vote", "n2")).journal
     for term, vote in ((2, "n3"), (2, None), (1, "n2")):
         with pytest.raises(AssertionError):
             journal.setCurrentTerm(term, vote)
@@ -133,25 +133,25 @@ def test_a_vote_is_not_changed_and_a_term_does_not_fall() -> None:
 
 def test_the_synced_index_counts_records_not_numbers() -> None:
     """Raft paper, §5.3: an entry that replaced another under its index is a different one."""
-    journal = made(("add", 5)).journal
-    job = journal.take()
+    journal = new_world(("add", 5)).journal
+    job = journal.next_job()
     journal.deleteEntriesFrom(4)
     journal.add(b"other", 4, 1)
     journal.add(b"other", 5, 1)
     job()
-    journal.taken(None)
+    journal.job_done(None)
     assert journal.synced_index == 3
     journal.deleteEntriesFrom(3)
     assert journal.synced_index == 2
     journal.add(b"third", 3, 2)
     assert journal.synced_index == 2
-    journal.take()()
-    journal.taken(None)
+    journal.next_job()()
+    journal.job_done(None)
     assert journal.synced_index == 3
 
 
 def test_an_install_starts_the_log_over() -> None:
-    world = made(("add", 5), ("commit", 2), ("sync",))
+    world = new_world(("add", 5), ("commit", 2), ("sync",))
     journal = world.journal
     journal.mark_snapshot(SnapshotMarker(9, 4, "s", 10, 20))
     journal.reset(9, 4, False)
@@ -160,13 +160,13 @@ def test_an_install_starts_the_log_over() -> None:
     assert journal.getRaftCommitIndex() == 9
     assert journal.synced_index == 0, "nothing of the new log is durable"
     journal.add(b"x", 10, 4)
-    journal.take()()
-    journal.taken(None)
+    journal.next_job()()
+    journal.job_done(None)
     assert journal.synced_index == 10
 
 
 def test_an_install_keeps_what_matches_behind_it() -> None:
-    world = made(("add", 5), ("commit", 4), ("sync",))
+    world = new_world(("add", 5), ("commit", 4), ("sync",))
     journal = world.journal
     kept = journal[3:]
     journal.mark_snapshot(SnapshotMarker(3, 0, "s", 10, 20))
@@ -179,9 +179,9 @@ def test_an_install_keeps_what_matches_behind_it() -> None:
 
 
 def test_an_install_that_was_cut_short_is_finished() -> None:
-    world = made(("add", 5), ("commit", 2), ("sync",))
+    world = new_world(("add", 5), ("commit", 2), ("sync",))
     world.journal.mark_snapshot(SnapshotMarker(9, 4, "s", 10, 20))
-    world.journal.take()()
+    world.journal.next_job()()
     world.crash()
     journal = world.open()
     assert [e[1:] for e in journal[:]] == [(9, 4)]
@@ -189,9 +189,9 @@ def test_an_install_that_was_cut_short_is_finished() -> None:
 
 
 def test_what_is_in_a_snapshot_is_committed() -> None:
-    world = made(("add", 5), ("commit", 3), ("sync",))
+    world = new_world(("add", 5), ("commit", 3), ("sync",))
     world.journal.mark_snapshot(SnapshotMarker(4, 0, "s", 10, 20))
-    world.journal.take()()
+    world.journal.next_job()()
     world.crash()
     journal = world.open()
     assert [e[1] for e in journal[:]] == [0, 1, 2, 3, 4, 5]
@@ -199,7 +199,7 @@ def test_what_is_in_a_snapshot_is_committed() -> None:
 
 
 def test_markers_stand_around_what_must_not_be_lost() -> None:
-    world = made(("sync",))
+    world = new_world(("sync",))
     kinds = []
     offset = world.journal._offset
     world.run([("add", 2), ("sync",), ("vote",), ("sync",), ("add", 1), ("sync",)])
@@ -223,7 +223,7 @@ def test_a_record_beyond_four_gib() -> None:
     assert records.encode(Kind.ENTRY, payload, near, start) != records.encode(
         Kind.ENTRY, payload, far, start
     )
-    journal = made().journal
+    journal = new_world().journal
     journal._offset, journal._limit = far, 2**34
     journal.add(b"x", 1, 0)
     journal._append(Kind.COMMIT, records.number(2**40))
@@ -251,7 +251,7 @@ def test_large_numbers_survive() -> None:
 
 
 def test_adding_is_fast() -> None:
-    journal = made(segment_bytes=16 << 20).journal
+    journal = new_world(segment_bytes=16 << 20).journal
     command, count = bytes(120), 20_000
     best = 1.0
     index = 0
@@ -261,6 +261,6 @@ def test_adding_is_fast() -> None:
             index += 1
             journal.add(command, index, 1)
         best = min(best, (time.process_time() - began) / count)
-        journal.take()()
-        journal.taken(None)
+        journal.next_job()()
+        journal.job_done(None)
     assert best < 6e-6, f"{best * 1e6:.1f} µs an entry; 1.1 when this was written"

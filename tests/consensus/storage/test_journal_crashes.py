@@ -14,7 +14,7 @@ from chaos.simulation.disk import kill_at
 from raftcoord.consensus.storage.journal import Journal
 from tests.consensus.harness.journal_world import FOLDER, NothingKept, Step, World, killed
 
-STORIES: dict[str, list[Step]] = {
+SCENARIOS: dict[str, list[Step]] = {
     "batches": [
         ("add", 1),
         ("sync",),
@@ -116,9 +116,9 @@ def operations(steps: list[Step]) -> tuple[int, int]:
     return before + 1, world.disk.operations
 
 
-@pytest.mark.parametrize("story", STORIES)
-def test_killed_at_every_operation(story: str) -> None:
-    first, last = operations(STORIES[story])
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_killed_at_every_operation(scenario: str) -> None:
+    first, last = operations(SCENARIOS[scenario])
     assert last - first > 5
     cuts = [None, NothingKept(), Random(1), Random(2), Random(3)]
     for number in range(first, last + 1):
@@ -127,7 +127,7 @@ def test_killed_at_every_operation(story: str) -> None:
                 world = World()
                 world.create()
                 world.disk.hook = kill_at(number, moment)
-                dead = killed(lambda w=world: w.run(STORIES[story]))
+                dead = killed(lambda w=world: w.run(SCENARIOS[scenario]))
                 assert dead or moment == "middle"
                 world.crash(cut)
                 world.open()
@@ -139,10 +139,10 @@ def test_killed_at_every_operation(story: str) -> None:
                 world.check()
 
 
-@pytest.mark.parametrize("story", ["votes", "rolls", "snapshots", "installs"])
-def test_killed_again_at_every_operation_of_the_open(story: str) -> None:
-    first, last = operations(STORIES[story])
-    rng = Random(story)
+@pytest.mark.parametrize("scenario", ["votes", "rolls", "snapshots", "installs"])
+def test_killed_again_at_every_operation_of_the_open(scenario: str) -> None:
+    first, last = operations(SCENARIOS[scenario])
+    rng = Random(scenario)
     for _ in range(60):
         number, moment = rng.randint(first, last), rng.choice(("before", "middle", "after"))
         seed, again = rng.random(), 0
@@ -151,7 +151,7 @@ def test_killed_again_at_every_operation_of_the_open(story: str) -> None:
             world = World()
             world.create()
             world.disk.hook = kill_at(number, moment)
-            killed(lambda w=world: w.run(STORIES[story]))
+            killed(lambda w=world: w.run(SCENARIOS[scenario]))
             world.crash(Random(seed))
             world.disk.hook = kill_at(
                 world.disk.operations + again, rng.choice(("before", "after"))
@@ -175,7 +175,7 @@ def test_killed_at_every_operation_of_its_making() -> None:
                 world.disk.hook = kill_at(number, moment)
                 killed(world.create)
                 world.crash(cut)
-                if Journal.exists(world.edges, FOLDER):
+                if Journal.exists(world.environment, FOLDER):
                     world.open()
                 else:
                     world.create()

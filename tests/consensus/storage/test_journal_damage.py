@@ -18,7 +18,7 @@ def file(number: int) -> str:
     return f"{FOLDER}/{segments.name(number)}"
 
 
-def made(*steps: tuple, segment_bytes: int = 4096) -> World:
+def new_world(*steps: tuple, segment_bytes: int = 4096) -> World:
     world = World(segment_bytes)
     world.create()
     world.run(steps)
@@ -32,7 +32,7 @@ def refused(world: World) -> DataDamaged:
 
 
 def test_a_flipped_bit_before_the_last_marker_names_file_and_offset() -> None:
-    world = made(("add", 1), ("sync",))
+    world = new_world(("add", 1), ("sync",))
     offset = world.journal._offset + records.SYNCED_SIZE
     world.run([("add", 4, 50), ("sync",), ("add", 1), ("sync",)])
     world.crash()
@@ -44,7 +44,7 @@ def test_a_flipped_bit_before_the_last_marker_names_file_and_offset() -> None:
 
 
 def test_a_flipped_bit_behind_the_last_marker_is_cut_and_told() -> None:
-    world = made(("add", 3), ("commit",), ("sync",))
+    world = new_world(("add", 3), ("commit",), ("sync",))
     offset = world.journal._offset + records.SYNCED_SIZE
     world.run([("add", 4, 50), ("sync",)])
     world.crash()
@@ -56,13 +56,13 @@ def test_a_flipped_bit_behind_the_last_marker_is_cut_and_told() -> None:
 
 
 def test_every_flipped_bit_of_an_unmarked_batch_is_told() -> None:
-    world = made(("add", 3), ("sync",))
+    world = new_world(("add", 3), ("sync",))
     offset = world.journal._offset
     world.run([("add", 3, 700), ("commit",), ("sync",)])
     end = world.journal._offset
     rng = Random(3)
     for at in rng.sample(range(offset, end), 300):
-        twin = made(("add", 3), ("sync",), ("add", 3, 700), ("commit",), ("sync",))
+        twin = new_world(("add", 3), ("sync",), ("add", 3, 700), ("commit",), ("sync",))
         twin.crash()
         twin.disk.flip(file(1), at, rng.randrange(8))
         twin.open()
@@ -71,7 +71,7 @@ def test_every_flipped_bit_of_an_unmarked_batch_is_told() -> None:
 
 
 def test_a_cut_is_remembered_until_it_healed() -> None:
-    world = made(("add", 3), ("sync",))
+    world = new_world(("add", 3), ("sync",))
     offset = world.journal._offset + records.SYNCED_SIZE
     world.run([("add", 2), ("sync",)])
     world.crash()
@@ -94,7 +94,7 @@ def test_a_cut_is_remembered_until_it_healed() -> None:
 
 
 def test_a_cut_is_remembered_through_new_files() -> None:
-    world = made(("add", 3), ("sync",))
+    world = new_world(("add", 3), ("sync",))
     offset = world.journal._offset + records.SYNCED_SIZE
     world.run([("add", 2), ("sync",)])
     world.crash()
@@ -110,7 +110,7 @@ def test_a_cut_is_remembered_through_new_files() -> None:
 def test_a_torn_batch_is_cut_without_a_word() -> None:
     left = set()
     for seed in range(40):
-        world = made(("add", 3), ("sync",), ("add", 5, 400))
+        world = new_world(("add", 3), ("sync",), ("add", 5, 400))
         world.disk.hook = kill_at(world.disk.operations + 2, "before")  # written, not synced
         assert killed(world.sync)
         world.crash(Random(seed))
@@ -122,7 +122,7 @@ def test_a_torn_batch_is_cut_without_a_word() -> None:
 
 
 def test_what_was_cut_never_comes_back() -> None:
-    world = made(("add", 3), ("sync",), ("add", 4, 600), ("sync",))
+    world = new_world(("add", 3), ("sync",), ("add", 4, 600), ("sync",))
     world.crash()
     # The second sector of the last batch never reached the disk.
     image = world.disk._inode(file(1)).cached
@@ -140,7 +140,7 @@ def test_what_was_cut_never_comes_back() -> None:
 
 
 def test_a_damaged_header_refuses() -> None:
-    world = made(("add", 30, 300), ("sync",), ("add", 1), ("sync",))
+    world = new_world(("add", 30, 300), ("sync",), ("add", 1), ("sync",))
     numbers = sorted(n for n in map(segments.number_of, world.disk.list(FOLDER)) if n)
     assert len(numbers) >= 4
     world.crash()
@@ -153,7 +153,7 @@ def test_a_damaged_header_refuses() -> None:
 
 
 def test_a_damaged_header_of_an_unmarked_file_is_cut_and_told() -> None:
-    world = made(("add", 12, 300), ("sync",))
+    world = new_world(("add", 12, 300), ("sync",))
     number = world.journal._segment.number
     assert number == 2
     world.crash()
@@ -170,7 +170,7 @@ def test_damage_is_told_though_the_open_was_killed(adds: int) -> None:
     """The damaged batch is either in the first file or at the start of the second."""
 
     def damage() -> World:
-        world = made(("add", 1), ("sync",), ("add", adds, 300), ("sync",))
+        world = new_world(("add", 1), ("sync",), ("add", adds, 300), ("sync",))
         world.crash()
         number = world.journal._segment.number
         world.disk.flip(file(number), 30 if number == 2 else world.journal._offset - 5)
@@ -211,7 +211,7 @@ def booted(world: World) -> None:
 
 @pytest.mark.parametrize("what", [marked, reset, healed, booted])
 def test_what_is_guarded_refuses_even_at_the_end(what: Callable[[World], None]) -> None:
-    world = made(("add", 3), ("sync",))
+    world = new_world(("add", 3), ("sync",))
     what(world)
     world.sync()
     offset = world.journal._offset - records.SYNCED_SIZE - 4
@@ -222,12 +222,12 @@ def test_what_is_guarded_refuses_even_at_the_end(what: Callable[[World], None]) 
 
 def test_a_flipped_bit_in_an_older_file_refuses() -> None:
     steps = [("add", 3, 50), ("vote",), ("sync",), ("add", 1, 4000), ("sync",)]
-    world = made(*steps)
+    world = new_world(*steps)
     assert world.journal._segment.number == 2
     data = world.disk.content(file(1))
     end = len(data.rstrip(b"\0"))
     for at in range(end):
-        world = made(*steps)
+        world = new_world(*steps)
         world.crash()
         world.disk.flip(file(1), at, at % 8)
         error = refused(world)
@@ -236,7 +236,9 @@ def test_a_flipped_bit_in_an_older_file_refuses() -> None:
 
 
 def test_a_file_that_follows_another_history_refuses() -> None:
-    worlds = [made(("vote", who), ("sync",), ("add", 9, 700), ("sync",)) for who in ("n2", "n3")]
+    worlds = [
+        new_world(("vote", who), ("sync",), ("add", 9, 700), ("sync",)) for who in ("n2", "n3")
+    ]
     for world in worlds:
         world.crash()
     path = file(2)
@@ -247,23 +249,23 @@ def test_a_file_that_follows_another_history_refuses() -> None:
 
 
 def test_a_log_that_starts_over_before_its_commit_index_refuses() -> None:
-    world = made(("add", 5), ("commit",), ("sync",))
+    world = new_world(("add", 5), ("commit",), ("sync",))
     world.journal._append(Kind.RESET, records.reset(2, 0, False))
-    world.journal.take()()
+    world.journal.next_job()()
     world.crash()
     assert "before its commit" in refused(world).detail
 
 
 def test_a_missing_file_refuses() -> None:
     for number in (1, 2):
-        world = made(("add", 40, 300), ("sync",))
+        world = new_world(("add", 40, 300), ("sync",))
         world.crash()
         world.disk.remove(file(number))
         refused(world)
 
 
 def test_a_shortened_file_refuses() -> None:
-    world = made(("add", 2), ("sync",))
+    world = new_world(("add", 2), ("sync",))
     world.crash()
     world.disk.open(file(1)).truncate(1000)
     assert refused(world).fields == {"file": file(1), "offset": 1000}
@@ -271,7 +273,7 @@ def test_a_shortened_file_refuses() -> None:
 
 def test_records_do_not_pass_elsewhere() -> None:
     """A record of another file, place, node or cluster is damage, not an entry."""
-    world = made(("add", 2, 40), ("sync",))
+    world = new_world(("add", 2, 40), ("sync",))
     data = world.disk.content(file(1))
     start = records.seed(CLUSTER, NODE, 1)
     offset = next(at for at in range(len(data)) if records.decode(data, at, start) is not None)
@@ -292,26 +294,26 @@ def test_records_that_contradict_each_other_refuse() -> None:
         (Kind.RESET, records.reset(9, 1, True)),
         (Kind.HEADER, b""),
     ):
-        world = made(("vote",), ("add", 3), ("commit",), ("sync",))
+        world = new_world(("vote",), ("add", 3), ("commit",), ("sync",))
         world.journal._append(kind, payload)
         offset = world.journal._offset - records.OVERHEAD - len(payload)
-        world.journal.take()()
+        world.journal.next_job()()
         world.crash()
         assert refused(world).fields == {"file": file(1), "offset": offset}
 
 
 def test_another_node_or_cluster_refuses() -> None:
-    world = made(("add", 1), ("sync",))
+    world = new_world(("add", 1), ("sync",))
     for cluster, node in (("other", NODE), (CLUSTER, "n2")):
         with pytest.raises(ConfigInvalid) as error:
-            Journal.open(world.edges, FOLDER, cluster=cluster, node=node)
+            Journal.open(world.environment, FOLDER, cluster=cluster, node=node)
         assert error.value.fields["file"] == file(1)
 
 
 def test_an_empty_folder_is_missing_data() -> None:
     world = World()
     world.disk.make_dir(FOLDER)
-    assert not Journal.exists(world.edges, FOLDER)
+    assert not Journal.exists(world.environment, FOLDER)
     with pytest.raises(DataMissing):
         world.open()
 
@@ -319,23 +321,23 @@ def test_an_empty_folder_is_missing_data() -> None:
 def test_a_newer_format_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
         newer.setattr(segments, "FORMAT", 2)
-        world = made(("add", 1), ("sync",))
+        world = new_world(("add", 1), ("sync",))
     with pytest.raises(UnknownFormat) as error:
         world.open()
     assert error.value.fields["format"] == 2
 
 
 def test_a_journal_is_not_made_over_another() -> None:
-    world = made(("add", 1), ("sync",))
+    world = new_world(("add", 1), ("sync",))
     with pytest.raises(FileExistsError):
         world.create()
 
 
 def test_zeros_in_a_command_are_not_taken_for_an_unfinished_write() -> None:
-    world = made(("add", 1), ("sync",))
+    world = new_world(("add", 1), ("sync",))
     world.journal.add(bytes(100), 2, 0)
     world.journal.add(bytes(3), 3, 0)
-    world.journal.take()()
+    world.journal.next_job()()
     world.crash()
     world.open()
     assert [e[0] for e in world.journal[-2:]] == [bytes(100), bytes(3)]

@@ -35,8 +35,8 @@ def test_written_and_read_again(tmp_path: Path) -> None:
         journal.add(bytes([index]) * 100, index, 3)
     journal.setCurrentTerm(3, "n2")
     journal.setRaftCommitIndex(150)
-    journal.take()()
-    journal.taken(None)
+    journal.next_job()()
+    journal.job_done(None)
     entries = journal[:]
     journal._destroy()
     again = open_(tmp_path / "deep" / "journal")
@@ -55,10 +55,10 @@ def test_a_forked_child_says_what_ended_it() -> None:
         raise RuntimeError
 
     async def statuses() -> list[int]:
-        edges, found = RealEnvironment(), []
+        environment, found = RealEnvironment(), []
         for job in (full, bug, lambda: None):
             ended = asyncio.get_running_loop().create_future()
-            edges.fork(job, ended.set_result)
+            environment.fork(job, ended.set_result)
             found.append(await asyncio.wait_for(ended, 20))
         return found
 
@@ -78,8 +78,8 @@ def test_a_forked_child_holds_nothing_of_its_parents(tmp_path: Path) -> None:
 
     with socket.create_server(("127.0.0.1", 0)), (tmp_path / "open").open("w"):
         assert asyncio.run(life()) == 0
-    (sign,) = (tmp_path / "found").read_text(encoding="utf-8").splitlines()
-    assert sign.startswith("pipe:")
+    (exit_pipe,) = (tmp_path / "found").read_text(encoding="utf-8").splitlines()
+    assert exit_pipe.startswith("pipe:")
 
 
 @pytest.mark.parametrize("missing", [(), ("posix_fallocate", "fdatasync")])
@@ -115,21 +115,21 @@ def test_macos_is_asked_to_empty_the_caches_of_its_disk(
 
 def test_many_files_by_the_lanes_of_a_loop(tmp_path: Path) -> None:
     async def write() -> list[tuple[bytes, int, int]]:
-        edges = RealEnvironment()
+        environment = RealEnvironment()
         path = str(tmp_path / "journal")
-        journal = Journal.create(edges, path, incarnation=1, base=BASE, commit=0, **OURS)
+        journal = Journal.create(environment, path, incarnation=1, base=BASE, commit=0, **OURS)
         ready = asyncio.Event()
         journal.wake = ready.set
         for index in range(1, 3000):
             journal.add(index.to_bytes(2) * 200, index, 1)
         while journal.dirty:
-            if (job := journal.take()) is None:
+            if (job := journal.next_job()) is None:
                 await asyncio.wait_for(ready.wait(), 60)
                 ready.clear()
                 continue
             ended = asyncio.get_running_loop().create_future()
-            edges.run(job, lambda _, error, ended=ended: ended.set_result(error))
-            journal.taken(await ended)
+            environment.run(job, lambda _, error, ended=ended: ended.set_result(error))
+            journal.job_done(await ended)
         assert journal.synced_index == 2999
         entries = journal[:]
         journal._destroy()

@@ -12,7 +12,7 @@ from raftcoord.consensus.storage.records import SnapshotMarker
 from tests.consensus.harness.journal_world import FOLDER, NothingKept, Stopped, World
 
 
-def made(segment_bytes: int = 2048) -> World:
+def new_world(segment_bytes: int = 2048) -> World:
     world = World(segment_bytes)
     world.create()
     return world
@@ -23,19 +23,19 @@ def files(world: World) -> list[str]:
 
 
 def test_one_file_is_always_ahead() -> None:
-    world = made()
+    world = new_world()
     assert len(files(world)) == 2
     world.run([("add", 5, 400), ("sync",)])
     assert len(files(world)) == 3
-    assert world.journal.room > 2048
+    assert world.journal.free_bytes > 2048
 
 
 def test_a_full_disk_is_met_while_there_is_room() -> None:
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400)])
     assert world.journal.full
-    assert 0 < world.journal.room < 2048
+    assert 0 < world.journal.free_bytes < 2048
     world.run([("vote",), ("sync",)])
     assert world.journal.synced_index == 5
     world.crash(NothingKept())
@@ -44,16 +44,16 @@ def test_a_full_disk_is_met_while_there_is_room() -> None:
 
 
 def test_it_goes_on_when_there_is_room_again() -> None:
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400), ("sync",)])
     for _ in range(3):
-        world.journal.retry_space()
+        world.journal.retry_allocation()
         assert world.journal.full
     world.disk.capacity += 2048
-    world.journal.retry_space()
+    world.journal.retry_allocation()
     assert not world.journal.full
-    assert world.journal.room > 2048
+    assert world.journal.free_bytes > 2048
     world.disk.capacity = None
     world.run([("add", 20, 400), ("sync",)])
     world.crash(NothingKept())
@@ -65,13 +65,13 @@ def test_the_log_says_once_that_the_disk_is_full_and_that_it_is_not(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level("INFO", "raftcoord.consensus")
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400), ("sync",)])
     for _ in range(3):
-        world.journal.retry_space()
+        world.journal.retry_allocation()
     world.disk.capacity = None
-    world.journal.retry_space()
+    world.journal.retry_allocation()
     assert caplog.messages == [
         f"{FOLDER}: the disk is full: this node takes no more writes",
         f"{FOLDER}: the disk has room again",
@@ -79,23 +79,23 @@ def test_the_log_says_once_that_the_disk_is_full_and_that_it_is_not(
 
 
 def test_what_has_no_room_waits_in_memory() -> None:
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     woken = []
     world.journal.wake = lambda: woken.append(True)
     world.run([("add", 20, 400)])
     journal = world.journal
-    job = journal.take()
+    job = journal.next_job()
     job()
-    journal.taken(None)
+    journal.job_done(None)
     assert journal.dirty
-    assert journal.room == 0
+    assert journal.free_bytes == 0
     assert journal.synced < journal.position
     assert 0 < journal.synced_index < 20
-    assert journal.take() is None, "no file to write to"
+    assert journal.next_job() is None, "no file to write to"
     promised = journal.synced_index
     world.disk.capacity = None
-    journal.retry_space()
+    journal.retry_allocation()
     assert woken
     world.sync()
     assert journal.synced_index == 20 > promised
@@ -112,7 +112,7 @@ def test_what_has_no_room_waits_in_memory() -> None:
 )
 def test_behind_what_fits_a_vote_fits_too(sizes: list[int], before: int, is_spare: bool) -> None:
     """The reserve must suffice on a completely full disk."""
-    world = made(4096)
+    world = new_world(4096)
     world.run([("add", before, 300), ("sync",)])
     if not is_spare:
         world.disk.capacity = world.disk.used()
@@ -129,12 +129,12 @@ def test_behind_what_fits_a_vote_fits_too(sizes: list[int], before: int, is_spar
 
 
 def test_nothing_is_written_to_a_file_before_it_is_ready() -> None:
-    world = made()
-    world.edges.hold = True
+    world = new_world()
+    world.environment.hold = True
     world.run([("add", 14, 400)])
     journal = world.journal
-    journal.take()()
-    journal.taken(None)
+    journal.next_job()()
+    journal.job_done(None)
     assert journal.synced_index < 14
     world.crash(NothingKept())
     world.open()
@@ -143,18 +143,18 @@ def test_nothing_is_written_to_a_file_before_it_is_ready() -> None:
 
 
 def test_files_ahead_are_made_one_after_another() -> None:
-    world = made()
-    world.edges.hold = True
+    world = new_world()
+    world.environment.hold = True
     world.run([("add", 30, 400)])
-    assert len(world.edges.held) == 1
-    world.edges.hold = False
-    world.edges.let_go()
+    assert len(world.environment.held) == 1
+    world.environment.hold = False
+    world.environment.release()
     world.sync()
     assert world.journal.synced_index == 30
 
 
 def test_an_attempt_that_failed_leaves_nothing() -> None:
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400)])
     assert len(files(world)) == 2
@@ -162,7 +162,7 @@ def test_an_attempt_that_failed_leaves_nothing() -> None:
 
 @pytest.mark.parametrize("size", [1990, 2048, 5000, 100_000])
 def test_an_entry_larger_than_a_file(size: int) -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 1), ("sync",), ("add", 1, size), ("add", 1), ("sync",), ("add", 1, size)])
     world.sync()
     world.crash(NothingKept())
@@ -171,13 +171,13 @@ def test_an_entry_larger_than_a_file(size: int) -> None:
 
 
 def test_an_entry_larger_than_a_file_on_a_full_disk() -> None:
-    world = made()
+    world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 1, 5000)])
     journal = world.journal
     assert journal.full
     world.disk.capacity = None
-    journal.retry_space()
+    journal.retry_allocation()
     world.sync()
     assert journal.synced_index == 1
     world.crash(NothingKept())
@@ -186,31 +186,31 @@ def test_an_entry_larger_than_a_file_on_a_full_disk() -> None:
 
 
 def test_a_disk_that_fails_otherwise_ends_the_node() -> None:
-    world = made()
+    world = new_world()
     world.disk.fail_next_sync = True  # fails the allocation of the spare file
     with pytest.raises(Stopped, match="journal file"):
         world.run([("add", 5, 400)])
 
 
 def test_a_failed_sync_is_fatal_and_not_repeated() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 2)])
-    job = world.journal.take()
+    job = world.journal.next_job()
     world.disk.fail_next_sync = True
     with pytest.raises(OSError) as failed:
         job()
     assert failed.value.errno == errno.EIO
     with pytest.raises(OSError):
-        world.journal.taken(failed.value)
-    assert world.journal.take() is None, "what was written is unknown for ever"
+        world.journal.job_done(failed.value)
+    assert world.journal.next_job() is None, "what was written is unknown for ever"
     assert world.journal.synced_index == 0
 
 
 def test_what_a_failed_sync_left_is_durable_once_it_was_read() -> None:
     """After a failed sync, the kernel treats lost pages as clean (Rebello et al., ATC 2020)."""
-    world = made()
+    world = new_world()
     world.run([("add", 3), ("sync",), ("add", 2), ("vote",)])
-    job = world.journal.take()
+    job = world.journal.next_job()
     world.disk.fail_next_sync = True
     with pytest.raises(OSError):
         job()
@@ -224,7 +224,7 @@ def test_what_a_failed_sync_left_is_durable_once_it_was_read() -> None:
 
 
 def test_opening_on_a_full_disk_works_while_nothing_new_is_needed() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 5, 300), ("sync",)])
     world.crash(NothingKept())
     world.disk.capacity = world.disk.used() - 2048
@@ -235,7 +235,7 @@ def test_opening_on_a_full_disk_works_while_nothing_new_is_needed() -> None:
 
 
 def test_opening_on_a_full_disk_says_so_where_the_next_file_is_needed() -> None:
-    world = made()
+    world = new_world()
     while world.journal._limit - world.journal._offset > 60:
         world.run([("add", 1, 1), ("sync",)])
     world.crash(NothingKept())
@@ -248,7 +248,7 @@ def test_opening_on_a_full_disk_says_so_where_the_next_file_is_needed() -> None:
 
 
 def test_forgetting_gives_the_room_back() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 60, 400), ("commit",), ("sync",), ("mark",), ("sync",)])
     before = world.disk.used()
     removed = world.journal.forget(58)
@@ -256,13 +256,13 @@ def test_forgetting_gives_the_room_back() -> None:
     assert world.disk.used() == before - 2048 * len(removed)
     assert world.journal[0][1] == 58
     world.crash(NothingKept())
-    assert Journal.exists(world.edges, FOLDER)
+    assert Journal.exists(world.environment, FOLDER)
     world.open()
     assert world.journal[0][1] <= 58
 
 
 def test_only_what_a_durable_snapshot_covers_is_forgotten() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 9), ("commit",), ("sync",)])
     with pytest.raises(AssertionError):
         world.journal.forget(3)
@@ -277,7 +277,7 @@ def test_only_what_a_durable_snapshot_covers_is_forgotten() -> None:
 
 
 def test_what_a_snapshot_of_the_leader_replaced_is_removed() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 30, 400), ("sync",), ("install", 90), ("sync",)])
     old = set(files(world))
     world.journal.forget(90)
@@ -287,7 +287,7 @@ def test_what_a_snapshot_of_the_leader_replaced_is_removed() -> None:
 
 
 def test_files_of_entries_that_were_cut_are_removed() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 30, 400), ("sync",), ("cut", 25), ("add", 4), ("commit",), ("sync",)])
     world.run([("mark",), ("sync",)])
     world.journal.forget(8)
@@ -297,7 +297,7 @@ def test_files_of_entries_that_were_cut_are_removed() -> None:
 
 
 def test_files_are_needed_until_the_next_one_is_durable() -> None:
-    world = made()
+    world = new_world()
     world.run([("add", 3), ("sync",)])
     world.journal.mark_snapshot(SnapshotMarker(90, 1, "s", 1, 1))
     world.sync()
@@ -319,12 +319,12 @@ def test_a_new_journal_is_durable_without_a_file_ahead() -> None:
 
 
 def test_half_a_million_forgotten_entries_are_freed_bit_by_bit() -> None:
-    world = made(1 << 20)
+    world = new_world(1 << 20)
     world.run([("add", 10_000, 1), ("commit",), ("sync",), ("mark",), ("sync",)])
     world.journal.forget(10_000)
     assert len(world.journal) == 1
     sizes = []
     while world.journal._forgotten:
         sizes.append(len(world.journal._forgotten))
-        world.journal.take()
+        world.journal.next_job()
     assert sizes == [10_000, 5_904, 1_808]

@@ -16,7 +16,7 @@ from raftcoord.consensus.transport.transport import PeerAddress
 from tests.consensus.harness.peers_world import (
     HOST,
     SECRET,
-    Caller,
+    RawConnection,
     World,
     frame,
     on_each_loop,
@@ -25,7 +25,7 @@ from tests.consensus.harness.peers_world import (
 
 HELLO = Hello("blue", "n9", "n1", 1, 1, bytes(16)).pack()
 
-FIRST_WORDS = {
+INVALID_HELLOS = {
     "random bytes": (bytes((37 * n + 11) % 256 for n in range(4000)), "magic"),
     "a request": (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "magic"),
     "a pickle": (struct.pack("i", 60) + pickle.dumps(["status"] * 10), "magic"),
@@ -37,15 +37,15 @@ FIRST_WORDS = {
 }
 
 
-@pytest.mark.parametrize("words", FIRST_WORDS)
+@pytest.mark.parametrize("words", INVALID_HELLOS)
 @on_each_loop
 async def test_what_is_no_hello(world: World, words: str):
     peer = await world.peer("n1")
-    data, reason = FIRST_WORDS[words]
-    caller = await Caller.call(peer, data)
+    data, reason = INVALID_HELLOS[words]
+    caller = await RawConnection.call(peer, data)
     assert await caller.closed() == b""
     assert peer.refused() == {reason: 1}
-    assert peer.told == []
+    assert peer.events == []
 
 
 CALLERS: dict[str, tuple[Identity, str, bytes, str]] = {
@@ -63,11 +63,11 @@ async def test_callers_that_are_none_of_ours(world: World, who: str):
     peer = await world.peer("n1")
     identity, target, secret, reason = CALLERS[who]
     dialer = Dialer(identity, secret, os.urandom, target)
-    caller = await Caller.call(peer, dialer.open())
+    caller = await RawConnection.call(peer, dialer.open())
     caller.writer.write(dialer.receive(await caller.read(dialer.want)))
     assert await caller.closed() == b""
     assert peer.refused() == {reason: 1}
-    assert peer.told == []
+    assert peer.events == []
 
 
 @on_each_loop
@@ -76,7 +76,7 @@ async def test_a_node_that_calls_itself(world: World):
     peer.net.add_peer("n2", peer.address)
     await world.until(lambda: bool(peer.refused()))
     assert set(peer.refused()) == {"self"}
-    assert peer.told == []
+    assert peer.events == []
 
 
 @on_each_loop
@@ -100,16 +100,16 @@ async def test_a_node_that_finds_a_rogue_at_a_members_address(world: World, capl
     assert peer.refused()["secret"] >= 1
     said = f"n2, called at {address}, was refused: it has another secret; see peers.secret_file"
     assert said in caplog.text
-    assert peer.told == []
+    assert peer.events == []
 
 
 @on_each_loop
 async def test_words_that_were_recorded_are_worth_nothing(world: World):
     peer = await world.peer("n1")
     said: list[bytes] = []
-    caller = await Caller.member(peer, heard=said.append)
-    await world.until(lambda: peer.told == [("linked", "n9")])
-    again = await Caller.call(peer, b"".join(said))
+    caller = await RawConnection.member(peer, heard=said.append)
+    await world.until(lambda: peer.events == [("linked", "n9")])
+    again = await RawConnection.call(peer, b"".join(said))
     assert len(await again.closed()) == 24
     assert peer.refused() == {"secret": 1}
     caller.writer.close()
@@ -127,14 +127,14 @@ async def test_words_that_are_sent_back_are_worth_nothing(world: World):
         peer = await world.peer("n1")
         peer.net.add_peer("n2", address)
         await world.until(lambda: "magic" in peer.refused())
-    assert peer.told == []
+    assert peer.events == []
 
 
 @pytest.mark.parametrize("said", [0, 1, 10, len(HELLO) - 1, len(HELLO), len(HELLO) + 31])
 @on_each_loop
 async def test_a_handshake_that_stalls_ends(world: World, said: int):
     peer = await world.peer("n1", handshake_timeout=0.05)
-    caller = await Caller.call(peer, (HELLO + bytes(32))[:said])
+    caller = await RawConnection.call(peer, (HELLO + bytes(32))[:said])
     await caller.closed()
     assert peer.refused() == {"timeout": 1}
 
@@ -155,7 +155,7 @@ async def test_a_member_that_takes_the_call_and_says_nothing_is_called_again(wor
 @on_each_loop
 async def test_a_socket_that_is_half_closed_ends(world: World, said: int):
     peer = await world.peer("n1")
-    caller = await Caller.call(peer, HELLO[:said])
+    caller = await RawConnection.call(peer, HELLO[:said])
     caller.writer.write_eof()
     await caller.closed()
     assert peer.refused() == {"closed": 1}
@@ -164,16 +164,16 @@ async def test_a_socket_that_is_half_closed_ends(world: World, said: int):
 @on_each_loop
 async def test_more_callers_than_may_be_in_their_handshake(world: World):
     peer = await world.peer("n1", handshakes=64)
-    callers = [await Caller.call(peer, HELLO) for _ in range(64)]
+    callers = [await RawConnection.call(peer, HELLO) for _ in range(64)]
     for caller in callers:
         await caller.read(24)  # each is in its handshake now
-    one_more = await Caller.call(peer)
+    one_more = await RawConnection.call(peer)
     assert await one_more.closed() == b""
     assert peer.refused() == {"full": 1}
     callers[0].writer.write(bytes(32))
     await callers[0].closed()
-    member = await Caller.member(peer)
-    await world.until(lambda: peer.told == [("linked", "n9")])
+    member = await RawConnection.member(peer)
+    await world.until(lambda: peer.events == [("linked", "n9")])
     for caller in [*callers, member]:
         caller.writer.close()
 
@@ -181,9 +181,9 @@ async def test_more_callers_than_may_be_in_their_handshake(world: World):
 @on_each_loop
 async def test_strangers_do_not_keep_this_node_from_calling(world: World):
     peer, other = await world.peer("n1", handshakes=1), await world.peer("n2")
-    caller = await Caller.call(peer, HELLO)
+    caller = await RawConnection.call(peer, HELLO)
     await caller.read(24)
-    peer.knows(other)
+    peer.add_peers(other)
     await world.until(lambda: "n2" in peer.net.connected)
     caller.writer.close()
 
@@ -232,18 +232,18 @@ BROKEN: dict[str, tuple[bytes, str]] = {
 async def test_a_member_that_sends_what_is_no_frame(world: World, what: str):
     """Frames before the invalid one are delivered, and later ones are not."""
     peer = await world.peer("n1")
-    caller = await Caller.member(peer)
+    caller = await RawConnection.member(peer)
     data, reason = BROKEN[what]
     caller.writer.write(frame({"before": 1}) + data + frame({"behind": 1}))
     await caller.closed()
-    assert peer.told == [("linked", "n9"), ("n9", {"before": 1}), ("lost", "n9")]
+    assert peer.events == [("linked", "n9"), ("n9", {"before": 1}), ("lost", "n9")]
     assert peer.net.counters[f"broken_{reason}"] == 1
 
 
 @on_each_loop
 async def test_frames_that_arrive_byte_by_byte(world: World):
     peer = await world.peer("n1")
-    caller = await Caller.member(peer)
+    caller = await RawConnection.member(peer)
     data = frame({"n": 1}) + frame({"n": 2}, {"n": 3})
     link = peer.net.connection("n9")
     await world.until(lambda: peer.net.connection("n9") is not None)
@@ -252,7 +252,7 @@ async def test_frames_that_arrive_byte_by_byte(world: World):
     for byte in data:
         link.get_buffer(-1)[:1] = bytes([byte])
         link.buffer_updated(1)
-    assert peer.heard("n9") == [{"n": 1}, {"n": 2}, {"n": 3}]
+    assert peer.received("n9") == [{"n": 1}, {"n": 2}, {"n": 3}]
     caller.writer.close()
 
 
@@ -261,7 +261,7 @@ async def test_a_flood_of_strangers_is_one_line_in_the_log(world: World, caplog:
     peer = await world.peer("n1")
     with caplog.at_level("WARNING"):
         for _ in range(20):
-            await (await Caller.call(peer, bytes(10))).closed()
+            await (await RawConnection.call(peer, bytes(10))).closed()
     assert peer.refused() == {"magic": 20}
     assert [record.getMessage() for record in caplog.records] == [
         "peers: a caller was refused: magic"
@@ -272,6 +272,6 @@ async def test_a_flood_of_strangers_is_one_line_in_the_log(world: World, caplog:
 async def test_an_address_that_is_none_is_only_called_in_vain(world: World):
     peer, other = await world.peer("n1"), await world.peer("n3")
     peer.net.add_peer("n2", PeerAddress("a" * 70 + ".invalid", 99_999))
-    peer.knows(other)
+    peer.add_peers(other)
     await world.until(lambda: "n3" in peer.net.connected)
     await world.until(lambda: peer.net.counters["calls"] >= 3)

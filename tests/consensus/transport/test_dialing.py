@@ -13,7 +13,7 @@ from raftcoord.consensus.transport.transport import PeerAddress, PeerNode, PeerT
 PORTS = {"n1": 7001, "n2": 7002, "n3": 7003}
 
 
-class SeededEdges:
+class SeededEnvironment:
     """Clock and randomness of the virtual world."""
 
     def __init__(self, loop: VirtualLoop, seed: int) -> None:
@@ -26,13 +26,13 @@ class SeededEdges:
 class Member:
     """One process of a member, on its virtual host."""
 
-    def __init__(self, room: "Room", name: str, boot: int) -> None:
+    def __init__(self, cluster: "VirtualCluster", name: str, boot: int) -> None:
         self.name = name
-        self.told: list[tuple[float, str, Any]] = []
-        loop = room.loop
+        self.events: list[tuple[float, str, Any]] = []
+        loop = cluster.loop
         with loop.host(name):
             self.net = PeerTransport(
-                SeededEdges(loop, boot),  # type: ignore[arg-type]
+                SeededEnvironment(loop, boot),  # type: ignore[arg-type]
                 cluster="blue",
                 node=name,
                 incarnation=1,
@@ -40,10 +40,10 @@ class Member:
                 secret=b"secret",
                 on_wake=lambda: None,
             )
-            tell = self.told.append
-            self.net.setOnNodeConnectedCallback(lambda n: tell((loop.time(), "linked", n.id)))
-            self.net.setOnNodeDisconnectedCallback(lambda n: tell((loop.time(), "lost", n.id)))
-            self.net.setOnMessageReceivedCallback(lambda n, m: tell((loop.time(), n.id, m)))
+            record = self.events.append
+            self.net.setOnNodeConnectedCallback(lambda n: record((loop.time(), "linked", n.id)))
+            self.net.setOnNodeDisconnectedCallback(lambda n: record((loop.time(), "lost", n.id)))
+            self.net.setOnMessageReceivedCallback(lambda n, m: record((loop.time(), n.id, m)))
             for other, port in PORTS.items():
                 if other != name:
                     self.net.add_peer(other, PeerAddress("127.0.0.1", port))
@@ -51,14 +51,14 @@ class Member:
 
     def last(self, what: str) -> float:
         """Return the time of the last event of this kind."""
-        return max(time for time, event, _ in self.told if event == what)
+        return max(time for time, event, _ in self.events if event == what)
 
     def times(self, what: str) -> int:
         """Return the number of events of this kind."""
-        return sum(event == what for _, event, _ in self.told)
+        return sum(event == what for _, event, _ in self.events)
 
 
-class Room:
+class VirtualCluster:
     """Three members on three hosts."""
 
     def __init__(self, seed: int) -> None:
@@ -92,119 +92,119 @@ SEEDS = range(20)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_members_that_start_together_are_linked_at_once_and_stay(seed: int):
-    room = Room(seed)
-    with room.within(0.05):
-        room.start("n1", "n2", "n3")
-    room.run(5)
-    for member in room.members.values():
+    cluster = VirtualCluster(seed)
+    with cluster.within(0.05):
+        cluster.start("n1", "n2", "n3")
+    cluster.run(5)
+    for member in cluster.members.values():
         assert (member.times("linked"), member.times("lost")) == (2, 0)
         assert member.net.counters["refused_closed"] + member.net.counters["calls"] < 10
-    assert room.loop.net.connections("n1", "n2") == 1
+    assert cluster.loop.net.connections("n1", "n2") == 1
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", ["n1", "n2", "n3"])
 def test_a_member_that_comes_back_after_long_is_linked_in_a_tenth_of_a_second(seed: int, name: str):
-    room = Room(seed)
-    room.start("n1", "n2", "n3")
-    room.run(5)
-    room.loop.kill(name)
-    began = room.loop.time()
-    room.run(20)
-    for other in room.members.values():
+    cluster = VirtualCluster(seed)
+    cluster.start("n1", "n2", "n3")
+    cluster.run(5)
+    cluster.loop.kill(name)
+    began = cluster.loop.time()
+    cluster.run(20)
+    for other in cluster.members.values():
         if other.name != name:
             assert other.last("lost") - began < 0.002, "a death is told at once"
             calls = other.net.counters["calls"]
             assert calls < 2 + 20 / 0.5 + 10, "the dead are called about once a second"
-    with room.within(0.1):
-        room.start(name)
-    room.run(5)
-    for other in room.members.values():
+    with cluster.within(0.1):
+        cluster.start(name)
+    cluster.run(5)
+    for other in cluster.members.values():
         assert other.times("linked") - other.times("lost") == 2
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_broken_connection_is_back_at_once(seed: int):
-    room = Room(seed)
-    room.start("n1", "n2", "n3")
-    room.run(5)
-    room.loop.net.reset("n1", "n2")
-    room.run(0.001)
-    with room.within(0.02):
+    cluster = VirtualCluster(seed)
+    cluster.start("n1", "n2", "n3")
+    cluster.run(5)
+    cluster.loop.net.reset("n1", "n2")
+    cluster.run(0.001)
+    with cluster.within(0.02):
         pass
-    room.run(1)
-    assert room.members["n1"].times("lost") == room.members["n2"].times("lost") == 1
+    cluster.run(1)
+    assert cluster.members["n1"].times("lost") == cluster.members["n2"].times("lost") == 1
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_when_only_the_higher_id_can_call_it_does(seed: int):
     """The lower id does not know the other's address."""
-    room = Room(seed)
-    room.start("n1", "n2")
-    room.run(1)
-    room.members["n1"].net.drop_peer("n2")
-    room.loop.net.reset("n1", "n2")
-    room.run(0.01)
-    assert list(room.members["n2"].net.connected) == []
-    with room.within(0.5):
+    cluster = VirtualCluster(seed)
+    cluster.start("n1", "n2")
+    cluster.run(1)
+    cluster.members["n1"].net.drop_peer("n2")
+    cluster.loop.net.reset("n1", "n2")
+    cluster.run(0.01)
+    assert list(cluster.members["n2"].net.connected) == []
+    with cluster.within(0.5):
         pass
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_connections_that_break_all_the_time_are_not_made_all_the_time(seed: int):
-    room = Room(seed)
-    room.start("n1", "n2")
+    cluster = VirtualCluster(seed)
+    cluster.start("n1", "n2")
     for _ in range(1000):
-        room.run(0.01)
-        room.loop.net.reset("n1", "n2")
-    assert sum(member.net.counters["calls"] for member in room.members.values()) < 100
-    with room.within(2):
+        cluster.run(0.01)
+        cluster.loop.net.reset("n1", "n2")
+    assert sum(member.net.counters["calls"] for member in cluster.members.values()) < 100
+    with cluster.within(2):
         pass
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cuts_pauses_and_kills_leave_the_room_linked(seed: int):
     """No message of an old process or connection may arrive after one of a newer."""
-    room = Room(seed)
-    room.start(*PORTS)
+    cluster = VirtualCluster(seed)
+    cluster.start(*PORTS)
     dice = random.Random(seed)
     count = 0
     for _ in range(60):
         one, other = dice.sample(sorted(PORTS), 2)
         fault = dice.choice(["cut", "heal", "reset", "pause", "kill", "slow", "none"])
         if fault == "cut":
-            room.loop.net.cut(one, other, both=dice.random() < 0.5)
+            cluster.loop.net.cut(one, other, both=dice.random() < 0.5)
         elif fault == "heal":
-            room.loop.net.heal_all()
+            cluster.loop.net.heal_all()
         elif fault == "reset":
-            room.loop.net.reset(one, other)
+            cluster.loop.net.reset(one, other)
         elif fault == "slow":
-            room.loop.net.slow(one, other, dice.random())
+            cluster.loop.net.slow(one, other, dice.random())
         elif fault == "pause":
-            room.loop.pause(one)
-            room.run(dice.random() * 3)
-            room.loop.resume(one)
+            cluster.loop.pause(one)
+            cluster.run(dice.random() * 3)
+            cluster.loop.resume(one)
         elif fault == "kill":
-            room.loop.kill(one)
-            room.run(dice.random() * 3)
-            room.start(one)
-        for member in room.members.values():
+            cluster.loop.kill(one)
+            cluster.run(dice.random() * 3)
+            cluster.start(one)
+        for member in cluster.members.values():
             for name in PORTS:
                 if name != member.name:
                     count += 1
                     member.net.send(PeerNode(name), {"life": member.net._me.boot, "n": count})
             member.net.flush()
-        room.run(dice.random())
-    room.loop.net.heal_all()
-    with room.within(15):
+        cluster.run(dice.random())
+    cluster.loop.net.heal_all()
+    with cluster.within(15):
         pass
-    room.run(15)
-    assert room.linked()
-    for member in room.members.values():
+    cluster.run(15)
+    assert cluster.linked()
+    for member in cluster.members.values():
         for name in PORTS:
             heard = [
                 (message["life"], message["n"])
-                for _, source, message in member.told
+                for _, source, message in member.events
                 if source == name
             ]
             assert heard == sorted(set(heard))
@@ -212,11 +212,11 @@ def test_cuts_pauses_and_kills_leave_the_room_linked(seed: int):
 
 def test_the_same_seed_is_the_same_run():
     def trace() -> tuple[int, int]:
-        room = Room(5)
-        room.start(*PORTS)
-        room.run(2)
-        room.loop.kill("n2")
-        room.run(2)
-        return room.loop.net.trace, room.loop.steps
+        cluster = VirtualCluster(5)
+        cluster.start(*PORTS)
+        cluster.run(2)
+        cluster.loop.kill("n2")
+        cluster.run(2)
+        return cluster.loop.net.trace, cluster.loop.steps
 
     assert trace() == trace()

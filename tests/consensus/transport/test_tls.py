@@ -8,22 +8,22 @@ import pytest
 
 from raftcoord.server.operations.certificates import Made, make
 from tests.certificates import WRONG, Office, authority
-from tests.consensus.harness.peers_world import Caller, World, on_each_loop, rogue
+from tests.consensus.harness.peers_world import RawConnection, World, on_each_loop, rogue
 
 
 @on_each_loop
 async def test_members_speak_tls(world: World, tmp_path: Path):
     office = Office(tmp_path)
     n1, n2 = [await world.peer(name, tls=make(office.files(name))) for name in ("n1", "n2")]
-    n1.knows(n2)
-    n2.knows(n1)
+    n1.add_peers(n2)
+    n2.add_peers(n1)
     await world.until(lambda: "n2" in n1.net.connected and "n1" in n2.net.connected)
     long = {"data": bytes(range(256)) * 8_000}
-    assert n1.say("n2", {"a": 1}, long, {"a": 2})
-    assert n2.say("n1", long)
-    await world.until(lambda: len(n2.heard("n1")) == 3 and len(n1.heard("n2")) == 1)
-    assert n2.heard("n1") == [{"a": 1}, long, {"a": 2}]
-    assert n1.heard("n2") == [long]
+    assert n1.send("n2", {"a": 1}, long, {"a": 2})
+    assert n2.send("n1", long)
+    await world.until(lambda: len(n2.received("n1")) == 3 and len(n1.received("n2")) == 1)
+    assert n2.received("n1") == [{"a": 1}, long, {"a": 2}]
+    assert n1.received("n2") == [long]
 
 
 @on_each_loop
@@ -50,11 +50,11 @@ async def test_a_member_with_anothers_certificate_is_refused(
     office = Office(tmp_path)
     n1 = await world.peer("n1", tls=make(office.files("n1")))
     thief = await world.peer("n2", tls=make(office.files("n3")))
-    thief.knows(n1)
+    thief.add_peers(n1)
     await world.until(lambda: "name" in n1.refused())
-    n1.knows(thief)
+    n1.add_peers(thief)
     await world.until(lambda: n1.refused()["name"] > 2 and "n2, called" in caplog.text)
-    assert n1.told == []
+    assert n1.events == []
     said = "it says that it is n2, with a certificate for localhost, n3"
     assert f"a caller was refused: {said}" in caplog.text
     assert f"n2, called at {thief.address}, was refused: {said}" in caplog.text
@@ -81,13 +81,13 @@ async def test_a_new_certificate_is_for_new_connections(world: World, tmp_path: 
     renewed = Renewed(make(office.files("n1", by=authority())))
     n1 = await world.peer("n1", tls=renewed)
     n2 = await world.peer("n2", tls=make(office.files("n2")))
-    n2.knows(n1)
+    n2.add_peers(n1)
     await world.until(lambda: "tls" in n2.refused())
     renewed.now = make(office.files("n1"))
     await world.until(lambda: "n1" in n2.net.connected)
     renewed.now = make(office.files("n1", by=authority()))
-    assert n2.say("n1", {"still": "there"})
-    await world.until(lambda: n1.heard("n2") == [{"still": "there"}])
+    assert n2.send("n1", {"still": "there"})
+    await world.until(lambda: n1.received("n2") == [{"still": "there"}])
 
 
 @pytest.mark.parametrize("kind", WRONG)
@@ -99,15 +99,15 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
     office = Office(tmp_path)
     n1 = await world.peer("n1", tls=make(office.files("n1")))
     n2 = await world.peer("n2", tls=make(office.wrong(kind, "n2")))
-    n2.knows(n1)
+    n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused() and "tls" in n2.refused())
     assert f"a caller was refused: its certificate {WRONG[kind]}" in caplog.text
     called = f"n1, called at {n1.address}, was refused"
     assert f"{called}: it does not take this node's certificate" in caplog.text
-    n1.knows(n2)
+    n1.add_peers(n2)
     await world.until(lambda: "n2, called" in caplog.text)
     assert f"n2, called at {n2.address}, was refused: its certificate {WRONG[kind]}" in caplog.text
-    assert n1.told == n2.told == []
+    assert n1.events == n2.events == []
 
 
 @on_each_loop
@@ -116,21 +116,21 @@ async def test_who_has_no_certificate_is_refused(
 ):
     n1 = await world.peer("n1", tls=make(Office(tmp_path).files("n1")))
     n2 = await world.peer("n2")
-    n2.knows(n1)
+    n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused())
     assert "a caller was refused: it speaks no TLS" in caplog.text
     # Conversely, a member without TLS rejects a TLS peer.
-    n1.knows(n2)
+    n1.add_peers(n2)
     await world.until(lambda: "magic" in n2.refused())
-    assert n1.told == n2.told == []
+    assert n1.events == n2.events == []
 
 
 @on_each_loop
 async def test_a_caller_who_never_agrees_on_tls_goes_as_others_do(world: World, tmp_path: Path):
     tls = make(Office(tmp_path).files("n1"))
     peer = await world.peer("n1", tls=tls, handshake_timeout=0.1, handshakes=1)
-    silent = await Caller.call(peer)
-    await world.until(lambda: bool(peer.net._greeting))
-    one_more = await Caller.call(peer)
+    silent = await RawConnection.call(peer)
+    await world.until(lambda: bool(peer.net._handshaking))
+    one_more = await RawConnection.call(peer)
     assert await one_more.closed() == await silent.closed() == b""
     assert peer.refused() == {"full": 1, "timeout": 1}
