@@ -293,7 +293,7 @@ class _Lane:
             result, failure = None, None
             try:
                 result = job()
-            except BaseException as error:  # noqa: BLE001  # it is told to whoever asked for the job
+            except BaseException as error:  # noqa: BLE001  # passed to the job's callback
                 failure = error
             try:
                 loop.call_soon_threadsafe(done, result, failure)

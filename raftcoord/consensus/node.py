@@ -291,14 +291,14 @@ class Node:
             index = last_snapshot[0] if revision <= last_snapshot[1] else self.core.applied
             marker, snapshot_revision = await self._snapshot_with(index)
             if marker is None:
-                text = "no snapshot can be written here now, the log says why; ask another node"
+                text = "this node cannot write a snapshot now; see its log, or try another node"
                 raise StorageFull(text, reason="snapshot")
             path = f"{self.settings.data}/snapshots/{marker.name}"
             with suppress(FileNotFoundError):  # a newer snapshot has just replaced it
                 return await Download.open(
                     self._environment, files, path, marker, snapshot_revision
                 )
-        text = f"{path} is gone: somebody removed it; let this node rejoin empty, and ask another"
+        text = f"{path} has been removed; try another node, and let this one rejoin empty"
         raise DataMissing(text, file=path)
 
     async def _snapshot_with(self, index: int) -> tuple[SnapshotMarker | None, int]:
@@ -426,14 +426,14 @@ class Node:
             self._net.flush()
             self._start_sync(raft.core.log)
             self._arm(raft)
-        except Exception:  # noqa: BLE001  # a consensus that lost its way must not go on
+        except Exception:  # noqa: BLE001  # Raft's state may be half updated
             self._environment.stop(f"{self.settings.id} stops: {traceback.format_exc()}")
         self._in_turn = False
         callbacks, self._after_turn = self._after_turn, []
         for callback in callbacks:
             try:
                 callback()
-            except Exception:  # noqa: BLE001  # a caller's fault is not the log's
+            except Exception:  # noqa: BLE001  # a failing callback must not stop Raft
                 _log.exception("a callback after a turn failed")
 
     def _start_sync(self, journal: Journal) -> None:
@@ -461,7 +461,7 @@ class Node:
             self._net.flush()
             self._start_sync(raft.core.log)
             idle = raft.is_idle()
-        except Exception as failure:  # noqa: BLE001  # never tried again
+        except Exception as failure:  # noqa: BLE001  # a failed sync is never retried
             self._environment.stop(
                 f"{self.settings.id} stops: the journal cannot be synced: {failure}"
             )

@@ -159,7 +159,8 @@ def make_data(
         raise DataLocked.of(data)
     if Journal.exists(environment, f"{data}/journal"):
         raise ConfigInvalid(
-            f"{data} holds data already: a new cluster begins in an empty folder", field="node.data"
+            f"{data} already contains data; use an empty folder for a new cluster",
+            field="node.data",
         )
     write_initial_data(environment, settings, chunks, index=index, clock=clock, birth=birth)
 

@@ -18,7 +18,7 @@ def require_data(settings: NodeSettings, environment: Environment) -> None:
         raise DataMissing(
             f"{settings.data} holds no data, and {settings.id} may have voted before: bring it"
             " back as a learner with `serve --join` (in the local cluster: `python3 -m cluster"
-            f" rejoin {settings.id}`); --init is for a new one",
+            f" rejoin {settings.id}`); --init is for a new cluster",
             path=settings.data,
         )
 

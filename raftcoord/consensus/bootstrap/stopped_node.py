@@ -51,7 +51,7 @@ class StoppedNodeData:
         disk, data = environment.disk, settings.data
         folder = f"{data}/journal"
         if not Journal.exists(environment, folder):
-            raise DataMissing(f"there is no data of a member in {data}", path=data)
+            raise DataMissing(f"no member data found in {data}", path=data)
         if not disk.lock(f"{data}/lock"):
             raise DataLocked.of(data)
         owner = recovery.owner(disk, folder)
@@ -115,7 +115,7 @@ class StoppedNodeData:
         settings = self._settings
         if self.cluster == settings.cluster:
             raise ConfigInvalid(
-                f"{settings.data} is of {self.cluster} already: a new cluster needs another"
+                f"{settings.data} already belongs to {self.cluster}: a new cluster needs another"
                 " cluster.name",
                 field="cluster.name",
             )
@@ -141,7 +141,7 @@ def others(members: Configuration, me: str) -> dict[str, tuple[str, str]]:
 def _apply(machine: StateMachine, entries: Iterable[Entry]) -> None:
     for command, index, term in entries:
         if command[:1] not in KINDS:
-            text = f"entry {index} is of a kind unknown here: use a newer version of raftcoord"
+            text = f"entry {index} has an unknown type: use a newer version of raftcoord"
             raise CannotApply(text, index=index)
         payload = command[HEADER:] if command[:1] == REGULAR else b""
         machine.apply(index, term, time_of(command), payload)

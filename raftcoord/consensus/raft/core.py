@@ -230,7 +230,7 @@ class Core(SyncObj):
     def truncate_log(self, index: int) -> None:
         """Delete the entries from `index` on and undo their configuration changes."""
         if index <= self.commit:
-            self.invariant_failed(f"entry {index} is committed and would be cut")
+            self.invariant_failed(f"entry {index} is committed and cannot be truncated")
         self.log.deleteEntriesFrom(index - self.log[0][1])
         self.required_sync = self.log.position
         self.history.cut(index)
@@ -345,16 +345,16 @@ class Core(SyncObj):
             yield
         except (NodeTooOld, UnknownFormat) as error:
             self.stop_process(error)
-        except Exception:  # noqa: BLE001  # it ends the process, with the traceback
+        except Exception:  # noqa: BLE001  # exits with the traceback
             self.stop_process(traceback.format_exc())
 
     def notify(self, done: Callable[[Any], None], result: Any) -> None:
         """Run a caller's callback. Count and log its exceptions."""
         try:
             done(result)
-        except Exception:  # noqa: BLE001  # finding 12: a caller's fault is not the log's
+        except Exception:  # noqa: BLE001  # finding 12: a callback must not stop Raft
             self.counters["caller_errors"] += 1
-            _log.exception("a caller failed on its outcome")
+            _log.exception("a proposal or read callback failed")
 
     def reset_election_timer(self) -> None:
         """Set the election deadline to a random timeout from now."""
@@ -432,7 +432,7 @@ class Core(SyncObj):
 
     def _applyCommand(self, command: bytes, callback: Any, commandType: int | None = None) -> None:
         """Disable the library's commands, which use pickle (finding 19)."""
-        self.stop_process("commands come in by `propose`")
+        self.stop_process("commands must be submitted through `propose`")
 
     def _SyncObj__changeCluster(self, request: Any) -> NoReturn:
         """Disable the library's membership changes (findings 13, 22)."""

@@ -143,7 +143,7 @@ class Elections:
         if term < core.term:
             return False
         if core.role == LEADER:
-            core.invariant_failed(f"{node.id} leads term {term} beside me")
+            core.invariant_failed(f"both {node.id} and this node lead term {term}")
         self.leader_heard_at = core.now()
         self._pre_vote_term = None
         if not self._forced:

@@ -53,17 +53,17 @@ TOO_NEW = "too-new"
 NO_LEADER_TEXT = "no leader is known here: one is being elected, or this node is cut off"
 _REFUSALS: dict[str, Callable[[], RaftcoordError]] = {
     NO_LEADER: lambda: NoLeader(NO_LEADER_TEXT, retry_after=0.1),
-    OVERLOADED: lambda: Overloaded("too many commands wait already", retry_after=0.5),
+    OVERLOADED: lambda: Overloaded("too many pending commands; retry later", retry_after=0.5),
     STORAGE_FULL: lambda: StorageFull(
         "the disk of the leader, or of a majority, is full", retry_after=1.0
     ),
-    TOO_LARGE: lambda: BodyTooLarge("a command has at most 2 MiB", limit=2 << 20),
+    TOO_LARGE: lambda: BodyTooLarge("the command exceeds the limit of 2 MiB", limit=2 << 20),
     NOT_NOW: lambda: NotReady(
-        "members change one voter at a time, after the last change is committed",
+        "change one voter at a time, and wait until the previous change is committed",
         reason="not-now",
     ),
     BAD_MEMBER: lambda: Malformed(
-        "a member has a name of at most 64 bytes and two addresses, host:port each", field="member"
+        "a member needs a name of at most 64 bytes and two host:port addresses", field="member"
     ),
 }
 
@@ -77,8 +77,8 @@ def refused(reason: str, level: int = 0) -> Outcome:
     """
     if reason == TOO_NEW:
         text = (
-            f"this needs more than feature level {level}, which is the cluster's until all its"
-            " nodes are upgraded; /v1/status says who is not"
+            f"this needs more than feature level {level}, the cluster's level until all its"
+            " nodes are upgraded; /v1/status shows which are not"
         )
         return Outcome("refused", error=UpgradeUnfinished(text, level=level))
     return Outcome("refused", error=_REFUSALS.get(reason, _REFUSALS[NO_LEADER])())

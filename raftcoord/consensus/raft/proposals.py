@@ -353,7 +353,7 @@ class Proposals:
             self._refuse(part, reason)
         if core.role == LEADER and self._refusals.passes(core.now()):
             fields = {"request": self.name_of(proposal.payload, proposal.mark), "reason": reason}
-            self._refusals.say(logging.WARNING, "the leader refuses what it is sent", fields)
+            self._refusals.say(logging.WARNING, "the leader rejected a proposal", fields)
         level = max(core.machine.level, self._committed_level()) if reason == TOO_NEW else 0
         if proposal.origin is not None:
             self._answer_forward(proposal.origin, reason=reason, level=level)
@@ -396,7 +396,7 @@ class Proposals:
         if m.refused is not None:
             core.notify(done, refused(m.refused, m.level))
         elif m.index <= core.applied:
-            core.notify(done, unknown("the entry was applied before its place was known"))
+            core.notify(done, unknown("the entry was applied before its index was known"))
         else:
             self.waiting.add(m.index, m.entry_term, done)
 
@@ -419,7 +419,7 @@ class Proposals:
                 core.stop_process(f"entry {index} is committed and not in the log")
             command, _, term = entry
             if command[:1] not in KINDS:
-                text = f"entry {index} is of a kind unknown here: upgrade this node"
+                text = f"entry {index} has an unknown type: upgrade this node"
                 core.stop_process(CannotApply(text, index=index))
             payload = command[HEADER:] if command[:1] == REGULAR else b""
             try:

@@ -217,14 +217,15 @@ class Raft:
             return
         self._next_check_at = now + core.settings.heartbeat
         if not self.replication.hears_quorum():
-            _log.warning("%s: no quorum answers, stepping down in term %d", core.me, core.term)
+            _log.warning(
+                "%s: no response from a quorum, stepping down in term %d", core.me, core.term
+            )
             self.elections.follow(core.term, None)
         elif core.me not in core.voters and core.history.index <= core.commit:
-            self.elections.follow(
-                core.term, None
-            )  # its own removal has committed (dissertation §4.2.2)
+            # Its own removal has committed (dissertation §4.2.2).
+            self.elections.follow(core.term, None)
         elif self._is_stuck(now):
-            _log.warning("%s: others have no room for what it has, leaving it to them", core.me)
+            _log.warning("%s: followers lack disk space for its entries, stepping down", core.me)
             self.elections.follow(core.term, None)
             core.deadline = now + STUCK_BACKOFF * core.settings.election_max
         elif self._transfer is None and core.log.full:
@@ -278,7 +279,7 @@ class Raft:
             return
         level = common_level([features.known, *(link.level for link in links if link)])
         if level > core.machine.level:
-            _log.info("every member knows feature level %d: the cluster's rises to it", level)
+            _log.info("all members support feature level %d: raising the cluster's level", level)
             self.proposals.raise_to = level
 
     def _is_new_enough(self, node: PeerNode, level: int) -> bool:

@@ -325,7 +325,7 @@ class Replication:
         if missing <= kept and incarnation == self._incarnation_of(node):
             _log.error(
                 "%s had acknowledged entry %d, and came back without entry %d: is its data an older"
-                " copy? That can lose what was acknowledged; start it empty instead, with --join",
+                " copy? That can lose acknowledged writes; start it empty instead, with --join",
                 node.id,
                 kept,
                 missing,

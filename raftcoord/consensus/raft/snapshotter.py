@@ -183,7 +183,7 @@ class Snapshotter:
         def written(status: int) -> None:
             if status != 0:
                 known = 0 < status < FAILED
-                why = strerror(status) if known else f"the packing child ended with {status}"
+                why = strerror(status) if known else f"the child process exited with {status}"
                 described(None, OSError(status, why))
                 return
             core.environment.run(lambda: core.snapshots.describe(name), described, lane="bulk")

@@ -71,7 +71,7 @@ def member_problem(name: str, member: Member, before: Member | None = None) -> s
     0.
     """
     if not 1 <= len(name.encode()) <= 64:
-        return f"the name {name!r} has not 1 to 64 bytes"
+        return f"the name {name!r} must have 1 to 64 bytes"
     known = () if before is None else (before.peer, before.http)
     for address in (member.peer, member.http):
         if address in known:

@@ -131,7 +131,7 @@ class Contents:
         if kind == Kind.ENTRY:
             index, term = records.ENTRY_FIELDS.unpack_from(payload)
             if index != self.next:
-                raise Inconsistent(f"entry {index} where {self.next} is next")
+                raise Inconsistent(f"found entry {index}, expected {self.next}")
             self.entries.append((payload[records.ENTRY_FIELDS.size :], index, term))
         elif kind == Kind.COMMIT:
             commit = records.read_number(payload)

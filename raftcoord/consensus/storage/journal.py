@@ -162,7 +162,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         contents.boot += 1
         job = self.next_job()
         if job is None:
-            raise OSError(errno.ENOSPC, "no room for the journal's next file")
+            raise OSError(errno.ENOSPC, "no space for the journal's next file")
         job()
         self.job_done(None)
 
@@ -224,7 +224,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         if (term, votedForNodeId) == (contents.term, contents.vote):
             return
         assert term >= contents.term
-        assert term > contents.term or contents.vote is None, "a vote is given once in a term"
+        assert term > contents.term or contents.vote is None, "only one vote per term"
         self._append(Kind.VOTE, records.vote(term, votedForNodeId), guarded=True)
         contents.term, contents.vote = term, votedForNodeId
 
@@ -241,11 +241,11 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def clear(self) -> None:
         """Raise RuntimeError: clearing loses acknowledged entries. Use `reset`."""
-        raise RuntimeError("a journal is not cleared")
+        raise RuntimeError("the journal cannot be cleared; use reset()")
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Raise RuntimeError: this would rewrite durable data. Use `forget`."""
-        raise RuntimeError("a journal is not rewritten")
+        raise RuntimeError("the journal cannot be rewritten; use forget()")
 
     # Extensions to the library's interface.
 

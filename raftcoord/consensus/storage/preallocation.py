@@ -141,9 +141,9 @@ class Preallocator:
 
     def _set_full(self, *, full: bool) -> None:
         if full and not self.full:
-            _log.warning("%s: the disk is full: this node takes no more writes", self._folder)
+            _log.warning("%s: the disk is full: this node rejects writes", self._folder)
         elif self.full and not full:
-            _log.info("%s: the disk has room again", self._folder)
+            _log.info("%s: the disk has free space again", self._folder)
         self.full = full
 
     def close(self) -> None:

@@ -105,7 +105,7 @@ class _Reader:
         contents.tail_cut = headers[last][0].tail_cut
         data = self._read(last)
         if len(data) < headers[last][0].size:
-            raise damaged(self._path(last), len(data), "the file is shorter than it was made")
+            raise damaged(self._path(last), len(data), "the file is shorter than allocated")
         end = self._replay(last, data, headers[last][1], len(data), contents)
         cut = self._classify_tail(last, data, end)
         for number in numbers:
@@ -142,8 +142,8 @@ class _Reader:
         if (header.cluster, header.node) != (self.cluster, self.node):
             file = self._path(number)
             raise ConfigInvalid(
-                f"{file} is of node {header.node} of cluster {header.cluster}, "
-                f"not of {self.node} of {self.cluster}",
+                f"{file} belongs to node {header.node} of cluster {header.cluster}, "
+                f"not to {self.node} of {self.cluster}",
                 file=file,
                 cluster=header.cluster,
                 node=header.node,

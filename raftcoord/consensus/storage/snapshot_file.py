@@ -124,10 +124,10 @@ class Reader:
 
     def _piece(self, length: int, crc: int, at: int) -> bytes:
         if length > _PIECE_LIMIT:
-            raise damaged(self.path, at, "the length of a piece is damaged")
+            raise damaged(self.path, at, "the length of a chunk is damaged")
         data = self._read(length, at)
         if _piece_crc(at, data) != crc:
-            raise damaged(self.path, at, "the piece is damaged")
+            raise damaged(self.path, at, "the chunk is damaged")
         return data
 
     def meta(self, cluster: str | None) -> SnapshotMeta:
@@ -142,7 +142,7 @@ class Reader:
         prefix = self._read(_PREFIX.size, 0)
         magic, version, crc = _PREFIX.unpack(prefix)
         if magic != _MAGIC or crc != crc32(prefix[:12]):
-            raise damaged(self.path, 0, "it does not begin as a snapshot does")
+            raise damaged(self.path, 0, "the file does not start with a snapshot header")
         if version != FORMAT:
             raise UnknownFormat.of(self.path, version, FORMAT, file=self.path)
         at = self.offset
@@ -151,7 +151,7 @@ class Reader:
         try:
             meta = msgspec.msgpack.decode(head, type=SnapshotMeta)
         except ValueError as error:
-            raise damaged(self.path, at, "its head is damaged") from error
+            raise damaged(self.path, at, "the metadata is damaged") from error
         if cluster is not None and meta.cluster != cluster:
             raise ConfigInvalid(
                 f"{self.path} is a snapshot of cluster {meta.cluster}, not of {cluster}",
@@ -178,4 +178,4 @@ class Reader:
         if (second, size, crc) != (count, self.offset, crc_before):
             raise damaged(self.path, at, "the end mark is damaged")
         if self._file.size() != self.offset:
-            raise damaged(self.path, self.offset, "something follows the end mark")
+            raise damaged(self.path, self.offset, "unexpected data after the end mark")

@@ -198,8 +198,8 @@ class PeerConnection(asyncio.BufferedProtocol):
             self.level = peer.level
             self.node = peer_node(peer.node)
             if self._tls_layer is not None and peer.node not in self._tls_layer.names:
-                names = ", ".join(sorted(self._tls_layer.names)) or "nobody"
-                self.problem = f"it says that it is {peer.node}, with a certificate for {names}"
+                names = ", ".join(sorted(self._tls_layer.names)) or "no name"
+                self.problem = f"it claims to be {peer.node}, with a certificate for {names}"
                 self._refuse("name")
                 return
             if not self._owner.admits(self):

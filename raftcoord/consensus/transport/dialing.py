@@ -124,7 +124,7 @@ class Dialing:
         self.calls += 1
         connection = self.attempt = self._connect()
         address = self.address
-        reason = "it ended the handshake, and its log says why"
+        reason = "the peer closed the handshake; see its log"
         try:
             hosts = await self._resolve(loop, address)
             for host in hosts:
@@ -161,7 +161,7 @@ class Dialing:
 
 def _reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "timed out"
     if isinstance(error, OSError) and not isinstance(error, socket.gaierror) and error.errno:
         return os.strerror(error.errno)  # asyncio's own text repeats the address
     return getattr(error, "strerror", None) or str(error)

@@ -43,12 +43,12 @@ _PROOF = 32
 
 
 EXPLANATIONS: Final = {
-    "cluster": "it is of another cluster; see cluster.name",
-    "origin": "its data began otherwise; all are made from one backup, with the same --after",
-    "secret": "it has another secret; see peers.secret_file",
-    "self": "it is this very node; an address in cluster.members leads astray",
+    "cluster": "it belongs to another cluster; see cluster.name",
+    "origin": "its data has another origin; restore all nodes from one backup with the same --after",
+    "secret": "it has a different secret; see peers.secret_file",
+    "self": "it is this node itself; check the addresses in cluster.members",
     "target": "an address in cluster.members leads to another member",
-    "version": "it speaks another version",
+    "version": "it uses another protocol version",
 }
 """Explanations of the rejection reasons that an operator can fix."""
 

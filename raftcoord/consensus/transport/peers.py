@@ -44,7 +44,7 @@ class PeerNode(Node):
     # Raft reads id and hash about 50 times per entry. Slots avoid a Python call each time.
     __slots__ = ("__hash__", "id")
 
-    def __init__(self, id: str) -> None:  # noqa: A002 - the library's word
+    def __init__(self, id: str) -> None:  # noqa: A002 - the library's parameter name
         super().__init__(id)
         object.__setattr__(self, "id", id)
         object.__setattr__(self, "__hash__", zlib.crc32(id.encode()).__int__)

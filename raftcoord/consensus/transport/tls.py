@@ -21,7 +21,7 @@ _WRONG: Final = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21, 30), _UNTRUSTED),
     NOT_YET_VALID: "is not valid yet (is a clock wrong?)",
     EXPIRED: "has expired",
-    26: "is not made for this: it needs the usages serverAuth and clientAuth, or none",
+    26: "has the wrong purpose: it needs the usages serverAuth and clientAuth, or none",
 }
 
 
@@ -182,14 +182,14 @@ def _reason(error: ssl.SSLError) -> str:
     reason = (error.reason or "").lower().replace("_", " ")
     alert = reason.partition("alert ")[2]
     if "certificate" in alert or alert == "unknown ca":
-        return f"it does not take this node's certificate ({alert})"
+        return f"it rejected this node's certificate ({alert})"
     if reason in (
         "wrong version number",
         "http request",
         "unexpected message",
         "packet length too long",
     ):
-        return "it speaks no TLS"
+        return "it does not use TLS"
     if reason == "peer did not return a certificate":
-        return "it shows no certificate"
-    return f"there is no TLS with it ({reason or error})"
+        return "it presented no certificate"
+    return f"TLS failed ({reason or error})"

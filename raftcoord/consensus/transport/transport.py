@@ -211,7 +211,7 @@ class PeerTransport(Transport):
     def unreached(self) -> list[str]:
         """Return the disconnected members, each with the error of its last dial attempt."""
         missing = sorted(self._peers.keys() - self._links.keys())
-        return [f"{name} ({self._peers[name].problem or 'not called yet'})" for name in missing]
+        return [f"{name} ({self._peers[name].problem or 'not dialed yet'})" for name in missing]
 
     def connection(self, node_id: str) -> PeerConnection | None:
         """Return the authenticated connection to a peer, or None."""
@@ -238,7 +238,7 @@ class PeerTransport(Transport):
             return True
         self.counters["dropped_sends"] += 1
         self.counters["slow_peers"] += 1
-        self._warn("slow", f"{link.id} does not read: the connection is given up")
+        self._warn("slow", f"{link.id} is not reading; closing the connection")
         link.close()
         return False
 
@@ -315,7 +315,7 @@ class PeerTransport(Transport):
         peer = self._peers.get(connection.id)
         if peer is not None:
             peer.linked(connection)
-        _LOG.info("linked with %s", connection.id)
+        _LOG.info("connected to %s", connection.id)
         if old is not None:
             old.close()
             self._onNodeDisconnected(old.node)
@@ -345,23 +345,23 @@ class PeerTransport(Transport):
             self._ended[connection.id] = self._ended.get(connection.id, 0) + 1
             if self._ended[connection.id] % 10 == 0:
                 where = self._called(connection)
-                self._warn("answer", f"{where} ends handshakes; its log says why")
+                self._warn("answer", f"{where} keeps closing handshakes; see its log")
             return
         self.counters[f"refused_{reason}"] += 1
         if connection.problem or reason not in ("duplicate", "closed"):
-            side = self._called(connection) if connection.dialed else "a caller"
+            side = self._called(connection) if connection.dialed else "an incoming peer"
             why = connection.problem or EXPLANATIONS.get(reason, reason)
             self._warn(f"{reason} {side}", f"{side} was refused: {why}")
 
     def _called(self, connection: PeerConnection) -> str:
         """Return the dialed member and its address, for log lines."""
         peer = self._peers.get(connection.id)
-        return connection.id if peer is None else f"{connection.id}, called at {peer.address},"
+        return connection.id if peer is None else f"{connection.id}, dialed at {peer.address},"
 
     def broken(self, connection: PeerConnection, reason: str) -> None:
         """Count and log an invalid frame."""
         self.counters[f"broken_{reason}"] += 1
-        self._warn(f"broken {reason}", f"{connection.id} sent what is no frame: {reason}")
+        self._warn(f"broken {reason}", f"{connection.id} sent an invalid frame: {reason}")
 
     def lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection and redial if necessary."""
@@ -373,7 +373,7 @@ class PeerTransport(Transport):
         peer = self._peers.get(connection.id)
         if self._links.get(connection.id) is connection:
             del self._links[connection.id]
-            _LOG.info("lost %s", connection.id)
+            _LOG.info("lost the connection to %s", connection.id)
             if peer is not None:
                 peer.lost(self._environment.monotonic() - connection.linked_at)
             self._onNodeDisconnected(connection.node)
@@ -408,5 +408,5 @@ class PeerTransport(Transport):
             self._warnings[about] = (due, suppressed + 1)
             return
         self._warnings[about] = (now + _WARN_INTERVAL, 0)
-        more = f" ({suppressed} more like this since)" if suppressed else ""
+        more = f" ({suppressed} similar messages suppressed)" if suppressed else ""
         _LOG.warning("peers: %s%s", text, more)

@@ -112,7 +112,7 @@ def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
             assert found in (old, new), (number, moment)
             outcomes.append(found.cluster)
             Journal.open(StepEnvironment(world, disk), JOURNAL, cluster=found.cluster, node="C")
-            assert seen(world) == found, "what a start removes is not missed"
+            assert seen(world) == found, "the cleanup at startup loses nothing"
             if found == old:
                 force(world)
                 assert seen(world) == new, "it can be done again"
@@ -124,7 +124,7 @@ def test_the_old_members_name_opens_it_no_more() -> None:
     world = lost()
     force(world)
     world.disks["C"].crash()
-    with pytest.raises(ConfigInvalid, match="of cluster new, not of C of lockstep"):
+    with pytest.raises(ConfigInvalid, match="of cluster new, not to C of lockstep"):
         world.start("C")
     with pytest.raises(ConfigInvalid, match=r"another cluster\.name"):
         force(world)
@@ -137,11 +137,11 @@ def test_what_cannot_be_trusted_is_refused() -> None:
         read_data(world)
     world.disks["C"].crash()
     world.disks["A"] = world.disks["C"]
-    with pytest.raises(ConfigInvalid, match="is of node C"):
+    with pytest.raises(ConfigInvalid, match="belongs to node C"):
         read_data(world, "A")
     world.disks["C"].crash()
     world.disks["B"] = SimDisk()
-    with pytest.raises(DataMissing, match="no data of a member"):
+    with pytest.raises(DataMissing, match="no member data"):
         read_data(world, "B")
     for name in world.disks["C"].list(SNAPSHOTS):
         world.disks["C"].flip(f"{SNAPSHOTS}/{name}", 200)

@@ -234,7 +234,7 @@ def test_finding_23_an_unknown_version_is_skipped() -> None:
     assert acknowledged(results) == ["o", "p", "q"]
     with pytest.raises(Stopped, match="cannot be applied"):
         world.pump(rounds=3)
-    assert world["C"].core.applied == before + 1, "it moved for what could be applied, not further"
+    assert world["C"].core.applied == before + 1, "it stops before the unknown entry"
     assert world.seen("C") == ["o"]
     world.restart("C")  # upgraded
     world.pump(rounds=3)
@@ -249,7 +249,7 @@ class Versions(StockMember):
         self.seen.append("old")
 
     @replicated(ver=1)
-    def which(self) -> None:  # noqa: F811  # so the library wants it
+    def which(self) -> None:  # noqa: F811  # the library's way to version a method
         self.seen.append("new")
 
 

@@ -185,7 +185,7 @@ def test_finding_11_one_sync_serves_everything_that_gathered() -> None:
     environment = world.members["A"].environment
     environment.hold()
     results = [outcome for n in range(50) for outcome in [world.propose("A", f"value-{n:02}")]]
-    assert len(environment.held) == 1, "the job that is out took the first; the others gather"
+    assert len(environment.held) == 1, "one job runs, and later entries are buffered"
     environment.release(1)
     assert len(environment.held) == 1
     environment.release(1)

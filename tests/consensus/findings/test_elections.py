@@ -179,7 +179,7 @@ def test_finding_17_a_node_that_was_cut_off_deposes_a_healthy_leader() -> None:
         world.pump("AB", rounds=10)
         world["C"].core.deadline = world.now
         world.tick("C")
-    assert world["C"].core.term == 1, "it could not have won, so it did not stand"
+    assert world["C"].core.term == 1, "it could not have won, so it did not campaign"
     world.heal("C")
     world["C"].core.deadline = world.now
     world.tick("C")
@@ -236,7 +236,7 @@ def test_finding_18_stock_a_deposed_leader_goes_on() -> None:
         world.pump("BC")
         assert world["B"].seen == [1, 2]
         while world.leads("A") and world.now - since < 60:
-            assert world["A"].seen == [1], "and would say so to anybody who asks"
+            assert world["A"].seen == [1], "its state is stale"
             world.tick("A", dt=0.5)
         assert world.now - since > 25
 

@@ -77,7 +77,7 @@ def test_finding_22_an_empty_node_stops_the_writes() -> None:
     world.pump("AB", rounds=50)
     assert kinds(added) == ["applied"]
     assert acknowledged(results) == ["value"]
-    assert world["A"].core.voters == set("ABC"), "what never caught up is never promoted"
+    assert world["A"].core.voters == set("ABC"), "a lagging learner is not promoted"
 
 
 def test_finding_22_a_learner_is_promoted_when_it_has_caught_up() -> None:

@@ -133,7 +133,7 @@ class StepEnvironment:
     def _do(self, job: Callable[[], Any], done: Callable[..., None]) -> None:
         try:
             result, error = job(), None
-        except Exception as failure:  # noqa: BLE001  # told to whoever asked for the job
+        except Exception as failure:  # noqa: BLE001  # passed to the job's callback
             result, error = None, failure
         done(result, error)
 

@@ -42,7 +42,7 @@ def test_the_leader_records_what_a_member_announces() -> None:
     end = world["A"].core.last()
     world.inject("C", "A", MOVED)
     world.pump(rounds=2)
-    assert world["A"].core.last() == end, "what the log has is not written again"
+    assert world["A"].core.last() == end, "a recorded address is not written again"
 
 
 def test_a_follower_records_nothing() -> None:
@@ -220,7 +220,7 @@ async def test_a_member_that_was_replaced_does_not_cut_off_the_new_one(
     old.add_peers(n1)
     await world.until(lambda: n1.refused().get("duplicate", 0) > 2)
     assert ("lost", "n2") not in n1.events
-    assert "a caller was refused: it is n2 with another data folder" in caplog.text
+    assert "an incoming peer was refused: it is n2 with another data folder" in caplog.text
     new.net.close()
     await world.until(lambda: n1.events[-2:] == [("lost", "n2"), ("linked", "n2")])
     again = await world.peer("n2", incarnation=7, boot=2)

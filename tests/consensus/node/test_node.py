@@ -112,7 +112,7 @@ def test_amnesia_an_empty_folder_refuses_to_start() -> None:
     disk = SimDisk()
     with pytest.raises(DataMissing) as refused:
         run(disk, settings())
-    assert not disk.exists("data/n1"), "whoever moved the data away can move it back"
+    assert not disk.exists("data/n1"), "the operator can still move the old folder back"
     assert refused.value.exit_code == 66
     assert "rejoin n1" in refused.value.detail
     assert "--init" in refused.value.detail

@@ -100,7 +100,7 @@ def test_members_whose_turns_come_late_elect_a_leader_all_the_same(gap: float) -
         world.exchange()
         if world.leaders:
             return
-    raise AssertionError("nobody leads")
+    raise AssertionError("no leader was elected")
 
 
 @pytest.mark.parametrize(

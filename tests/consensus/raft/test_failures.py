@@ -37,7 +37,7 @@ def test_prevote_a_refusal_carries_the_term() -> None:
     world.heal("A")
     world.campaign("A")
     world.exchange()
-    assert world["A"].core.term == 2, "what refused it said that its term is old"
+    assert world["A"].core.term == 2, "the rejection carried the newer term"
     world.elect("A")
     assert acknowledged(results) == [f"mine-{n}" for n in range(3)]
 

@@ -315,7 +315,7 @@ def test_section_4_2_1_a_learner_neither_campaigns_nor_counts() -> None:
     world.pump("AD", rounds=3)
     assert read == []
     world.pump("AD", rounds=10)
-    assert world["A"].core.role == FOLLOWER, "whom only a learner answers has no quorum"
+    assert world["A"].core.role == FOLLOWER, "a learner's responses make no quorum"
     for _ in range(5):
         world["D"].core.deadline = world.now
         world.tick("D")

@@ -39,7 +39,7 @@ def test_refused_where_the_queue_is_full() -> None:
     lets_go: list[Outcome] = []
     world["A"].proposals.propose(b"release", lets_go.append, priority=True)
     world.pump(rounds=2)
-    assert acknowledged(lets_go) == ["release"], "what keeps the living alive has its own room"
+    assert acknowledged(lets_go) == ["release"], "priority commands have their own queue"
     assert world.seen("B") == ["release", "0", "1", "2"]
 
 

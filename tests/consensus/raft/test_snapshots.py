@@ -60,7 +60,7 @@ def until_chunks(world: World, count: int) -> None:
 def arrives(world: World, *, installs: int = 1) -> None:
     """Assert that C catches up with `installs` snapshots and then replicates normally."""
     world.pump(rounds=20)
-    assert world.leaders, "somebody leads"
+    assert world.leaders, "a leader exists"
     [leader] = world.leaders
     results = world.propose(leader, "later")
     world.pump(rounds=3)
@@ -231,7 +231,7 @@ def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
         world.propose("A", f"{n:03}" + "x" * 100)
         world.tick("A")
     taken = world["A"].core.counters["snapshots"]
-    assert taken == 3, "behind 2,000 bytes, then each behind as much as the last one holds"
+    assert taken == 3, "after 2,000 bytes, then after the size of the last snapshot"
     snapshots = [n for n in world.disks["A"].list(SNAPSHOTS) if n.endswith(".snap")]
     assert len(snapshots) == 1, "older ones are removed"
     assert world["A"].core.log[0][1] >= world["A"].core.log.snapshot.index - 2

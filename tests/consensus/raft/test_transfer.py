@@ -185,7 +185,7 @@ def write_until_full(world: World, name: str, through: str = "A") -> int:
             return sum(len(acknowledged(outcomes)) for outcomes in results)
         results.append(world.propose(through, f"{n:03}" + "x" * 1000))
         world.exchange()
-    raise AssertionError("it never was")
+    raise AssertionError("the disk never filled up")
 
 
 def retry_allocations(world: World) -> None:

@@ -263,4 +263,4 @@ def test_adding_is_fast() -> None:
         best = min(best, (time.process_time() - began) / count)
         journal.next_job()()
         journal.job_done(None)
-    assert best < 6e-6, f"{best * 1e6:.1f} µs an entry; 1.1 when this was written"
+    assert best < 6e-6, f"{best * 1e6:.1f} µs per entry; expected about 1.1"

@@ -73,8 +73,8 @@ def test_the_log_says_once_that_the_disk_is_full_and_that_it_is_not(
     world.disk.capacity = None
     world.journal.retry_allocation()
     assert caplog.messages == [
-        f"{FOLDER}: the disk is full: this node takes no more writes",
-        f"{FOLDER}: the disk has room again",
+        f"{FOLDER}: the disk is full: this node rejects writes",
+        f"{FOLDER}: the disk has free space again",
     ]
 
 
@@ -202,7 +202,7 @@ def test_a_failed_sync_is_fatal_and_not_repeated() -> None:
     assert failed.value.errno == errno.EIO
     with pytest.raises(OSError):
         world.journal.job_done(failed.value)
-    assert world.journal.next_job() is None, "what was written is unknown for ever"
+    assert world.journal.next_job() is None, "the file's contents are unknown"
     assert world.journal.synced_index == 0
 
 
@@ -240,7 +240,7 @@ def test_opening_on_a_full_disk_says_so_where_the_next_file_is_needed() -> None:
         world.run([("add", 1, 1), ("sync",)])
     world.crash(NothingKept())
     world.disk.capacity = world.disk.used() - 2048
-    with pytest.raises(OSError, match="no room for the journal's next file") as caught:
+    with pytest.raises(OSError, match="no space for the journal's next file") as caught:
         world.open()
     assert caught.value.errno == errno.ENOSPC
     world.disk.capacity = None

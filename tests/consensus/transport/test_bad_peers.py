@@ -51,7 +51,7 @@ async def test_what_is_no_hello(world: World, words: str):
 CALLERS: dict[str, tuple[Identity, str, bytes, str]] = {
     "another cluster's node": (Identity("red", "n9", 1, 1), "n1", SECRET, "cluster"),
     "another cluster's secret": (Identity("blue", "n9", 1, 1), "n1", b"wrong", "secret"),
-    "one who means another": (Identity("blue", "n9", 1, 1), "n2", SECRET, "target"),
+    "wrong target": (Identity("blue", "n9", 1, 1), "n2", SECRET, "target"),
     "one of the same id": (Identity("blue", "n1", 1, 1), "n1", SECRET, "self"),
 }
 
@@ -98,7 +98,7 @@ async def test_a_node_that_finds_a_rogue_at_a_members_address(world: World, capl
         await world.until(lambda: bool(believed))
     assert believed[0] == b""
     assert peer.refused()["secret"] >= 1
-    said = f"n2, called at {address}, was refused: it has another secret; see peers.secret_file"
+    said = f"n2, dialed at {address}, was refused: it has a different secret; see peers.secret_file"
     assert said in caplog.text
     assert peer.events == []
 
@@ -264,7 +264,7 @@ async def test_a_flood_of_strangers_is_one_line_in_the_log(world: World, caplog:
             await (await RawConnection.call(peer, bytes(10))).closed()
     assert peer.refused() == {"magic": 20}
     assert [record.getMessage() for record in caplog.records] == [
-        "peers: a caller was refused: magic"
+        "peers: an incoming peer was refused: magic"
     ]
 
 

@@ -113,9 +113,9 @@ def test_a_member_that_comes_back_after_long_is_linked_in_a_tenth_of_a_second(se
     cluster.run(20)
     for other in cluster.members.values():
         if other.name != name:
-            assert other.last("lost") - began < 0.002, "a death is told at once"
+            assert other.last("lost") - began < 0.002, "a crash is reported at once"
             calls = other.net.counters["calls"]
-            assert calls < 2 + 20 / 0.5 + 10, "the dead are called about once a second"
+            assert calls < 2 + 20 / 0.5 + 10, "dead peers are dialed about once a second"
     with cluster.within(0.1):
         cluster.start(name)
     cluster.run(5)

@@ -53,11 +53,11 @@ async def test_a_member_with_anothers_certificate_is_refused(
     thief.add_peers(n1)
     await world.until(lambda: "name" in n1.refused())
     n1.add_peers(thief)
-    await world.until(lambda: n1.refused()["name"] > 2 and "n2, called" in caplog.text)
+    await world.until(lambda: n1.refused()["name"] > 2 and "n2, dialed" in caplog.text)
     assert n1.events == []
-    said = "it says that it is n2, with a certificate for localhost, n3"
-    assert f"a caller was refused: {said}" in caplog.text
-    assert f"n2, called at {thief.address}, was refused: {said}" in caplog.text
+    said = "it claims to be n2, with a certificate for localhost, n3"
+    assert f"an incoming peer was refused: {said}" in caplog.text
+    assert f"n2, dialed at {thief.address}, was refused: {said}" in caplog.text
 
 
 class Renewed:
@@ -101,12 +101,12 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
     n2 = await world.peer("n2", tls=make(office.wrong(kind, "n2")))
     n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused() and "tls" in n2.refused())
-    assert f"a caller was refused: its certificate {WRONG[kind]}" in caplog.text
-    called = f"n1, called at {n1.address}, was refused"
-    assert f"{called}: it does not take this node's certificate" in caplog.text
+    assert f"an incoming peer was refused: its certificate {WRONG[kind]}" in caplog.text
+    called = f"n1, dialed at {n1.address}, was refused"
+    assert f"{called}: it rejected this node's certificate" in caplog.text
     n1.add_peers(n2)
-    await world.until(lambda: "n2, called" in caplog.text)
-    assert f"n2, called at {n2.address}, was refused: its certificate {WRONG[kind]}" in caplog.text
+    await world.until(lambda: "n2, dialed" in caplog.text)
+    assert f"n2, dialed at {n2.address}, was refused: its certificate {WRONG[kind]}" in caplog.text
     assert n1.events == n2.events == []
 
 
@@ -118,7 +118,7 @@ async def test_who_has_no_certificate_is_refused(
     n2 = await world.peer("n2")
     n2.add_peers(n1)
     await world.until(lambda: "tls" in n1.refused())
-    assert "a caller was refused: it speaks no TLS" in caplog.text
+    assert "an incoming peer was refused: it does not use TLS" in caplog.text
     # Conversely, a member without TLS rejects a TLS peer.
     n1.add_peers(n2)
     await world.until(lambda: "magic" in n2.refused())

@@ -254,7 +254,7 @@ async def test_a_peer_that_does_not_read_is_given_up(world: World):
     accepted = 0
     while peer.send("n9", {"data": bytes(100_000)}):
         accepted += 100_000
-        assert accepted < 64 << 20, "nothing bounds what waits"
+        assert accepted < 64 << 20, "the write buffer is unbounded"
     assert not peer.send("n9", {"n": 1})
     await world.until(lambda: peer.events[-1] == ("lost", "n9"))
     assert peer.net.counters["slow_peers"] == 1
