@@ -216,7 +216,7 @@ class Storm:
 
 @pytest.mark.parametrize("members", [False, True])
 @pytest.mark.parametrize("seed", range(30))
-def test_whatever_happens_callers_are_told_once_and_the_truth(seed: int, members: bool) -> None:
+def test_every_request_gets_one_correct_outcome(seed: int, members: bool) -> None:
     storm = Storm(seed, members=members)
     storm.run(1500)
     storm.settle()

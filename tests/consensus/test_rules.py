@@ -71,11 +71,11 @@ def test_section_5_4_1_up_to_date(
 
 def test_section_5_2_one_vote_in_a_term() -> None:
     end = LogEnd(1, 1)
-    ask = {"asked_term": 4, "term": 4, "mine": end, "theirs": end}
+    ask = {"request_term": 4, "term": 4, "mine": end, "theirs": end}
     assert grants_vote(voted_for=None, candidate="B", **ask)
     assert grants_vote(voted_for="B", candidate="B", **ask)
     assert not grants_vote(voted_for="C", candidate="B", **ask)
-    assert not grants_vote(voted_for=None, candidate="B", **{**ask, "asked_term": 3})
+    assert not grants_vote(voted_for=None, candidate="B", **{**ask, "request_term": 3})
 
 
 def test_dissertation_9_6_pre_vote_disturbs_no_leader_that_is_heard() -> None:
@@ -176,7 +176,7 @@ def test_section_5_4_2_commit(match: dict[str, int], term: int, committed: int) 
     assert index == committed
 
 
-def test_next_index_never_falls_below_what_was_acknowledged() -> None:
+def test_next_index_never_falls_below_acknowledged_entries() -> None:
     assert next_after_response(ok=True, index=3, match=5, next_index=9, last=9) == (5, 9)
     assert next_after_response(ok=True, index=9, match=5, next_index=7, last=9) == (9, 10)
     assert next_after_response(ok=False, index=2, match=5, next_index=9, last=9) == (5, 6)

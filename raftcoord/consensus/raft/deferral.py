@@ -18,7 +18,7 @@ from raftcoord.consensus.transport.peers import PeerNode
 
 
 class DeferredAppends:
-    """A leader's choice of followers whose appends wait.
+    """The followers for which a leader defers appends.
 
     Args:
         period: seconds for which a choice holds.

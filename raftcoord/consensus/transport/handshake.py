@@ -44,7 +44,7 @@ _PROOF = 32
 
 EXPLANATIONS: Final = {
     "cluster": "it belongs to another cluster; see cluster.name",
-    "origin": "its data has another origin; restore all nodes from one backup with the same --after",
+    "origin": "its origin differs; restore all nodes from one backup with the same --after",
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",
     "target": "an address in cluster.members leads to another member",

@@ -9,7 +9,7 @@ from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealFile
 from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
 from raftcoord.errors import DataDamaged, DataMissing, UnknownFormat
-from tests.consensus.raft.test_edge_cases import led_by_a
+from tests.consensus.harness.scenarios import led_by_a
 
 META = SnapshotMeta("prod", 7, 2, b"members", 1_000)
 CHUNKS = [b"some state", b"and more of it" * 9]
@@ -35,7 +35,7 @@ def taken(path: Path) -> list[bytes]:
     return chunks
 
 
-def test_it_is_read_and_says_what_it_is(backup: Path) -> None:
+def test_a_backup_yields_its_chunks_and_metadata(backup: Path) -> None:
     assert taken(backup) == CHUNKS
     found = backups.read(str(backup), next)  # stopping early must not skip verification
     assert (found.meta, found.size) == (META, backup.stat().st_size)
@@ -54,25 +54,27 @@ def test_a_changed_byte_and_a_missing_one_are_found(backup: Path) -> None:
             backups.read(str(other), lambda chunks: next(iter(chunks), None))
 
 
-def test_who_wants_a_snapshot_gets_one_that_holds_what_he_names() -> None:
+def test_a_requested_snapshot_includes_the_requested_index() -> None:
     world = led_by_a()
     world.propose("A", "first")
     world.pump(rounds=2)
     found: list[int | None] = []
 
     def want(index: int) -> None:
-        world["A"].snapshot_with(index, lambda it: found.append(None if it is None else it.index))
+        world["A"].snapshotter.snapshot_with(
+            index, lambda it: found.append(None if it is None else it.index)
+        )
 
-    want(world["A"].applied)
+    want(world["A"].core.applied)
     want(1)
     world.pump(rounds=2)
-    first = world["A"].applied
+    first = world["A"].core.applied
     assert found == [first, first]
     want(first)
     world.propose("A", "second")
     world.pump(rounds=2)
     assert found[2:] == [first], "the same one"
     world.disks["A"].capacity = world.disks["A"].used()
-    want(world["A"].applied)
+    want(world["A"].core.applied)
     world.pump(rounds=2)
     assert found[3:] == [None], "there is no room for it"

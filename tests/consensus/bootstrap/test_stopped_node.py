@@ -75,7 +75,7 @@ def force(world: World) -> None:
 
 
 @pytest.mark.parametrize("snapshot_bytes", [1 << 20, 1_000], ids=["log", "snapshot"])
-def test_what_is_known_to_be_committed_is_told_apart(snapshot_bytes: int) -> None:
+def test_committed_and_uncommitted_entries_apply_separately(snapshot_bytes: int) -> None:
     stopped, machine = read_data(lost(snapshot_bytes)), Log()
     stopped.restore(machine)
     assert stopped.commit < stopped.last
@@ -120,7 +120,7 @@ def test_killed_at_each_write_it_is_the_old_cluster_or_the_new_one(
     assert power or outcomes == sorted(outcomes), "once it has begun there is no way back"
 
 
-def test_the_old_members_name_opens_it_no_more() -> None:
+def test_the_old_cluster_name_is_rejected_after_a_fork() -> None:
     world = lost()
     force(world)
     world.disks["C"].crash()
@@ -130,7 +130,7 @@ def test_the_old_members_name_opens_it_no_more() -> None:
         force(world)
 
 
-def test_what_cannot_be_trusted_is_refused() -> None:
+def test_locked_foreign_missing_or_damaged_data_is_refused() -> None:
     world = lost(1_000)
     read_data(world)
     with pytest.raises(DataLocked):
@@ -149,7 +149,7 @@ def test_what_cannot_be_trusted_is_refused() -> None:
         read_data(world).restore(Log())
 
 
-def test_who_has_no_vote_is_known() -> None:
+def test_a_non_voter_is_recognized() -> None:
     world = World("ABC")
     world.elect("A")
     world.join("D", incarnation=7)

@@ -31,7 +31,7 @@ def test_finding_12_stock_a_callers_exception_applies_twice() -> None:
         assert world["B"].seen == ["money"]
 
 
-def test_finding_12_a_callers_exception_applies_twice() -> None:
+def test_finding_12_a_failing_callback_does_not_apply_twice() -> None:
     def closed(outcome: Any) -> None:
         raise RuntimeError("the loop is closed")
 
@@ -73,7 +73,7 @@ def test_finding_12_stock_an_exception_in_apply_wedges_the_cluster() -> None:
         assert world["A"].seen.count("half") > 1
 
 
-def test_finding_12_an_exception_in_apply_wedges_the_cluster(
+def test_finding_12_an_exception_in_apply_does_not_block_the_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The real machine rolls the entry back, replies with an error and applies the next one."""
@@ -129,7 +129,7 @@ def test_finding_15_stock_a_restarted_follower_takes_an_old_answer() -> None:
         assert world["L"].seen == ["old"]
 
 
-def test_finding_15_a_restarted_follower_takes_an_old_answer() -> None:
+def test_finding_15_a_restarted_follower_ignores_an_old_response() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
@@ -150,7 +150,7 @@ def test_finding_15_a_restarted_follower_takes_an_old_answer() -> None:
     assert world.seen("L") == world.seen("F") == ["old"]
 
 
-def test_finding_16_stock_nobody_is_told_after_a_snapshot() -> None:
+def test_finding_16_stock_drops_callbacks_after_a_snapshot() -> None:
     with stock() as world:
         world.elect("A")
         world.pump()
@@ -168,7 +168,7 @@ def test_finding_16_stock_nobody_is_told_after_a_snapshot() -> None:
         assert world.field("A", "commandsWaitingCommit"), "and it leaks"
 
 
-def test_finding_16_nobody_is_told_after_a_snapshot() -> None:
+def test_finding_16_callbacks_complete_after_a_snapshot() -> None:
     world = World(trailing_entries=0)
     world.elect("A")
     world.pump()
@@ -187,7 +187,7 @@ def test_finding_16_nobody_is_told_after_a_snapshot() -> None:
     assert not any(world["A"].proposals.backlog().values())
 
 
-def test_finding_16_stock_nobody_is_told_when_a_forward_is_lost() -> None:
+def test_finding_16_stock_drops_the_callback_of_a_lost_forward() -> None:
     with stock("FGL") as world:
         world.elect("L")
         world.pump()
@@ -200,7 +200,7 @@ def test_finding_16_stock_nobody_is_told_when_a_forward_is_lost() -> None:
         assert world.field("F", "commandsWaitingReply"), "and it leaks"
 
 
-def test_finding_16_nobody_is_told_when_a_forward_is_lost() -> None:
+def test_finding_16_a_lost_forward_has_an_unknown_outcome() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
@@ -217,13 +217,13 @@ def test_finding_23_stock_an_unknown_version_is_skipped() -> None:
         world.pump()
         for name in "AB":  # C is not upgraded yet
             world.set_field(name, "selfCodeVersion", 1)
-        world["A"].core.setCodeVersion(1)
+        world["A"].setCodeVersion(1)
         world.put("A", "p", "q")
         world.pump()
         assert world["A"].seen == world["B"].seen != world["C"].seen
 
 
-def test_finding_23_an_unknown_version_is_skipped() -> None:
+def test_finding_23_an_unknown_version_stops_the_node() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -256,7 +256,7 @@ class Versions(StockMember):
 def test_finding_23_stock_a_snapshot_resets_the_versions(tmp_path: Path) -> None:
     with stock("A", Versions, tmp_path) as world:
         world.elect("A")
-        world["A"].core.setCodeVersion(1)
+        world["A"].setCodeVersion(1)
         world.pump(rounds=3)
         world["A"].which()
         world.pump(rounds=3)
@@ -273,7 +273,7 @@ def test_finding_23_stock_a_snapshot_resets_the_versions(tmp_path: Path) -> None
         assert world["A"].seen == ["new", "old"]
 
 
-def test_finding_23_a_snapshot_resets_the_versions() -> None:
+def test_finding_23_a_snapshot_does_not_reset_versions() -> None:
     """Each command carries its version (`Envelope.v`), so a snapshot has nothing to reset."""
     world = World()
     world.elect("A")

@@ -49,7 +49,7 @@ def test_finding_10_stock_answers_alone_after_the_end_was_lost(tmp_path: Path) -
         assert results == [("alone", SUCCESS)]
 
 
-def test_finding_10_answers_alone_after_the_end_was_lost() -> None:
+def test_finding_10_no_node_leads_after_all_lost_their_tail() -> None:
     """All three nodes lose their last batch, so none may lead or acknowledge."""
     world = World()
     world.elect("A")
@@ -102,7 +102,7 @@ def test_finding_11_stock_answers_and_syncs_nothing(
         assert not synced
 
 
-def test_finding_11_a_single_node_answers_and_syncs_nothing() -> None:
+def test_finding_11_a_single_node_acknowledges_only_after_its_sync() -> None:
     world = World("A")
     world.elect("A")
     world.pump(rounds=2)
@@ -178,7 +178,7 @@ def test_finding_11_a_follower_acknowledges_when_it_has_synced() -> None:
     assert acknowledged(results) == ["value"]
 
 
-def test_finding_11_one_sync_serves_everything_that_gathered() -> None:
+def test_finding_11_one_sync_covers_all_buffered_entries() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -209,7 +209,7 @@ def test_finding_11_a_sync_that_failed_is_not_tried_again() -> None:
     assert world["B"].core.role == LEADER
 
 
-def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledged(
+def test_finding_07_stock_a_kill_during_compaction_loses_entries(
     tmp_path: Path,
 ) -> None:
     with stock("FGL", folder=tmp_path) as world:
@@ -235,7 +235,7 @@ def test_finding_07_stock_a_kill_between_dump_and_cut_loses_what_was_acknowledge
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_finding_07_a_kill_between_dump_and_cut_loses_what_was_acknowledged(power: bool) -> None:
+def test_finding_07_a_kill_during_compaction_loses_nothing(power: bool) -> None:
     """Kill the follower after each disk operation of the snapshot in turn."""
     for number in itertools.count(1):
         world = World("FGL", trailing_entries=0)
@@ -296,7 +296,7 @@ def test_finding_25_stock_leads_with_an_empty_state(tmp_path: Path) -> None:
         assert world["B"].seen[-1] == "new"
 
 
-def test_finding_25_leads_with_an_empty_state() -> None:
+def test_finding_25_a_damaged_snapshot_prevents_the_start() -> None:
     world = World(trailing_entries=0)
     world.elect("A")
     world.propose("A", *map(str, range(10)))

@@ -36,7 +36,7 @@ def test_finding_09_stock_two_leaders_in_one_term(tmp_path: Path) -> None:
         assert world.field("A", "raftCurrentTerm") == world.field("B", "raftCurrentTerm") == 1
 
 
-def test_finding_09_two_leaders_in_one_term() -> None:
+def test_finding_09_a_vote_survives_a_power_cut() -> None:
     world = World("ABF")
     world.cut("A", "B")
     stand(world, "A", "F")
@@ -119,7 +119,7 @@ def test_finding_14_stock_counts_a_strangers_vote() -> None:
         assert world.leads("A")
 
 
-def test_finding_14_counts_one_vote_twice() -> None:
+def test_finding_14_a_duplicate_vote_counts_once() -> None:
     world = World("ABCDE")
     stand(world, "A", "BC")
     world.deliver("A", "B")
@@ -133,7 +133,7 @@ def test_finding_14_counts_one_vote_twice() -> None:
     assert world["A"].core.role == LEADER, "with three of five"
 
 
-def test_finding_14_counts_one_pre_vote_twice() -> None:
+def test_finding_14_a_duplicate_pre_vote_counts_once() -> None:
     world = World("ABCDE")
     world.campaign("A")
     world.deliver("A", "B")
@@ -145,7 +145,7 @@ def test_finding_14_counts_one_pre_vote_twice() -> None:
     assert world["A"].core.term == 0
 
 
-def test_finding_14_counts_a_strangers_vote() -> None:
+def test_finding_14_a_non_members_vote_does_not_count() -> None:
     world = World("ABCX", voters="ABC")
     stand(world, "A", "B")
     for stranger in "XY":  # one with a connection, one without
@@ -170,7 +170,7 @@ def test_finding_17_stock_a_node_that_was_cut_off_deposes_a_healthy_leader() -> 
         assert world.field("A", "raftCurrentTerm") > 50
 
 
-def test_finding_17_a_node_that_was_cut_off_deposes_a_healthy_leader() -> None:
+def test_finding_17_a_partitioned_node_cannot_depose_the_leader() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -203,7 +203,7 @@ def test_finding_17_stock_a_removed_node_goes_on_campaigning() -> None:
         assert not world.leads("A")
 
 
-def test_finding_17_a_removed_node_goes_on_campaigning() -> None:
+def test_finding_17_a_removed_node_cannot_depose_the_leader() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -241,7 +241,7 @@ def test_finding_18_stock_a_deposed_leader_goes_on() -> None:
         assert world.now - since > 25
 
 
-def test_finding_18_a_deposed_leader_goes_on() -> None:
+def test_finding_18_an_isolated_leader_steps_down() -> None:
     world = World()
     world.elect("A")
     world.propose("A", "1")

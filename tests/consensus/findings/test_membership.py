@@ -26,7 +26,7 @@ def test_finding_13_stock_removes_a_majority_one_by_one() -> None:
         assert (world["A"].seen, world["B"].seen) == (["left"], ["right"])
 
 
-def test_finding_13_removes_a_majority_one_by_one() -> None:
+def test_finding_13_a_second_removal_waits_for_the_first() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -64,7 +64,7 @@ def test_finding_22_stock_an_empty_node_stops_the_writes() -> None:
         assert not results, "two of four"
 
 
-def test_finding_22_an_empty_node_stops_the_writes() -> None:
+def test_finding_22_an_empty_node_does_not_block_writes() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)

@@ -44,7 +44,7 @@ def test_finding_01_stock_stale_answer_commits_with_a_minority() -> None:
         assert "mine" not in world["C"].seen + world["E"].seen + world["F"].seen
 
 
-def test_finding_01_stale_answer_commits_with_a_minority() -> None:
+def test_finding_01_a_stale_response_commits_nothing() -> None:
     world = World("CDEFL")
     world.elect("L")
     world.propose("L", "x", "y", "z")
@@ -77,7 +77,7 @@ def test_finding_01_stale_answer_commits_with_a_minority() -> None:
     assert world.seen("E") == world.seen("F") == []
 
 
-def test_finding_02_stock_a_resend_truncates_what_was_acknowledged() -> None:
+def test_finding_02_stock_a_resend_truncates_acknowledged_entries() -> None:
     values = [f"value-{n:02}" for n in range(20)]
     with stock("FGL", appendEntriesBatchSizeBytes=100) as world:
         world.elect("L")
@@ -98,7 +98,7 @@ def test_finding_02_stock_a_resend_truncates_what_was_acknowledged() -> None:
         assert world["F"].seen != values, "acknowledged entries are lost"
 
 
-def test_finding_02_a_resend_truncates_what_was_acknowledged() -> None:
+def test_finding_02_a_resend_does_not_truncate() -> None:
     values = [f"value-{n:02}" for n in range(20)]
     world = World("FGL", batch=100)
     world.elect("L")
@@ -124,7 +124,7 @@ def test_finding_02_a_resend_truncates_what_was_acknowledged() -> None:
     assert world.seen("F") == world.seen("G") == values
 
 
-def test_finding_02_the_next_index_never_falls_below_what_was_acknowledged() -> None:
+def test_finding_02_the_next_index_never_falls_below_acknowledged_entries() -> None:
     world = World("FGL", batch=100)
     world.elect("L")
     world.propose("L", *(f"value-{n:02}" for n in range(20)))
@@ -163,7 +163,7 @@ def test_finding_03_stock_a_message_of_the_old_socket_truncates() -> None:
         assert world["F"].seen == world["G"].seen == []
 
 
-def test_finding_03_a_message_of_the_old_socket_truncates() -> None:
+def test_finding_03_a_message_from_an_old_socket_does_not_truncate() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()
@@ -185,7 +185,7 @@ def test_finding_03_a_message_of_the_old_socket_truncates() -> None:
     assert world.seen("F") == world.seen("G") == ["value"]
 
 
-def test_finding_20_cuts_a_big_entry_by_the_wrong_length() -> None:
+def test_finding_20_large_entries_are_sent_whole() -> None:
     """Entries are never split. `test_transport` shows the library's defect."""
     world = World("FL", batch=100)
     world.elect("L")
@@ -209,7 +209,7 @@ def test_finding_21_stock_sends_no_previous_index_for_ever() -> None:
                 world.drop("A", name)
 
 
-def test_finding_21_sends_no_previous_index_for_ever() -> None:
+def test_finding_21_the_next_index_stays_within_the_log() -> None:
     world = World()
     world.elect("A")
     world.pump()
@@ -242,7 +242,7 @@ def test_finding_21_a_follower_with_a_longer_log_is_brought_back() -> None:
     assert not acknowledged(results)
 
 
-def test_finding_21_refusals_of_appends_under_way_at_once_do_not_take_turns() -> None:
+def test_finding_21_rejections_of_pipelined_appends_converge() -> None:
     """The first append conflicts with A's entry; later ones start after the end of A's log."""
     world = World(batch=100)
     world.elect("A")
@@ -279,7 +279,7 @@ def test_finding_24_stock_a_follower_learns_of_a_commit_by_the_timer() -> None:
         assert results
 
 
-def test_finding_24_a_follower_learns_of_a_commit_by_the_timer() -> None:
+def test_finding_24_a_commit_is_pushed_to_a_waiting_follower() -> None:
     world = World("FGL")
     world.elect("L")
     world.pump()

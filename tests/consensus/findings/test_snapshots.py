@@ -71,7 +71,7 @@ def test_finding_04_stock_commits_its_own_end_during_a_transfer() -> None:
         assert "mine" not in world["B"].seen + world["C"].seen
 
 
-def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
+def test_finding_04_a_follower_commits_nothing_during_a_transfer() -> None:
     world = World(trailing_entries=0)
     results = behind(world, "A", "mine")
     before = world["A"].core.commit
@@ -99,7 +99,7 @@ def test_finding_04_commits_its_own_end_during_a_transfer() -> None:
     assert world.seen("A") == world.seen("B")
 
 
-def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None:
+def test_finding_04_a_pushed_commit_skips_unmatched_entries() -> None:
     world = World()
     world.elect("A")
     world.pump(rounds=2)
@@ -127,7 +127,7 @@ def test_finding_04_a_pushed_commit_says_nothing_of_what_did_not_match() -> None
     assert not results
 
 
-def test_finding_04_what_matched_in_an_older_term_says_nothing_in_this_one() -> None:
+def test_finding_04_a_match_from_an_older_term_does_not_count() -> None:
     world = World("ABCDE")
     world.elect("C")
     world.pump(rounds=2)
@@ -147,7 +147,7 @@ def test_finding_04_what_matched_in_an_older_term_says_nothing_in_this_one() -> 
     assert world.seen("A") == ["theirs", "theirs too"]
 
 
-def test_finding_05_stock_a_second_snapshot_clears_what_was_acknowledged() -> None:
+def test_finding_05_stock_a_second_snapshot_clears_acknowledged_entries() -> None:
     with stock() as world:
         world.elect("B")
         world.pump()
@@ -181,7 +181,7 @@ def test_finding_05_stock_a_second_snapshot_clears_what_was_acknowledged() -> No
         assert "new" not in world["A"].seen + world["C"].seen
 
 
-def test_finding_05_a_second_snapshot_clears_what_was_acknowledged() -> None:
+def test_finding_05_a_duplicate_snapshot_keeps_acknowledged_entries() -> None:
     world = World(trailing_entries=0)
     behind(world)
     world.heal("A")
@@ -265,7 +265,7 @@ def test_finding_06_stock_acknowledges_a_snapshot_that_it_cannot_load(
 
 @pytest.mark.parametrize("chunk", [64, 128 << 10])
 @pytest.mark.parametrize("fault", ["damaged on its way", "no room", "the disk fails"])
-def test_finding_06_acknowledges_a_snapshot_that_it_cannot_load(
+def test_finding_06_an_unloadable_snapshot_is_not_acknowledged(
     fault: str, chunk: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_transfer, "CHUNK", chunk)

@@ -126,7 +126,7 @@ async def test_finding_3_a_newer_connection_silences_the_older(world: World):
 
 
 @on_each_loop
-async def test_finding_3_what_was_gathered_for_the_old_connection_is_not_sent_on_the_new(
+async def test_finding_3_buffered_messages_are_dropped_with_their_connection(
     world: World,
 ):
     peer = await world.peer("n1")

@@ -9,7 +9,6 @@ notify both sides, like a crashed process.
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from random import Random
 from typing import Any
 
 from chaos.simulation.disk import SimDisk
@@ -23,21 +22,12 @@ from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.fakes import FakeTransport, Host, Link, Log, StepEnvironment, Stopped
+from tests.consensus.harness.journal_world import NothingKept
 
 __all__ = ["Log", "Stopped", "World", "acknowledged", "kinds"]
 
 CLUSTER = "lockstep"
 JOURNAL, SNAPSHOTS = "data/journal", "data/snapshots"
-
-
-class NothingKept(Random):
-    """The worst power cut: not one unsynced byte reached the disk."""
-
-    def randint(self, a: int, b: int) -> int:
-        return a
-
-    def random(self) -> float:
-        return 1.0
 
 
 def acknowledged(outcomes: list[Outcome]) -> list[str]:

@@ -14,15 +14,9 @@ from raftcoord.consensus.settings import MemberAddress
 from tests.consensus.harness.lockstep import World
 from tests.consensus.harness.peers_world import HOST, PeerAddress, on_each_loop
 from tests.consensus.harness.peers_world import World as PeerWorld
+from tests.consensus.harness.scenarios import led_by_a
 
 MOVED = msg.Moved(term=1, peer="new:1", http="new:2")
-
-
-def led_by_a(names: str = "ABC") -> World:
-    world = World(names)
-    world.elect("A")
-    world.pump(rounds=2)
-    return world
 
 
 def peer_of(world: World, at: str, name: str) -> str:
@@ -30,7 +24,7 @@ def peer_of(world: World, at: str, name: str) -> str:
     return world[at].core.history.current.members[name].peer
 
 
-def test_the_leader_records_what_a_member_announces() -> None:
+def test_the_leader_records_an_announced_address() -> None:
     world = led_by_a()
     before = world["A"].core.history.current.members["C"]
     world.inject("C", "A", MOVED)
@@ -64,7 +58,7 @@ def test_a_move_waits_for_the_change_before_it() -> None:
     assert peer_of(world, "B", "C") == "new:1"
 
 
-def test_a_leader_that_dies_takes_an_uncommitted_move_along() -> None:
+def test_an_uncommitted_move_is_lost_with_its_leader() -> None:
     world = led_by_a()
     for other in "BC":
         world.cut("A", other)
@@ -169,7 +163,7 @@ def test_a_loopback_address_is_not_announced_to_other_machines() -> None:
     assert [m for m in world.in_flight("C", "A") if isinstance(m, msg.Moved)]
 
 
-def test_a_stale_configuration_is_told_of_after_a_while(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_stale_configuration_is_logged_after_a_delay(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "raftcoord.node")
     world = led_by_a()
     stale = node(world, "B", C="old:1")
@@ -183,7 +177,7 @@ def test_a_stale_configuration_is_told_of_after_a_while(caplog: pytest.LogCaptur
     assert caplog.messages == [said]
 
 
-def test_a_member_that_moves_while_a_node_runs_is_no_fault_of_that_node() -> None:
+def test_a_move_after_startup_is_not_reported_as_a_mismatch() -> None:
     world = led_by_a()
     running = node(world, "B")
     running.check(world["B"])
@@ -197,7 +191,7 @@ def test_a_member_that_moves_while_a_node_runs_is_no_fault_of_that_node() -> Non
 
 
 @on_each_loop
-async def test_a_member_is_called_at_its_configured_address_too(world: PeerWorld):
+async def test_a_member_is_dialed_at_its_configured_address_too(world: PeerWorld):
     n2 = await world.peer("n2")
     other = await world.peer("n3")
     for recorded in (PeerAddress(HOST, 1), other.address):

@@ -31,7 +31,7 @@ def mark(world: World, name: str, payload: bytes, called: str) -> list[Outcome]:
     return outcomes
 
 
-def test_a_node_that_finds_no_leader_says_whom_it_misses(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leaderless_node_logs_its_disconnected_peers(caplog: pytest.LogCaptureFixture) -> None:
     world, leaderless = led_by_a(), LeaderlessLog()
 
     def logged_after(seconds: int) -> list[str]:
@@ -52,7 +52,7 @@ def test_a_node_that_finds_no_leader_says_whom_it_misses(caplog: pytest.LogCaptu
     assert world["C"].elections.leaderless() == 0
 
 
-def test_entries_that_wait_for_a_majority_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_stalled_commit_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     world, late = led_by_a(), StalledCommitLog(SLOW)
     world.propose("A", "first")
     world.exchange()
@@ -88,7 +88,7 @@ def test_a_marked_proposal_is_followed_through_the_leader(through: str) -> None:
     assert world["A"].proposals.marked == {}
 
 
-def test_who_leads_no_more_forgets_whose_entries_were_marked() -> None:
+def test_stepping_down_clears_the_marks() -> None:
     world = led_by_a(carried=lambda *said: pytest.fail("another leader got it through"))
     world.isolate("A")
     mark(world, "A", b"one", "orders-7")
@@ -99,7 +99,7 @@ def test_who_leads_no_more_forgets_whose_entries_were_marked() -> None:
     assert world["A"].proposals.marked == {}
 
 
-def test_what_the_leader_refuses_is_told_with_its_request(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejected_proposals_are_logged_with_their_request(caplog: pytest.LogCaptureFixture) -> None:
     world = led_by_a()
     world["A"].proposals.queue = ProposalQueue(limit=0)
     mark(world, "B", b"one", "orders-7")

@@ -12,7 +12,8 @@ from chaos.simulation.disk import SimDisk
 from cluster.places import free_port
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings, Outcome
 from raftcoord.errors import CannotListen, ConfigInvalid, DataDamaged, DataLocked, DataMissing
-from tests.consensus.harness.lockstep import Log, NothingKept, Stopped
+from tests.consensus.harness.journal_world import NothingKept
+from tests.consensus.harness.lockstep import Log, Stopped
 
 
 class LoopEnvironment:
@@ -131,14 +132,14 @@ def test_amnesia_a_folder_that_was_emptied_refuses_to_start(start: str) -> None:
 
 
 @pytest.mark.parametrize("start", ["normal", "init", "join"])
-def test_a_folder_with_data_is_taken_up_however_the_node_is_started(start: str) -> None:
+def test_existing_data_is_used_in_every_start_mode(start: str) -> None:
     disk = SimDisk()
     run(disk, settings("init"), b"value")
     disk.crash()
     assert run(disk, settings(start)).seen == [b"value"]
 
 
-def test_what_a_new_node_answered_survives_a_power_cut() -> None:
+def test_a_new_nodes_writes_survive_a_power_cut() -> None:
     """The newly created folder must be durable too."""
     disk = SimDisk()
     run(disk, settings("init"), b"one", b"two")
@@ -162,7 +163,7 @@ def test_a_folder_in_use_refuses() -> None:
         run(disk, settings("init"))
 
 
-def test_an_address_that_cannot_be_had_yet_is_worth_another_start() -> None:
+def test_an_unavailable_address_is_a_temporary_failure() -> None:
     """A private network may come up late. Supervisors restart on status 75, but not on 78."""
     with pytest.raises(CannotListen) as refused:
         run(SimDisk(), replace(settings("init"), host="192.0.2.1"))
@@ -194,7 +195,7 @@ class Order(LoopEnvironment, Log):
         return super().apply(index, term, time, payload)
 
 
-def test_a_follower_syncs_what_comes_before_it_applies_what_is_committed() -> None:
+def test_a_follower_syncs_before_it_applies() -> None:
     """The leader is waiting for the sync, whereas applying is not urgent."""
     port = free_port(2)
     ports = {"n1": port, "n2": port + 1}
@@ -286,7 +287,7 @@ def content(disk: SimDisk, name: str) -> bytes:
     return disk.content(f"data/n1/journal/{name}")
 
 
-def test_what_follows_a_turn_comes_behind_its_messages(
+def test_after_turn_callbacks_run_after_the_flush(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Client responses must not delay peer messages, and their errors must not stop Raft."""

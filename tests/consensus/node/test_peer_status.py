@@ -36,7 +36,7 @@ def test_the_next_leader_knows_where_the_last_one_was() -> None:
     assert world["B"].replication.position(PeerNode("A")) == last
 
 
-def test_an_earlier_reign_does_not_put_a_member_back() -> None:
+def test_an_earlier_term_does_not_lower_a_position() -> None:
     """B follows A, leads for a while, steps down without a successor, and leads again."""
     world = working()
     world.elect("B")
@@ -59,7 +59,7 @@ def test_a_member_that_was_never_heard_is_at_no_position() -> None:
     assert world["B"].replication.position(PeerNode("A")) == world["B"].core.last_index()
 
 
-def test_another_data_folder_has_not_the_position_of_the_one_before() -> None:
+def test_a_new_incarnation_has_no_position() -> None:
     world = working()
     world.kill("C")
     world["A"].change_configuration(world["A"].core.history.current.without("C"), lambda _: None)
@@ -70,7 +70,7 @@ def test_another_data_folder_has_not_the_position_of_the_one_before() -> None:
     assert world["A"].replication.position(PeerNode("C")) is None
 
 
-def test_a_silent_member_is_told_from_one_that_has_no_leader_either() -> None:
+def test_silent_and_leaderless_peers_are_distinguished() -> None:
     """C's connections to A and B stay open, as they do when a cable is cut."""
     world = working()
     assert world["C"].elections.responsive_peers() is None, "it has a leader"

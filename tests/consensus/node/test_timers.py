@@ -66,7 +66,7 @@ def test_a_follower_takes_leadership_over_at_once() -> None:
     assert asyncio.run(scenario()) < 0.5
 
 
-def test_a_follower_stands_when_its_latest_election_timeout_is_over() -> None:
+def test_a_follower_campaigns_at_its_latest_deadline() -> None:
     """Each heartbeat draws a new timeout, which may end before the one drawn earlier."""
 
     async def scenario() -> float:

@@ -14,7 +14,7 @@ from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.transport.peers import PeerNode
 from raftcoord.errors import BodyTooLarge, Malformed, StorageFull
 from tests.consensus.harness.lockstep import Stopped, World, kinds
-from tests.consensus.raft.test_transfer import (
+from tests.consensus.harness.scenarios import (
     fill,
     led_by_a,
     propose_and_settle,
@@ -31,7 +31,7 @@ def with_member(world: World, name: str, member: Member) -> list[Outcome]:
     return results
 
 
-def test_a_request_of_a_wiped_folder_is_not_taken_for_one_of_the_old() -> None:
+def test_request_ids_differ_between_incarnations() -> None:
     """Finding 15: the boot count restarts in a new folder."""
     world = led_by_a("ABCDE")
     world.cut("A", "C")
@@ -56,7 +56,7 @@ def test_a_request_of_a_wiped_folder_is_not_taken_for_one_of_the_old() -> None:
     assert [outcome.reply for outcome in results if outcome.kind == "applied"] in ([], [b"new"])
 
 
-def test_what_a_connection_cannot_take_waits_and_ends_nothing() -> None:
+def test_congestion_delays_messages_without_failing_them() -> None:
     world = led_by_a()
     world.congested = {("A", "B"), ("C", "A")}
     here, there = world.propose("A", "p"), world.propose("C", "q")
@@ -93,7 +93,7 @@ def test_a_new_leader_of_a_full_majority_refuses_with_the_reason() -> None:
 
 
 @pytest.mark.parametrize("gap", [0.16, 1.0])
-def test_members_whose_turns_come_late_elect_a_leader_all_the_same(gap: float) -> None:
+def test_starved_members_still_elect_a_leader(gap: float) -> None:
     world = World("ABC")
     for _ in range(int(20 / gap)):
         world.tick(dt=gap)
@@ -106,9 +106,7 @@ def test_members_whose_turns_come_late_elect_a_leader_all_the_same(gap: float) -
 @pytest.mark.parametrize(
     ("name", "peer"), [("D", "10.0.0.4"), ("D", "host:0"), ("D", ":1"), ("x" * 65, "host:1")]
 )
-def test_a_member_that_nobody_could_dial_is_refused_before_it_is_written(
-    name: str, peer: str
-) -> None:
+def test_an_invalid_member_is_rejected_before_the_append(name: str, peer: str) -> None:
     world = led_by_a()
     results = with_member(world, name, Member(peer, "host:2", voter=False))
     assert [type(outcome.error) for outcome in results] == [Malformed]
@@ -121,7 +119,7 @@ def test_a_member_that_nobody_could_dial_is_refused_before_it_is_written(
         world.restart(member)
 
 
-def test_a_member_that_came_back_is_not_judged_by_what_it_said_before() -> None:
+def test_digests_of_a_restarted_member_are_discarded() -> None:
     world = led_by_a()
     digests = world["A"].replication.digests
     digests.mark("A", 20, 1)
@@ -133,7 +131,7 @@ def test_a_member_that_came_back_is_not_judged_by_what_it_said_before() -> None:
     assert list(digests.diverged(world["A"].core.voters)) == []
 
 
-def test_a_state_that_cannot_be_taken_stops_the_node() -> None:
+def test_an_unloadable_snapshot_stops_the_node() -> None:
     world = World(trailing_entries=0)
     world.elect("A")
     world.pump(rounds=2)
@@ -193,7 +191,7 @@ def test_a_command_that_fits_into_no_frame_is_refused() -> None:
     assert kinds(propose_and_settle(world, "A", "small")) == ["applied"]
 
 
-def test_what_is_shipped_to_a_removed_member_ends() -> None:
+def test_removing_a_member_cancels_its_snapshot_transfer() -> None:
     world = led_by_a()
     raft = world["A"]
     results: list[Outcome] = []
@@ -227,7 +225,7 @@ def test_a_learner_drops_a_silent_leader() -> None:
     assert world["D"].core.leader is None
 
 
-def test_an_order_to_stand_ends_with_its_term() -> None:
+def test_timeout_now_expires_with_its_term() -> None:
     world = led_by_a()
     world.inject("A", "B", msg.TimeoutNow(term=1))
     world.inject("C", "B", msg.VoteRequest(term=2, last_term=1, last_index=99))
@@ -266,7 +264,7 @@ def test_time_goes_on_over_an_idle_leader_s_death() -> None:
     assert world["B"].proposals.cluster_time() <= before + 2_000
 
 
-def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None:
+def test_a_superseded_leaders_time_is_not_inherited() -> None:
     """C knows only A's clock. B, elected meanwhile, may have granted leases by another."""
     world = led_by_a("ABCDE")
     for a in "AC":
@@ -291,7 +289,7 @@ def test_the_time_of_a_leader_that_another_one_followed_does_not_count() -> None
     assert world["C"].proposals.cluster_time() < heard + 5_000
 
 
-def test_a_keepalive_that_came_in_time_is_in_front_of_what_carries_the_time() -> None:
+def test_a_timely_keepalive_precedes_other_entries() -> None:
     """A session that was renewed in time must not expire."""
     world = led_by_a()
     machine = world.members["A"].machine

@@ -9,15 +9,7 @@ from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
 from raftcoord.consensus.rules.membership import Member
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import World, acknowledged
-
-
-def led_by_a(names: str = "ABC") -> World:
-    """A leads, everybody has heard of it."""
-    world = World(names)
-    world.elect("A")
-    world.pump(rounds=2)
-    return world
-
+from tests.consensus.harness.scenarios import led_by_a
 
 # Pre-vote.
 
@@ -73,7 +65,7 @@ def next_leader(world: World, step: float) -> float:
 
 
 @pytest.mark.parametrize("killed", ["A", "B", "C"])
-def test_a_dead_leader_is_followed_at_once(killed: str) -> None:
+def test_a_crashed_leader_is_replaced_at_once(killed: str) -> None:
     world = World()
     world.elect(killed)
     world.pump(rounds=2)
@@ -82,7 +74,7 @@ def test_a_dead_leader_is_followed_at_once(killed: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_silent_leader_is_followed_within_a_second(seed: int) -> None:
+def test_a_silent_leader_is_replaced_within_a_second(seed: int) -> None:
     world = World()
     world.chance = Random(seed).random
     world.elect("A")
@@ -175,7 +167,7 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
     assert acknowledged(again) == ["with F"]
 
 
-def test_tail_cut_gives_no_vote_to_whoever_asks() -> None:
+def test_tail_cut_grants_no_vote() -> None:
     world, _ = damaged()
     world.inject("A", "F", msg.PreVoteRequest(term=1, next_term=2, last_term=1, last_index=99))
     [refusal] = world.in_flight("F", "A")

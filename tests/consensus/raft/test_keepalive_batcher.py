@@ -5,7 +5,7 @@ import pytest
 from raftcoord.consensus.raft import keepalive_batcher
 from raftcoord.consensus.raft.pending import Outcome, Proposal
 from tests.consensus.harness.lockstep import JOURNAL, World, kinds
-from tests.consensus.raft.test_transfer import led_by_a
+from tests.consensus.harness.scenarios import led_by_a
 
 MAX_DELAY = keepalive_batcher.MAX_DELAY
 
@@ -25,7 +25,7 @@ def replies(*results: list[Outcome]) -> list[list[tuple[int, bytes]]]:
     return [[(outcome.index, outcome.reply) for outcome in outcomes] for outcomes in results]
 
 
-def test_what_comes_to_the_leader_within_the_patience_is_one_entry() -> None:
+def test_keepalives_within_the_delay_share_one_entry() -> None:
     world = merging()
     before = world["A"].core.last().index
     results = [gather(world, name, name.lower()) for name in "BAC"]
@@ -39,7 +39,7 @@ def test_what_comes_to_the_leader_within_the_patience_is_one_entry() -> None:
     assert replies(*results) == [[(before + 1, b"a+b+c")]] * 3
 
 
-def test_others_do_not_wait_with_it() -> None:
+def test_other_proposals_are_not_delayed() -> None:
     world = merging()
     results = gather(world, "A", "kept")
     world.propose("A", "other")
@@ -48,7 +48,7 @@ def test_others_do_not_wait_with_it() -> None:
     assert kinds(results) == ["applied"]
 
 
-def test_it_waits_for_nobody_where_something_is_due() -> None:
+def test_a_due_timer_flushes_the_batch() -> None:
     """Otherwise the session would expire while its keepalive waits."""
     world = merging()
     machine, raft = world.members["A"].machine, world["A"]
@@ -63,7 +63,7 @@ def test_it_waits_for_nobody_where_something_is_due() -> None:
     assert [raft.core.log[at][0][9:] for at in (-2, -1)] == [b"kept", b"other"]
 
 
-def test_what_waits_at_a_leader_that_is_none_any_more_is_told_so_and_not_executed() -> None:
+def test_a_deposed_leader_rejects_its_batch() -> None:
     world = merging()
     mine, theirs = gather(world, "A", "mine"), gather(world, "C", "theirs")
     world.deliver("C", "A")
@@ -77,7 +77,7 @@ def test_what_waits_at_a_leader_that_is_none_any_more_is_told_so_and_not_execute
     assert not world.holds("B", "theirs")
 
 
-def test_one_entry_is_not_larger_than_applying_it_may_take(
+def test_batch_count_and_entry_size_are_limited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(keepalive_batcher, "MAX_MERGED_BYTES", 10)
@@ -92,14 +92,14 @@ def test_one_entry_is_not_larger_than_applying_it_may_take(
     assert (len(waiting), waiting.due_at) == (0, None)
 
 
-def test_what_cannot_be_one_is_several_entries() -> None:
+def test_unmergeable_proposals_become_separate_entries() -> None:
     world = led_by_a(merge=lambda payloads: None)
     results = [gather(world, "A", text) for text in ("a", "b")]
     world.pump(rounds=3)
     assert [outcome.reply for outcomes in results for outcome in outcomes] == [b"a", b"b"]
 
 
-def test_an_idle_cluster_writes_nothing_but_what_a_due_deadline_needs() -> None:
+def test_an_idle_cluster_writes_only_for_due_timers() -> None:
     world = led_by_a(advance=lambda term: b"advance")
     world.pump(rounds=10)
 

@@ -116,7 +116,7 @@ def test_keepalives_of_a_newer_build_do_not_stop_an_old_leader() -> None:
     assert world.leaders == "A"
 
 
-def test_a_leader_that_has_not_applied_the_raise_takes_what_it_allows() -> None:
+def test_a_committed_level_counts_before_it_is_applied() -> None:
     """A follower may apply the raise first and forward commands of the new level."""
     world = upgraded()
     leader = world.leaders
@@ -132,7 +132,7 @@ def test_a_leader_that_has_not_applied_the_raise_takes_what_it_allows() -> None:
     assert kinds(results) == ["applied"]
 
 
-def test_a_member_that_is_not_there_has_not_said_that_it_can() -> None:
+def test_an_absent_member_blocks_the_raise() -> None:
     world = mixed()
     world.kill("C")
     for name in "AB":

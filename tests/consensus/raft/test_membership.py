@@ -8,6 +8,7 @@ from raftcoord.consensus.raft.pending import Outcome
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.transport.peers import PeerNode
 from tests.consensus.harness.lockstep import World, acknowledged, kinds
+from tests.consensus.harness.scenarios import led_by_a
 
 
 def change(world: World, leader: str, new: Configuration) -> list[Outcome]:
@@ -27,14 +28,6 @@ def learner(name: str, incarnation: int, *, promote: bool = False) -> Member:
     return Member(f"{name}:1", f"{name}:2", incarnation=incarnation, voter=False, promote=promote)
 
 
-def led_by_a(names: str = "ABC") -> World:
-    """A leads, everybody has heard of it."""
-    world = World(names)
-    world.elect("A")
-    world.pump(rounds=2)
-    return world
-
-
 def test_section_4_1_in_force_at_append_on_every_node() -> None:
     world = led_by_a()
     results = change(world, "A", present(world, "A").with_member("D", learner("D", 7)))
@@ -46,7 +39,7 @@ def test_section_4_1_in_force_at_append_on_every_node() -> None:
     assert world["B"].core.commit < world["B"].core.history.index, "committed or not"
 
 
-def test_section_4_1_a_follower_decides_by_what_it_appended() -> None:
+def test_section_4_1_a_follower_uses_an_uncommitted_configuration() -> None:
     """A and B alone may have committed C's removal, so B and C must not form a quorum."""
     world = led_by_a()
     world.cut("A", "C")
@@ -108,7 +101,7 @@ def test_section_4_1_a_snapshot_brings_its_configuration() -> None:
         assert "D" in present(world, name).members
 
 
-def test_section_4_1_a_snapshot_brings_back_what_the_log_had_changed() -> None:
+def test_section_4_1_a_snapshot_undoes_an_uncommitted_change() -> None:
     """An isolated leader has an uncommitted change, which the snapshot must undo."""
     world = World(trailing_entries=0)
     world.elect("A")
@@ -265,7 +258,7 @@ def test_section_4_2_2_a_leader_whose_removal_is_not_committed_is_still_needed()
     world.elect("B")
 
 
-def test_section_4_2_3_a_removed_member_that_does_not_know_disturbs_nobody() -> None:
+def test_section_4_2_3_an_unaware_removed_member_cannot_be_elected() -> None:
     world = led_by_a("ABCD")
     world.isolate("D")
     change(world, "A", present(world, "A").without("D"))
@@ -280,7 +273,7 @@ def test_section_4_2_3_a_removed_member_that_does_not_know_disturbs_nobody() -> 
     assert world["B"].core.voters == set("ABC")
 
 
-def test_who_is_taken_out_while_it_asks_in_stays_out() -> None:
+def test_join_requests_of_a_removed_member_are_ignored() -> None:
     world = led_by_a()
     world.join("D", 9)
     join = msg.Join(term=0, incarnation=9, peer="D:1", http="D:2")

@@ -7,14 +7,7 @@ from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.raft.pending import Outcome, ProposalQueue
 from raftcoord.errors import NoLeader, OutcomeUnknown, Overloaded
 from tests.consensus.harness.lockstep import World, acknowledged, kinds
-
-
-def led_by_a(names: str = "ABC", **core: int) -> World:
-    """A leads, everybody has heard of it."""
-    world = World(names, **core)
-    world.elect("A")
-    world.pump(rounds=2)
-    return world
+from tests.consensus.harness.scenarios import led_by_a
 
 
 @pytest.mark.parametrize("through", ["A", "B"])
@@ -28,7 +21,7 @@ def test_applied_with_the_machines_reply(through: str) -> None:
     ]
 
 
-def test_refused_where_the_queue_is_full() -> None:
+def test_refused_if_the_queue_is_full() -> None:
     world = led_by_a()
     world["A"].proposals.queue = ProposalQueue(limit=3)
     results: list[Outcome] = []
@@ -43,7 +36,7 @@ def test_refused_where_the_queue_is_full() -> None:
     assert world.seen("B") == ["release", "0", "1", "2"]
 
 
-def test_refused_where_the_leaders_queue_is_full() -> None:
+def test_refused_if_the_leaders_queue_is_full() -> None:
     world = led_by_a()
     world["A"].proposals.queue = ProposalQueue(limit=3)
     results = world.propose("B", *map(str, range(5)))
@@ -53,7 +46,7 @@ def test_refused_where_the_leaders_queue_is_full() -> None:
     assert world.seen("A") == ["0", "1", "2"]
 
 
-def test_refused_where_too_much_is_appended_and_not_committed() -> None:
+def test_refused_if_too_much_is_appended_and_not_committed() -> None:
     world = led_by_a(backlog=3)
     world.isolate("A")
     results = world.propose("A", *map(str, range(5)))
@@ -74,14 +67,14 @@ def test_the_backlog_counts_bytes_and_reserves_some_for_priority_commands() -> N
     assert acknowledged(later) == ["d"]
 
 
-def test_refused_where_no_leader_is_known() -> None:
+def test_refused_if_no_leader_is_known() -> None:
     world = World()
     results = world.propose("A", "value")
     assert kinds(results) == ["refused"]
     assert isinstance(results[0].error, NoLeader)
 
 
-def test_refused_by_one_that_leads_no_more() -> None:
+def test_refused_by_a_deposed_leader() -> None:
     world = led_by_a()
     results = world.propose("B", "value")
     world.deliver("B", "A")  # queued there, and not appended yet
@@ -110,7 +103,7 @@ def test_nothing_is_appended_before_a_leaders_first_entry_is_applied() -> None:
     assert acknowledged(results) == ["value"]
 
 
-def test_refused_where_another_terms_entry_was_applied_at_its_index() -> None:
+def test_refused_if_another_terms_entry_was_applied_at_its_index() -> None:
     """The forwarded entry never left the leader that appended it."""
     world = led_by_a()
     results = world.propose("B", "value")
@@ -131,7 +124,7 @@ def test_refused_where_another_terms_entry_was_applied_at_its_index() -> None:
     assert kinds(results) == ["refused"]
 
 
-def test_refused_where_a_later_term_began_before_its_index() -> None:
+def test_refused_if_a_later_term_began_before_its_index() -> None:
     world = led_by_a()
     results = world.propose("B", "one", "two", "three")
     world.deliver("B", "A")
@@ -145,7 +138,7 @@ def test_refused_where_a_later_term_began_before_its_index() -> None:
     assert kinds(results) == ["refused"] * 3, "though the log is not that long yet"
 
 
-def test_unknown_where_the_leader_changes_before_it_answered() -> None:
+def test_unknown_if_the_leader_changes_before_it_answered() -> None:
     world = led_by_a()
     results = world.propose("B", "value")
     world.deliver("B", "A")
@@ -160,7 +153,7 @@ def test_unknown_where_the_leader_changes_before_it_answered() -> None:
     assert kinds(results) == ["unknown"]
 
 
-def test_unknown_where_the_entry_is_cut_here() -> None:
+def test_unknown_if_the_entry_is_cut_here() -> None:
     world = led_by_a()
     world.isolate("A")
     results = world.propose("A", "value")
@@ -186,7 +179,7 @@ def test_applied_though_leadership_was_lost_meanwhile() -> None:
     assert acknowledged(results) == ["value"]
 
 
-def test_unknown_where_the_leader_is_silent() -> None:
+def test_unknown_if_the_leader_is_silent() -> None:
     world = led_by_a()
     results = world.propose("B", "value")
     world.drop("B", "A")  # lost silently
@@ -197,7 +190,7 @@ def test_unknown_where_the_leader_is_silent() -> None:
     assert world.leaders == "A"
 
 
-def test_a_late_answer_after_unknown_is_heard_by_nobody() -> None:
+def test_a_late_response_after_unknown_is_ignored() -> None:
     world = led_by_a()
     results = world.propose("B", "value")
     world.deliver("B", "A")

@@ -5,14 +5,7 @@ import pytest
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER
 from tests.consensus.harness.lockstep import World, acknowledged
-
-
-def led_by_a(names: str = "ABC") -> World:
-    """A leads, everybody has heard of it."""
-    world = World(names)
-    world.elect("A")
-    world.pump(rounds=2)
-    return world
+from tests.consensus.harness.scenarios import led_by_a
 
 
 def sent(world: World, a: str, b: str, kind: type) -> list:
@@ -21,7 +14,7 @@ def sent(world: World, a: str, b: str, kind: type) -> list:
 
 
 @pytest.mark.parametrize("through", ["A", "B"])
-def test_section_8_a_read_sees_what_was_acknowledged_before_it(through: str) -> None:
+def test_section_8_a_read_sees_acknowledged_entries_before_it(through: str) -> None:
     world = led_by_a()
     results = world.propose("C", "value")
     world.exchange(rounds=6)
@@ -64,9 +57,8 @@ def test_section_8_an_echo_of_an_older_round_proves_nothing() -> None:
     results = world.propose("C", "value")
     world.pump("BC", rounds=1)
     assert acknowledged(results) == ["value"]
-    world["A"].core.heard = dict.fromkeys(
-        world["A"].core.heard, world.now
-    )  # keep A from stepping down
+    # Keep A from stepping down.
+    world["A"].core.heard = dict.fromkeys(world["A"].core.heard, world.now)
     read = world.read("A")
     for answer in old:
         world.inject("B", "A", answer)
@@ -170,7 +162,7 @@ def test_one_round_serves_all_reads_of_a_turn() -> None:
     assert answers == [world["A"].core.commit] * 100
 
 
-def test_one_question_stands_for_all_reads_of_a_followers_turn() -> None:
+def test_a_follower_sends_one_request_per_turn() -> None:
     world = led_by_a()
     answers: list[int | None] = []
     for _ in range(100):
@@ -212,7 +204,7 @@ def test_a_cluster_of_one_reads_by_itself() -> None:
     assert world.read("A") == [world["A"].core.commit]
 
 
-def test_nobody_can_tell_without_a_leader() -> None:
+def test_a_read_fails_without_a_leader() -> None:
     world = World()
     assert world.read("A") == [None]
 
@@ -233,7 +225,7 @@ def test_a_read_that_was_asked_of_a_lost_leader_is_answered(how: str) -> None:
     assert read == [None], "once"
 
 
-def test_a_question_to_one_that_does_not_lead_is_answered() -> None:
+def test_a_non_leader_rejects_a_read_request() -> None:
     world = led_by_a()
     world.inject("B", "C", msg.ReadRequest(term=1, id=(1, 1)))
     [answer] = sent(world, "C", "B", msg.ReadAnswer)

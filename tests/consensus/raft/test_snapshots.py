@@ -144,7 +144,7 @@ def damage(position: int) -> Callable[[msg.SnapshotChunk], msg.SnapshotChunk]:
 
 
 @pytest.mark.parametrize("position", [3, 20, 100, 400, 830])
-def test_a_damaged_chunk_is_acknowledged_to_nobody(position: int) -> None:
+def test_a_damaged_transfer_is_not_confirmed(position: int) -> None:
     world = behind()
     change = damage(position)
     for _ in range(40):
@@ -210,7 +210,7 @@ def test_a_read_that_waits_is_served_by_a_snapshot() -> None:
     assert read == [world["A"].core.log.snapshot.index]
 
 
-def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
+def test_trailing_entries_avoid_a_transfer() -> None:
     world = World(trailing_entries=100)
     world.elect("A")
     world.pump(rounds=2)
@@ -224,7 +224,7 @@ def test_entries_behind_a_snapshot_spare_the_slow_a_transfer() -> None:
     arrives(world, installs=0)
 
 
-def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
+def test_log_growth_triggers_a_snapshot() -> None:
     world = World("A", snapshot_bytes=2_000, segment=1 << 12, trailing_entries=2)
     world.elect("A")
     for n in range(120):
@@ -242,7 +242,7 @@ def test_one_is_due_when_the_log_behind_the_last_is_large() -> None:
     assert world.seen("A") == seen
 
 
-def test_one_that_cannot_be_written_is_tried_again_later() -> None:
+def test_a_failed_snapshot_is_retried_later() -> None:
     world = World("A", trailing_entries=0)
     world.elect("A")
     world.propose("A", *VALUES)
@@ -334,7 +334,7 @@ def test_a_members_own_snapshot_gives_way_to_a_newer_one_of_the_leaders() -> Non
     assert world.seen("C") == VALUES
 
 
-def test_the_end_of_an_install_is_told_when_it_is_durable() -> None:
+def test_an_install_is_confirmed_only_when_durable() -> None:
     world = behind()
     until_chunks(world, 12)
     environment = world.members["C"].environment

@@ -77,7 +77,7 @@ def test_the_boot_count_rises_with_every_open() -> None:
         assert world.open().boot == boot
 
 
-def test_what_wants_a_sync() -> None:
+def test_the_life_cycle_of_a_sync_job() -> None:
     journal = new_world().journal
     assert journal.next_job() is None
     journal.add(b"x", 1, 0)
@@ -165,7 +165,7 @@ def test_an_install_starts_the_log_over() -> None:
     assert journal.synced_index == 10
 
 
-def test_an_install_keeps_what_matches_behind_it() -> None:
+def test_an_install_keeps_a_matching_suffix() -> None:
     world = new_world(("add", 5), ("commit", 4), ("sync",))
     journal = world.journal
     kept = journal[3:]
@@ -188,7 +188,7 @@ def test_an_install_that_was_cut_short_is_finished() -> None:
     assert journal.getRaftCommitIndex() == 9
 
 
-def test_what_is_in_a_snapshot_is_committed() -> None:
+def test_a_snapshot_raises_the_commit_index() -> None:
     world = new_world(("add", 5), ("commit", 3), ("sync",))
     world.journal.mark_snapshot(SnapshotMarker(4, 0, "s", 10, 20))
     world.journal.next_job()()
@@ -198,7 +198,7 @@ def test_what_is_in_a_snapshot_is_committed() -> None:
     assert journal.getRaftCommitIndex() == 4
 
 
-def test_markers_stand_around_what_must_not_be_lost() -> None:
+def test_sync_markers_enclose_guarded_records() -> None:
     world = new_world(("sync",))
     kinds = []
     offset = world.journal._offset

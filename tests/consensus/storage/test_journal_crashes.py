@@ -165,7 +165,7 @@ def test_killed_again_at_every_operation_of_the_open(scenario: str) -> None:
                 break
 
 
-def test_killed_at_every_operation_of_its_making() -> None:
+def test_killed_at_every_operation_of_create() -> None:
     fresh = World()
     fresh.create()
     for number in range(1, fresh.disk.operations + 1):
@@ -203,7 +203,7 @@ LIVES = st.lists(
 
 @settings(max_examples=300, deadline=None)
 @given(lives=LIVES, segment_bytes=st.sampled_from([700, 1024, 4096]))
-def test_any_story_with_any_deaths(
+def test_random_steps_with_random_crashes(
     lives: list[tuple[list[Step], int, int]], segment_bytes: int
 ) -> None:
     world = World(segment_bytes)
@@ -225,7 +225,7 @@ def test_any_story_with_any_deaths(
 
 @settings(max_examples=200, deadline=None)
 @given(steps=st.lists(STEPS, max_size=25))
-def test_the_synced_index_is_what_a_power_cut_leaves(steps: list[Step]) -> None:
+def test_entries_up_to_the_synced_index_survive_a_power_cut(steps: list[Step]) -> None:
     world = World(1024)
     world.create()
     world.run(steps)

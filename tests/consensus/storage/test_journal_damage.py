@@ -43,7 +43,7 @@ def test_a_flipped_bit_before_the_last_marker_names_file_and_offset() -> None:
     assert str(offset) in error.detail
 
 
-def test_a_flipped_bit_behind_the_last_marker_is_cut_and_told() -> None:
+def test_a_flipped_bit_after_the_last_marker_sets_tail_cut() -> None:
     world = new_world(("add", 3), ("commit",), ("sync",))
     offset = world.journal._offset + records.SYNCED_SIZE
     world.run([("add", 4, 50), ("sync",)])
@@ -55,7 +55,7 @@ def test_a_flipped_bit_behind_the_last_marker_is_cut_and_told() -> None:
     assert world.journal.getRaftCommitIndex() == 3
 
 
-def test_every_flipped_bit_of_an_unmarked_batch_is_told() -> None:
+def test_any_flipped_bit_in_the_last_batch_sets_tail_cut() -> None:
     world = new_world(("add", 3), ("sync",))
     offset = world.journal._offset
     world.run([("add", 3, 700), ("commit",), ("sync",)])
@@ -107,7 +107,7 @@ def test_a_cut_is_remembered_through_new_files() -> None:
     assert world.open().tail_cut
 
 
-def test_a_torn_batch_is_cut_without_a_word() -> None:
+def test_a_torn_batch_is_dropped_silently() -> None:
     left = set()
     for seed in range(40):
         world = new_world(("add", 3), ("sync",), ("add", 5, 400))
@@ -121,7 +121,7 @@ def test_a_torn_batch_is_cut_without_a_word() -> None:
     assert len(left) > 2, "torn at several places"
 
 
-def test_what_was_cut_never_comes_back() -> None:
+def test_dropped_records_never_reappear() -> None:
     world = new_world(("add", 3), ("sync",), ("add", 4, 600), ("sync",))
     world.crash()
     # The second sector of the last batch never reached the disk.
@@ -152,7 +152,7 @@ def test_a_damaged_header_refuses() -> None:
     world.check()
 
 
-def test_a_damaged_header_of_an_unmarked_file_is_cut_and_told() -> None:
+def test_a_damaged_header_of_an_unmarked_file_sets_tail_cut() -> None:
     world = new_world(("add", 12, 300), ("sync",))
     number = world.journal._segment.number
     assert number == 2
@@ -166,7 +166,7 @@ def test_a_damaged_header_of_an_unmarked_file_is_cut_and_told() -> None:
 
 
 @pytest.mark.parametrize("adds", [2, 12])
-def test_damage_is_told_though_the_open_was_killed(adds: int) -> None:
+def test_tail_cut_survives_a_kill_during_open(adds: int) -> None:
     """The damaged batch is either in the first file or at the start of the second."""
 
     def damage() -> World:
@@ -210,7 +210,7 @@ def booted(world: World) -> None:
 
 
 @pytest.mark.parametrize("what", [marked, reset, healed, booted])
-def test_what_is_guarded_refuses_even_at_the_end(what: Callable[[World], None]) -> None:
+def test_a_damaged_guarded_record_is_fatal_even_at_the_end(what: Callable[[World], None]) -> None:
     world = new_world(("add", 3), ("sync",))
     what(world)
     world.sync()
@@ -271,7 +271,7 @@ def test_a_shortened_file_refuses() -> None:
     assert refused(world).fields == {"file": file(1), "offset": 1000}
 
 
-def test_records_do_not_pass_elsewhere() -> None:
+def test_records_are_bound_to_their_location() -> None:
     """A record of another file, place, node or cluster is damage, not an entry."""
     world = new_world(("add", 2, 40), ("sync",))
     data = world.disk.content(file(1))

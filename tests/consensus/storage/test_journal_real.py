@@ -47,7 +47,7 @@ def test_written_and_read_again(tmp_path: Path) -> None:
     again._destroy()
 
 
-def test_a_forked_child_says_what_ended_it() -> None:
+def test_a_forked_child_reports_its_errno() -> None:
     def full() -> None:
         Path("/dev/full").write_bytes(b"x")
 
@@ -83,7 +83,7 @@ def test_a_forked_child_holds_nothing_of_its_parents(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("missing", [(), ("posix_fallocate", "fdatasync")])
-def test_room_and_syncs_where_the_system_has_fewer_calls(
+def test_allocate_and_sync_have_fallbacks(
     missing: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for call in missing:
@@ -103,9 +103,7 @@ def test_room_and_syncs_where_the_system_has_fewer_calls(
     file.close()
 
 
-def test_macos_is_asked_to_empty_the_caches_of_its_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_macos_uses_full_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[int] = []
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", lambda descriptor, what: asked.append(what))

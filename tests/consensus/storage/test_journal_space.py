@@ -30,7 +30,7 @@ def test_one_file_is_always_ahead() -> None:
     assert world.journal.free_bytes > 2048
 
 
-def test_a_full_disk_is_met_while_there_is_room() -> None:
+def test_a_full_disk_is_detected_early() -> None:
     world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400)])
@@ -43,7 +43,7 @@ def test_a_full_disk_is_met_while_there_is_room() -> None:
     world.check()
 
 
-def test_it_goes_on_when_there_is_room_again() -> None:
+def test_writing_resumes_when_space_is_freed() -> None:
     world = new_world()
     world.disk.capacity = world.disk.used()
     world.run([("add", 5, 400), ("sync",)])
@@ -78,7 +78,7 @@ def test_the_log_says_once_that_the_disk_is_full_and_that_it_is_not(
     ]
 
 
-def test_what_has_no_room_waits_in_memory() -> None:
+def test_records_wait_in_memory_for_space() -> None:
     world = new_world()
     world.disk.capacity = world.disk.used()
     woken = []
@@ -110,7 +110,7 @@ def test_what_has_no_room_waits_in_memory() -> None:
     before=st.integers(0, 12),
     is_spare=st.booleans(),
 )
-def test_behind_what_fits_a_vote_fits_too(sizes: list[int], before: int, is_spare: bool) -> None:
+def test_the_reserve_leaves_space_for_votes(sizes: list[int], before: int, is_spare: bool) -> None:
     """The reserve must suffice on a completely full disk."""
     world = new_world(4096)
     world.run([("add", before, 300), ("sync",)])
@@ -206,7 +206,7 @@ def test_a_failed_sync_is_fatal_and_not_repeated() -> None:
     assert world.journal.synced_index == 0
 
 
-def test_what_a_failed_sync_left_is_durable_once_it_was_read() -> None:
+def test_open_makes_records_durable_after_a_failed_sync() -> None:
     """After a failed sync, the kernel treats lost pages as clean (Rebello et al., ATC 2020)."""
     world = new_world()
     world.run([("add", 3), ("sync",), ("add", 2), ("vote",)])
@@ -234,7 +234,7 @@ def test_opening_on_a_full_disk_works_while_nothing_new_is_needed() -> None:
     world.run([("add", 1, 20), ("sync",)])
 
 
-def test_opening_on_a_full_disk_says_so_where_the_next_file_is_needed() -> None:
+def test_opening_on_a_full_disk_fails_if_a_file_is_needed() -> None:
     world = new_world()
     while world.journal._limit - world.journal._offset > 60:
         world.run([("add", 1, 1), ("sync",)])
@@ -247,7 +247,7 @@ def test_opening_on_a_full_disk_says_so_where_the_next_file_is_needed() -> None:
     world.open()
 
 
-def test_forgetting_gives_the_room_back() -> None:
+def test_compaction_frees_disk_space() -> None:
     world = new_world()
     world.run([("add", 60, 400), ("commit",), ("sync",), ("mark",), ("sync",)])
     before = world.disk.used()
@@ -261,7 +261,7 @@ def test_forgetting_gives_the_room_back() -> None:
     assert world.journal[0][1] <= 58
 
 
-def test_only_what_a_durable_snapshot_covers_is_forgotten() -> None:
+def test_compaction_requires_a_durable_snapshot() -> None:
     world = new_world()
     world.run([("add", 9), ("commit",), ("sync",)])
     with pytest.raises(AssertionError):
@@ -276,7 +276,7 @@ def test_only_what_a_durable_snapshot_covers_is_forgotten() -> None:
     assert world.journal[0][1] == 3
 
 
-def test_what_a_snapshot_of_the_leader_replaced_is_removed() -> None:
+def test_files_replaced_by_an_install_are_removed() -> None:
     world = new_world()
     world.run([("add", 30, 400), ("sync",), ("install", 90), ("sync",)])
     old = set(files(world))

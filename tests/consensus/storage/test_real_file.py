@@ -33,7 +33,7 @@ class System:
 
 
 @pytest.mark.parametrize("refused", [errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.EPERM])
-def test_a_write_is_synced_where_the_flag_is_rejected(
+def test_a_write_is_synced_if_the_flag_is_rejected(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -64,7 +64,7 @@ def test_other_errors_of_a_write_are_raised(
     file.close()
 
 
-def test_room_is_written_where_it_cannot_be_reserved(
+def test_allocate_writes_zeros_without_fallocate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fallocate(*_: Any) -> None:

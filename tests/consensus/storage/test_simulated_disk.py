@@ -200,7 +200,7 @@ def test_reads_that_fail() -> None:
     assert file.read(0, 3) == b"abc"
 
 
-def test_who_watches_is_told_what_was_done_also_in_the_next_life() -> None:
+def test_the_watch_callback_survives_a_crash() -> None:
     disk = SimDisk()
     seen = []
     disk.watch = lambda *what: seen.append(what)

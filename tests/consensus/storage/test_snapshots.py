@@ -60,7 +60,7 @@ def test_any_chunks_come_back(chunks: list[bytes]) -> None:
     assert content(snapshots, marker) == (meta(), [chunk for chunk in chunks if chunk])
 
 
-def test_a_snapshot_that_nobody_read_is_closed(tmp_path: Path) -> None:
+def test_an_unread_snapshot_can_be_closed(tmp_path: Path) -> None:
     snapshots = Snapshots(RealEnvironment(), str(tmp_path / "snapshots"), cluster="c")
     marker = snapshots.write(meta(), CHUNKS)
     _, chunks = snapshots.load(marker)
@@ -185,7 +185,7 @@ def test_received_in_pieces() -> None:
     assert content(fresh(environment)[1], got) == (meta(), CHUNKS)
 
 
-def test_received_damaged_is_given_up() -> None:
+def test_a_damaged_transfer_is_discarded() -> None:
     environment, leader = fresh()
     marker = leader.write(meta(), CHUNKS)
     data = leader.read(marker, 0, marker.size)
@@ -205,7 +205,7 @@ def test_received_damaged_is_given_up() -> None:
     assert receive(follower, marker, data, 4096) == marker
 
 
-def test_another_snapshot_than_announced_is_given_up() -> None:
+def test_another_snapshot_than_announced_is_dropped() -> None:
     _, leader = fresh()
     marker = leader.write(meta(7), CHUNKS)
     other = leader.write(meta(8), CHUNKS)
@@ -270,7 +270,7 @@ def test_killed_while_receiving() -> None:
             assert receive(again, marker, data, 20_000) == marker
 
 
-def test_sweeping_leaves_what_is_newer() -> None:
+def test_sweep_keeps_newer_files() -> None:
     environment, snapshots = fresh()
     names = [snapshots.write(meta(index), CHUNKS).name for index in (5, 10, 15)]
     environment.disk.open(f"{FOLDER}/snapshot-{3:020d}-1.snap.tmp", create=True)

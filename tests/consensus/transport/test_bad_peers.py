@@ -39,7 +39,7 @@ INVALID_HELLOS = {
 
 @pytest.mark.parametrize("words", INVALID_HELLOS)
 @on_each_loop
-async def test_what_is_no_hello(world: World, words: str):
+async def test_an_invalid_hello_is_refused(world: World, words: str):
     peer = await world.peer("n1")
     data, reason = INVALID_HELLOS[words]
     caller = await RawConnection.call(peer, data)
@@ -58,7 +58,7 @@ CALLERS: dict[str, tuple[Identity, str, bytes, str]] = {
 
 @pytest.mark.parametrize("who", CALLERS)
 @on_each_loop
-async def test_callers_that_are_none_of_ours(world: World, who: str):
+async def test_foreign_dialers_are_refused(world: World, who: str):
     """A rejected dialer learns nothing but a random number."""
     peer = await world.peer("n1")
     identity, target, secret, reason = CALLERS[who]
@@ -104,7 +104,7 @@ async def test_a_node_that_finds_a_rogue_at_a_members_address(world: World, capl
 
 
 @on_each_loop
-async def test_words_that_were_recorded_are_worth_nothing(world: World):
+async def test_a_replay_is_refused(world: World):
     peer = await world.peer("n1")
     said: list[bytes] = []
     caller = await RawConnection.member(peer, heard=said.append)
@@ -116,7 +116,7 @@ async def test_words_that_were_recorded_are_worth_nothing(world: World):
 
 
 @on_each_loop
-async def test_words_that_are_sent_back_are_worth_nothing(world: World):
+async def test_a_reflection_is_refused(world: World):
     """The listener echoes n1's own bytes."""
 
     async def mirror(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -140,7 +140,7 @@ async def test_a_handshake_that_stalls_ends(world: World, said: int):
 
 
 @on_each_loop
-async def test_a_member_that_takes_the_call_and_says_nothing_is_called_again(world: World):
+async def test_a_silent_acceptor_is_redialed(world: World):
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -162,7 +162,7 @@ async def test_a_socket_that_is_half_closed_ends(world: World, said: int):
 
 
 @on_each_loop
-async def test_more_callers_than_may_be_in_their_handshake(world: World):
+async def test_concurrent_handshakes_are_limited(world: World):
     peer = await world.peer("n1", handshakes=64)
     callers = [await RawConnection.call(peer, HELLO) for _ in range(64)]
     for caller in callers:
@@ -229,7 +229,7 @@ BROKEN: dict[str, tuple[bytes, str]] = {
 
 @pytest.mark.parametrize("what", BROKEN)
 @on_each_loop
-async def test_a_member_that_sends_what_is_no_frame(world: World, what: str):
+async def test_an_invalid_frame_closes_the_connection(world: World, what: str):
     """Frames before the invalid one are delivered, and later ones are not."""
     peer = await world.peer("n1")
     caller = await RawConnection.member(peer)
@@ -269,7 +269,7 @@ async def test_a_flood_of_strangers_is_one_line_in_the_log(world: World, caplog:
 
 
 @on_each_loop
-async def test_an_address_that_is_none_is_only_called_in_vain(world: World):
+async def test_an_invalid_address_does_not_affect_other_peers(world: World):
     peer, other = await world.peer("n1"), await world.peer("n3")
     peer.net.add_peer("n2", PeerAddress("a" * 70 + ".invalid", 99_999))
     peer.add_peers(other)

@@ -151,7 +151,7 @@ def test_when_only_the_higher_id_can_call_it_does(seed: int):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_connections_that_break_all_the_time_are_not_made_all_the_time(seed: int):
+def test_flapping_connections_back_off(seed: int):
     cluster = VirtualCluster(seed)
     cluster.start("n1", "n2")
     for _ in range(1000):
@@ -163,7 +163,7 @@ def test_connections_that_break_all_the_time_are_not_made_all_the_time(seed: int
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_cuts_pauses_and_kills_leave_the_room_linked(seed: int):
+def test_members_reconnect_after_cuts_pauses_and_kills(seed: int):
     """No message of an old process or connection may arrive after one of a newer."""
     cluster = VirtualCluster(seed)
     cluster.start(*PORTS)

@@ -80,7 +80,7 @@ def test_tuples_arrive_as_lists():
     ]
 
 
-def test_what_was_taken_is_not_sent_twice():
+def test_take_empties_the_buffer():
     writer = FrameWriter()
     writer.add(MESSAGES[0])
     assert writer.size > 0
@@ -155,7 +155,7 @@ def test_the_longest_message_goes_through_and_a_longer_one_is_left_out():
     assert feed(FrameReader(), writer.take()) == [[longest]]
 
 
-def test_what_msgpack_does_not_know_is_the_callers_error():
+def test_an_unencodable_value_raises_type_error():
     with pytest.raises(TypeError):
         FrameWriter().add({"x": object()})
 
@@ -215,7 +215,7 @@ def test_a_body_that_is_no_list_of_messages(what: str):
 
 
 @pytest.mark.parametrize("what", [name for name in NOT_MESSAGES if " long" in name])
-def test_what_is_only_announced_takes_no_memory(what: str):
+def test_announced_lengths_allocate_no_memory(what: str):
     data = frame(NOT_MESSAGES[what])
     reader = FrameReader()
     tracemalloc.start()
@@ -228,7 +228,7 @@ def test_what_is_only_announced_takes_no_memory(what: str):
     assert peak < 256 << 10
 
 
-def test_with_a_shape_nothing_is_built_that_has_not_that_shape():
+def test_a_typed_reader_does_not_build_malformed_messages():
     """Four million empty arrays in four megabytes would be 300 MB of objects."""
     body = b"\x91\x82\xa4type\xa6append\xa7entries\xdd" + struct.pack("!I", 4_000_000)
     reader = FrameReader(AnyMessage)
@@ -250,7 +250,7 @@ def test_with_a_shape_structs_come_out():
     assert feed(FrameReader(AnyMessage), pack(append, beat)) == [[append, beat]]
 
 
-def test_kinds_of_a_newer_build_are_passed_over():
+def test_unknown_message_types_are_skipped():
     """Members of different builds stay connected and exchange the messages that both know."""
     beat = Heartbeat(term=3, round=2)
     news, wrong = {"type": "embrace", "warmth": [1, {"a": b""}]}, {"type": "heartbeat", "term": -1}

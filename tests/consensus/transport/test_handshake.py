@@ -76,7 +76,7 @@ def flip(data: bytes, position: int) -> bytes:
     return bytes(damaged)
 
 
-def test_both_learn_who_the_other_is():
+def test_both_sides_learn_the_peers_identity():
     caller, called = dialer(), acceptor()
     converse(caller, called)
     assert caller.peer is not None
@@ -113,7 +113,7 @@ def test_ids_that_do_not_fit(name: str):
         (dialer(secret=b"t" * 32), "secret"),
     ],
 )
-def test_a_stranger_sees_the_same_whatever_is_wrong(caller: Dialer, why: str):
+def test_the_challenge_does_not_reveal_the_rejection_reason(caller: Dialer, why: str):
     called = acceptor()
     challenge = give(called, caller.open())
     assert len(challenge) == 24
@@ -123,7 +123,7 @@ def test_a_stranger_sees_the_same_whatever_is_wrong(caller: Dialer, why: str):
 
 
 @pytest.mark.parametrize("garbage", [b"GET / HTTP/1.1\r\n", b"\x80\x04\x95abcdefgh", bytes(300)])
-def test_what_is_no_hello_is_refused_by_its_first_bytes(garbage: bytes):
+def test_garbage_is_refused_by_its_first_bytes(garbage: bytes):
     assert reason(acceptor(), garbage[:10]) == "magic"
 
 
@@ -133,7 +133,7 @@ def test_another_version_is_refused_by_its_first_bytes():
     assert reason(acceptor(), bytes(hello[:10])) == "version"
 
 
-def test_every_flipped_bit_of_the_dialers_words_is_refused():
+def test_any_flipped_bit_from_the_dialer_is_refused():
     hello_size = len(dialer().open())
     for position in range((hello_size + 32) * 8):
         caller, called = dialer(), acceptor()
@@ -149,7 +149,7 @@ def test_every_flipped_bit_of_the_dialers_words_is_refused():
         assert reason(called, proof) in REASONS
 
 
-def test_every_flipped_bit_of_the_acceptors_words_is_refused():
+def test_any_flipped_bit_from_the_acceptor_is_refused():
     caller, called = dialer(), acceptor()
     said = converse(caller, called)[1]
     for part, data in enumerate(said):
@@ -163,7 +163,7 @@ def test_every_flipped_bit_of_the_acceptors_words_is_refused():
             assert reason(again, words) in ("magic", "version", "malformed", *REASONS)
 
 
-def test_what_was_recorded_is_worth_nothing():
+def test_a_replay_is_refused():
     said = converse(dialer(), acceptor())
     called = acceptor()
     give(called, said[0][0])
@@ -174,7 +174,7 @@ def test_what_was_recorded_is_worth_nothing():
     assert reason(caller, said[1][1]) == "secret"
 
 
-def test_a_dialer_is_not_convinced_by_its_own_words():
+def test_a_dialer_refuses_a_reflection():
     caller = dialer()
     assert reason(caller, caller.open()[: caller.want]) == "magic"
     caller = dialer()
@@ -183,7 +183,7 @@ def test_a_dialer_is_not_convinced_by_its_own_words():
     assert reason(caller, hello + proof) == "target"
 
 
-def test_a_node_is_not_convinced_by_its_own_words():
+def test_an_acceptor_refuses_a_reflection():
     """The bytes that n2 sends as a dialer are reflected to it as an acceptor."""
     mirror = dialer(N2, "n1")
     called = acceptor(N2)
@@ -191,7 +191,7 @@ def test_a_node_is_not_convinced_by_its_own_words():
     assert reason(called, give(mirror, challenge)) == "self"
 
 
-def test_a_proof_for_one_role_is_none_for_the_other():
+def test_a_proof_is_bound_to_its_role():
     """Same bytes on both sides; only the role's name differs."""
     caller, called = dialer(), acceptor()
     challenge = give(called, caller.open())
@@ -199,14 +199,14 @@ def test_a_proof_for_one_role_is_none_for_the_other():
     assert reason(called, called._proof(b"acceptor")) == "secret"
 
 
-def test_what_was_said_to_one_member_does_not_open_another():
+def test_a_relayed_handshake_is_refused():
     """A rogue n2 relays n1's handshake to n3."""
     caller, third = dialer(N1, "n2"), acceptor(Identity("blue", "n3", 1, 1))
     challenge = give(third, caller.open())
     assert reason(third, give(caller, challenge)) == "target"
 
 
-def test_the_acceptor_says_nothing_of_itself_before_it_believes():
+def test_the_acceptor_hides_its_identity_until_the_proof():
     caller, called = dialer(Identity("blue", "n1", 5, 17)), acceptor()
     challenge = give(called, caller.open())
     welcome = give(called, give(caller, challenge))

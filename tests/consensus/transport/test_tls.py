@@ -27,7 +27,7 @@ async def test_members_speak_tls(world: World, tmp_path: Path):
 
 
 @on_each_loop
-async def test_nothing_of_it_is_plain(world: World, tmp_path: Path):
+async def test_no_plain_text_is_sent(world: World, tmp_path: Path):
     said: list[bytes] = []
 
     async def listen(reader, writer) -> None:  # type: ignore[no-untyped-def]
@@ -111,7 +111,7 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
 
 
 @on_each_loop
-async def test_who_has_no_certificate_is_refused(
+async def test_a_peer_without_tls_is_refused(
     world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ):
     n1 = await world.peer("n1", tls=make(Office(tmp_path).files("n1")))
@@ -126,7 +126,7 @@ async def test_who_has_no_certificate_is_refused(
 
 
 @on_each_loop
-async def test_a_caller_who_never_agrees_on_tls_goes_as_others_do(world: World, tmp_path: Path):
+async def test_a_stalled_tls_handshake_is_limited_and_times_out(world: World, tmp_path: Path):
     tls = make(Office(tmp_path).files("n1"))
     peer = await world.peer("n1", tls=tls, handshake_timeout=0.1, handshakes=1)
     silent = await RawConnection.call(peer)

@@ -90,7 +90,7 @@ async def test_large_messages_both_ways(world: World):
 
 
 @on_each_loop
-async def test_a_message_beyond_the_bound_is_not_sent_and_harms_nobody(world: World):
+async def test_an_oversized_message_is_dropped_alone(world: World):
     first, second = await pair(world)
     assert not first.send("n2", {"data": bytes(5 << 20)}, {"n": 1})
     await world.until(lambda: second.received("n1") == [{"n": 1}])
@@ -98,14 +98,14 @@ async def test_a_message_beyond_the_bound_is_not_sent_and_harms_nobody(world: Wo
 
 
 @on_each_loop
-async def test_to_nobody_nothing_is_sent(world: World):
+async def test_a_message_to_an_unknown_peer_is_dropped(world: World):
     first, _ = await pair(world)
     assert not first.send("n3", {"n": 1})
     assert first.net.counters["dropped_sends"] == 1
 
 
 @on_each_loop
-async def test_structs_may_be_sent_and_come_out_where_the_shape_says_so(world: World):
+async def test_a_typed_transport_delivers_structs(world: World):
     first, second = await pair(world, shape=AnyMessage)
     assert first.send("n2", Vote(term=9))
     await world.until(lambda: second.received("n1") == [Vote(term=9)])
@@ -124,7 +124,7 @@ async def test_the_other_side_is_known_by_incarnation_and_boot(world: World):
 
 
 @on_each_loop
-async def test_a_joiner_may_call_anybody(world: World):
+async def test_a_joining_node_may_dial_any_member(world: World):
     """The joining node n9 connects although it is unknown and has the higher id."""
     first, joiner = await world.peer("n1"), await world.peer("n9", incarnation=4)
     unknown: list[tuple[str, int]] = []
@@ -139,7 +139,7 @@ async def test_a_joiner_may_call_anybody(world: World):
 
 
 @on_each_loop
-async def test_death_of_the_peer_is_told_at_once(world: World):
+async def test_death_of_the_peer_is_reported_at_once(world: World):
     first, second = await pair(world)
     second.net.close()
     await world.until(lambda: first.events[-1] == ("lost", "n2"))
@@ -147,7 +147,7 @@ async def test_death_of_the_peer_is_told_at_once(world: World):
 
 
 @on_each_loop
-async def test_death_is_told_at_once_though_much_was_unsent(world: World):
+async def test_death_is_reported_at_once_though_much_was_unsent(world: World):
     first, second = await world.peer("n1", write_limit=64 << 20), await world.peer("n2")
     caller = await RawConnection.member(first, "n2")
     await world.until(lambda: "n2" in first.net.connected)
@@ -196,7 +196,7 @@ async def test_a_member_that_moved_is_found_at_its_new_address(world: World):
 
 
 @on_each_loop
-async def test_a_dropped_peer_keeps_its_connection_but_is_not_called_again(world: World):
+async def test_a_dropped_peer_keeps_its_connection_but_is_not_dialed_again(world: World):
     """A leader that removes itself needs its followers' responses until the change commits."""
     first, second = await pair(world)
     for node, other in ((first, "n2"), (second, "n1")):
@@ -214,7 +214,7 @@ async def test_a_dropped_peer_keeps_its_connection_but_is_not_called_again(world
 
 
 @on_each_loop
-async def test_the_librarys_faces(world: World):
+async def test_the_pysyncobj_interface(world: World):
     first, second = await pair(world)
     first.net.addNode(PeerNode("n2"))
     first.net.dropNode(PeerNode("n2"))
@@ -224,7 +224,7 @@ async def test_the_librarys_faces(world: World):
 
 
 @on_each_loop
-async def test_after_close_nothing_is_told(world: World):
+async def test_no_callback_runs_after_close(world: World):
     first, second = await pair(world)
     events = list(first.events)
     second.send("n1", {"n": 1})
@@ -246,7 +246,7 @@ async def test_the_rest_of_a_frame_is_not_delivered_when_a_message_ends_the_conn
 
 
 @on_each_loop
-async def test_a_peer_that_does_not_read_is_given_up(world: World):
+async def test_a_peer_that_does_not_read_is_dropped(world: World):
     limit = 1 << 20
     peer = await world.peer("n1", write_limit=limit)
     await RawConnection.member(peer)
@@ -262,7 +262,7 @@ async def test_a_peer_that_does_not_read_is_given_up(world: World):
 
 
 @on_each_loop
-async def test_who_asks_first_gives_no_peer_up(world: World):
+async def test_checking_capacity_avoids_the_write_limit(world: World):
     peer = await world.peer("n1", write_limit=1 << 20)
     caller = await RawConnection.member(peer)
     await world.until(lambda: "n9" in peer.net.connected)
@@ -280,7 +280,7 @@ async def test_who_asks_first_gives_no_peer_up(world: World):
 
 
 @on_each_loop
-async def test_a_turn_beyond_the_bound_gives_the_peer_up(world: World):
+async def test_exceeding_the_write_limit_drops_the_peer(world: World):
     peer = await world.peer("n1", write_limit=1 << 20)
     await RawConnection.member(peer)
     await world.until(lambda: "n9" in peer.net.connected)
