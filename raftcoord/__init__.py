@@ -1,10 +1,9 @@
-"""raftcoord: a coordination server. One Raft log decides who holds which lock, who is on the
-ring, and whether a transaction commits.
+"""raftcoord: locks, hash rings and two-phase commit, coordinated through one Raft log.
 
 - `raftcoord.simple`: three small classes for a lock, a transaction and a hash ring.
-- `raftcoord.hashring`: the ring's mathematics.
-- `raftcoord.errors`: every error, and the table of their slugs.
-- `raftcoord.commands`: the vocabulary of the log and the wire.
+- `raftcoord.hashring`: consistent hashing.
+- `raftcoord.errors`: all errors and their slugs.
+- `raftcoord.commands`: the commands in the log, and their replies.
 """
 
 from raftcoord.errors import ERRORS, OutcomeUnknown, RaftcoordError

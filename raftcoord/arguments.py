@@ -37,14 +37,14 @@ def seconds(
 
     Raises:
         WrongType: `value` has a type that holds no duration.
-        Malformed: `value` is no number, or out of bounds.
+        Malformed: `value` is not a number, or out of bounds.
     """
     found = value
     if type(value) not in (int, float):
         if hasattr(value, "total_seconds"):  # a timedelta; the machine may not import datetime
             found = value.total_seconds()
         is_number = isinstance(found, str) or hasattr(found, "__float__")
-        # False is 0, as in `wait=False`. True would be one second, which is hardly meant.
+        # False is 0, as in `wait=False`. True would be one second, which is surely a mistake.
         if found is True or not (is_number or hasattr(found, "__index__")):
             allowed = _allowed(low, high, positive=positive)
             message = f"{option} is {shown(value)}; allowed: {allowed}, as a number or a timedelta"
@@ -94,7 +94,7 @@ def name(option: str, value: Any) -> str:
             in one program and three in another.
 
     Raises:
-        WrongType: `value` is no `str`.
+        WrongType: `value` is not a `str`.
         Malformed: `value` has lone surrogates, which UTF-8 cannot encode.
     """
     found = text(option, value)

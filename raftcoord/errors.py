@@ -1,7 +1,7 @@
-"""Every error of the product: one tree, shared by the server, the clients and the command line.
+"""The error hierarchy, shared by the server, the clients and the command line.
 
     RaftcoordError
-    ├── CallerError                 the request is wrong; sent again unchanged it fails again
+    ├── CallerError                 the request is invalid; an unchanged retry fails again
     │   ├── Malformed               malformed             400
     │   ├── Unauthenticated         unauthenticated       401
     │   ├── Forbidden               forbidden             403
@@ -12,12 +12,12 @@
     │   ├── UnsupportedMedia        unsupported-media     415
     │   ├── UnknownParticipant      unknown-participant   422
     │   └── KeyReused               key-reused            422
-    ├── StateError                  the request is right; what is there does not allow it
+    ├── StateError                  the request is valid, but the state does not allow it
     │   ├── UnknownSession          unknown-session       404
     │   ├── UnknownRing             unknown-ring          404
     │   ├── UnknownMember           unknown-member        404
     │   ├── UnknownVersion          unknown-version       404
-    │   ├── UnknownTransaction      unknown-transaction   404  never to be read as abort
+    │   ├── UnknownTransaction      unknown-transaction   404  does not mean aborted
     │   ├── UnknownRole             unknown-role          404
     │   ├── UnknownIdentity         unknown-identity      404
     │   ├── UnknownCredential       unknown-credential    404
@@ -56,7 +56,7 @@
     │   ├── RevisionForgotten       revision-forgotten    410
     │   ├── PreconditionFailed      precondition-failed   412
     │   └── LimitReached            limit-reached         429
-    ├── ClusterError                the cluster cannot now; nothing was executed
+    ├── ClusterError                the cluster cannot serve it now; nothing was executed
     │   ├── NotLeader               not-leader            421
     │   ├── NoLeader                no-leader             503
     │   ├── Overloaded              overloaded            503
@@ -67,7 +67,7 @@
     │   ├── UpgradeUnfinished       upgrade-unfinished    501
     │   └── InternalError           internal-error        500
     ├── OutcomeUnknown              outcome-unknown       503  it may have been executed
-    └── NodeError                   this node cannot start, or cannot go on
+    └── NodeError                   this node cannot start or continue
         ├── DataDamaged             data-damaged          exit 65
         ├── UnknownFormat           format-unknown        exit 65
         ├── DataMissing             data-missing          exit 66
@@ -77,10 +77,9 @@
         ├── CannotListen            cannot-listen         exit 75
         └── ConfigInvalid           config-invalid        exit 78
 
-The class says who is to blame (`blame`), which HTTP status and which exit status it has; the slug
-is the stable name that programs compare. What an error says it says twice: `detail` is a sentence
-for a person, `fields` the same facts for a program. Fields go to the wire as they are: strings,
-numbers, booleans, None, lists and dicts of them; durations in them are seconds.
+Each class defines the party at fault (`blame`), an HTTP status, an exit status and a slug: the
+stable name that programs compare. `detail` is the message for people, and `fields` has the same
+facts for programs. Fields are sent unchanged, so they must be JSON values; durations are seconds.
 """
 
 from collections.abc import Mapping
@@ -89,22 +88,22 @@ from typing import Any, ClassVar, Literal, Self
 Blame = Literal["caller", "state", "cluster", "unknown"]
 
 ERRORS: "dict[str, type[RaftcoordError]]" = {}
-"""The published table: slug → class, every error that has a slug of its own."""
+"""Slug → class, for every error that defines its own slug."""
 LONGEST_REST = 60.0
-"""Seconds that a client rests at most because a node says so."""
+"""Longest backoff, in seconds, that a node can request from a client."""
 
 
 class RaftcoordError(Exception):
-    """The root of the tree; on its own only for an error of a newer node, unknown here.
+    """Base class of all errors. Used directly only for an unknown error from a newer node.
 
     Args:
-        detail: one sentence: what, with what, and what to do.
-        **fields: the same facts for programs; JSON values, durations in seconds.
+        detail: message that names the failure, the value involved and the remedy.
+        **fields: the same facts as JSON values; durations in seconds.
 
     Attributes:
-        revision: of the state that a read met it in; 0 where none did.
-        repeated: an earlier attempt of the request got no answer, and may be executed after this
-            refusal. Clients set it.
+        revision: revision of the state in which a read failed; 0 for other errors.
+        repeated: an earlier attempt got no response, and may still be executed after this error.
+            Set by clients.
     """
 
     slug: ClassVar[str] = "error"
@@ -125,14 +124,14 @@ class RaftcoordError(Exception):
             ERRORS[cls.slug] = cls
 
     def to_wire(self) -> dict[str, Any]:
-        """`{"slug", "detail", "fields"}`, enough for `from_wire` to build the error again."""
+        """Return `{"slug", "detail", "fields"}`, from which `from_wire` rebuilds the error."""
         return {"slug": self.slug, "detail": self.detail, "fields": self.fields}
 
     @staticmethod
     def from_wire(wire: Mapping[str, Any]) -> "RaftcoordError":
-        """The error that `to_wire` described.
+        """Rebuild an error from the output of `to_wire`.
 
-        A slug unknown here gives the root class, with the slug among the fields.
+        An unknown slug gives the base class, with the slug among the fields.
         """
         slug = wire["slug"]
         known = ERRORS.get(slug)
@@ -158,8 +157,10 @@ class RaftcoordError(Exception):
 
 
 def rest_wanted(error: RaftcoordError) -> float:
-    """Seconds in which a node that was asked too much is not to be asked again; 0 of other errors,
-    where another node may answer at once."""
+    """Return the seconds of backoff that an overloaded node requested.
+
+    The result is 0 for other errors, after which another node may respond immediately.
+    """
     wanted = error.fields.get("retry_after")
     if not isinstance(error, Overloaded | RateLimited | OutcomeUnknown) or not isinstance(
         wanted, int | float
@@ -169,7 +170,7 @@ def rest_wanted(error: RaftcoordError) -> float:
 
 
 class CallerError(RaftcoordError):
-    """The request is wrong."""
+    """The request is invalid."""
 
     blame: ClassVar[Blame] = "caller"
     status = 400
@@ -177,13 +178,13 @@ class CallerError(RaftcoordError):
 
 
 class Malformed(CallerError):
-    """A field is wrong. Fields: field, allowed, limit, reason (where it has them)."""
+    """A field is invalid. Fields: field, allowed, limit, reason (if applicable)."""
 
     slug = "malformed"
 
 
 class Unauthenticated(CallerError):
-    """The caller does not show who he is, or what he shows stands for nobody. Fields: reason."""
+    """The credential is missing or unknown. Fields: reason."""
 
     slug = "unauthenticated"
     status = 401
@@ -191,7 +192,7 @@ class Unauthenticated(CallerError):
 
 
 class Forbidden(CallerError):
-    """The caller may not do this. Fields: reason."""
+    """The caller lacks permission. Fields: reason."""
 
     slug = "forbidden"
     status = 403
@@ -206,14 +207,14 @@ class NotFound(CallerError):
 
 
 class MethodNotAllowed(CallerError):
-    """The route has no such method. Fields: method, allowed."""
+    """The route does not support this method. Fields: method, allowed."""
 
     slug = "method-not-allowed"
     status = 405
 
 
 class SlowReader(CallerError):
-    """The caller does not read what it asked for, and was cut off. Fields: seconds."""
+    """The caller did not read its response and was disconnected. Fields: seconds."""
 
     slug = "slow-reader"
     status = 408
@@ -227,7 +228,7 @@ class BodyTooLarge(CallerError):
 
 
 class UnsupportedMedia(CallerError):
-    """The content type is none that is read here. Fields: allowed."""
+    """The content type is not supported. Fields: allowed."""
 
     slug = "unsupported-media"
     status = 415
@@ -248,7 +249,7 @@ class KeyReused(CallerError):
 
 
 class StateError(RaftcoordError):
-    """The request is right, but what is there does not allow it."""
+    """The request is valid, but the current state does not allow it."""
 
     blame: ClassVar[Blame] = "state"
     status = 409
@@ -291,45 +292,45 @@ class UnknownCredential(StateError):
 
 
 class AccessBegun(StateError):
-    """Credentials are asked for already."""
+    """Access control is already on."""
 
     slug = "access-begun"
 
 
 class AccessOpen(StateError):
-    """Nobody is asked for a credential yet: access has to begin with an admin's."""
+    """Access control is off; turn it on by creating the first admin."""
 
     slug = "access-open"
 
 
 class RoleInUse(StateError):
-    """An identity has the role. Fields: role, identity."""
+    """The role is assigned to an identity. Fields: role, identity."""
 
     slug = "role-in-use"
 
 
 class LastAdmin(StateError):
-    """Nobody could change access any more."""
+    """The change would leave the cluster without an admin."""
 
     slug = "last-admin"
 
 
 class UnknownMember(StateError):
-    """The ring, or the cluster, has no such member. Fields: ring (where it is one's), member."""
+    """The ring or cluster has no such member. Fields: ring (for a ring), member."""
 
     slug = "unknown-member"
     status = 404
 
 
 class UnknownVersion(StateError):
-    """The ring has not had this version yet. Fields: ring, version, current."""
+    """The ring has not reached this version. Fields: ring, version, current."""
 
     slug = "unknown-version"
     status = 404
 
 
 class UnknownTransaction(StateError):
-    """This id was never given out here; not to be read as abort. Fields: id."""
+    """This cluster never issued the id; do not treat that as an abort. Fields: id."""
 
     slug = "unknown-transaction"
     status = 404
@@ -342,35 +343,35 @@ class SessionGone(StateError):
 
 
 class LockHeld(StateError):
-    """Others have the lock, or were there first.
+    """Other clients hold the lock or are ahead in its queue.
 
-    Fields: name, reason (held | delayed | queued), holders, queue (places), retry_after (seconds),
-    opens_in (seconds, of a closed lock).
+    Fields: name, reason (held | delayed | queued), holders, queue (waiters), retry_after (seconds),
+    opens_in (seconds, for a closed lock).
     """
 
     slug = "lock-held"
 
 
 class AlreadyHeld(StateError):
-    """This very holder has the lock. Fields: name, grant (token, session, owner, expires_in)."""
+    """This holder already has the lock. Fields: name, grant (token, session, owner, expires_in)."""
 
     slug = "already-held"
 
 
 class ModeConflict(StateError):
-    """The lock is used in another way now. Fields: name, mode, permits, limit, owner."""
+    """The lock is in use in a different mode. Fields: name, mode, permits, limit, owner."""
 
     slug = "mode-conflict"
 
 
 class LimitMismatch(StateError):
-    """The semaphore has another limit while it is used. Fields: name, limit, wanted."""
+    """The semaphore is in use with a different limit. Fields: name, limit, wanted."""
 
     slug = "limit-mismatch"
 
 
 class Deadlock(StateError):
-    """The wait would never end: somebody in front waits for the caller.
+    """Waiting would deadlock: a holder or earlier waiter is waiting for the caller.
 
     Fields: cycle (session, owner and lock name of each wait).
     """
@@ -379,13 +380,13 @@ class Deadlock(StateError):
 
 
 class NotHolder(StateError):
-    """The grant is over, or was another's. Fields: name, token, owner."""
+    """The grant has ended or belongs to another holder. Fields: name, token, owner."""
 
     slug = "not-holder"
 
 
 class GrantOver(StateError):
-    """What this Idempotency-Key was granted is over; take a new key. Fields: name, token."""
+    """The grant for this Idempotency-Key has ended; use a new key. Fields: name, token."""
 
     slug = "grant-over"
 
@@ -397,37 +398,40 @@ class WaitCancelled(StateError):
 
 
 class SlotTaken(StateError):
-    """Another claimed the slot first. Fields: name, slot, owner, meta."""
+    """Another owner claimed the slot first. Fields: name, slot, owner, meta."""
 
     slug = "slot-taken"
 
 
 class VotesMissing(StateError):
-    """Commit was asked for before everybody had voted; nothing changed. Fields: id, missing."""
+    """Commit was requested before all votes were in; nothing changed. Fields: id, missing."""
 
     slug = "votes-missing"
 
 
 class VoteConflict(StateError):
-    """The participant voted the contrary before. Fields: id, state, participant, vote."""
+    """The participant has already cast the opposite vote. Fields: id, state, participant, vote."""
 
     slug = "vote-conflict"
 
 
 class GuardFailed(StateError):
-    """A guard does not hold already; nothing was begun. Fields: guard, present (what is there)."""
+    """A guard failed, so the transaction did not begin. Fields: guard, present (actual state)."""
 
     slug = "guard-failed"
 
 
 class TransactionDecided(StateError):
-    """The decision is another, or it is too late. Fields: id, state, decision, reason, guard."""
+    """The request contradicts the decision, or came after it.
+
+    Fields: id, state, decision, reason, guard.
+    """
 
     slug = "transaction-decided"
 
 
 class TransactionOpen(StateError):
-    """Nothing is decided that could be acknowledged. Fields: id, state, reason."""
+    """The transaction is not decided yet. Fields: id, state, reason."""
 
     slug = "transaction-open"
 
@@ -451,32 +455,34 @@ class NotPrepared(StateError):
 
 
 class SessionNeeded(StateError):
-    """A ring that hands over must know the member's session. Fields: ring, member."""
+    """Members of a handoff ring need a session. Fields: ring, member."""
 
     slug = "session-needed"
 
 
 class RingInUse(StateError):
-    """Somebody may still be serving by the ring's promise. Fields: ring, members, waiting."""
+    """Members may still be serving keys of the ring. Fields: ring, members, waiting."""
 
     slug = "ring-in-use"
 
 
 class MemberNeeded(StateError):
-    """Without this member the cluster could decide nothing. Fields: member, voters (who would be
-    left), connected (of them)."""
+    """Removing this member would leave the cluster without a quorum.
+
+    Fields: member, voters (remaining), connected (among those).
+    """
 
     slug = "member-needed"
 
 
 class TransferFailed(StateError):
-    """Leadership did not move as requested. Fields: leader (the present one), member (`to`)."""
+    """Leadership did not move as requested. Fields: leader (the current one), member (`to`)."""
 
     slug = "transfer-failed"
 
 
 class VersionConflict(StateError):
-    """The ring is at another version than the change is for. Fields: ring, version, current."""
+    """The ring is not at the expected version. Fields: ring, version, current."""
 
     slug = "version-conflict"
 
@@ -501,49 +507,52 @@ class HashChanged(StateError):
 
 
 class Stale(StateError):
-    """A late copy of a request that was settled long ago; it was not executed. Fields: seq."""
+    """A late duplicate of a completed request; it was not executed. Fields: seq."""
 
     slug = "stale"
 
 
 class VersionForgotten(StateError):
-    """The ring had this version, but it is no longer kept. Fields: ring, version, oldest."""
+    """This version of the ring has been compacted. Fields: ring, version, oldest."""
 
     slug = "version-forgotten"
     status = 410
 
 
 class Forgotten(StateError):
-    """The transaction ended and its record is gone; who has not finished rolls back. Fields: id."""
+    """The transaction's record has expired; unfinished participants must roll back. Fields: id."""
 
     slug = "forgotten"
     status = 410
 
 
 class OutcomeLost(StateError):
-    """What became of the transaction is not in the data that this cluster began with; who has
-    not finished waits for an operator. Fields: id, cluster (the one that knew it)."""
+    """The outcome is not in the data that this cluster was restored from; unfinished participants
+    must wait for an operator.
+
+    Fields: id, cluster (the original one).
+    """
 
     slug = "outcome-lost"
     status = 410
 
 
 class RevisionForgotten(StateError):
-    """Not all that happened after the revision is kept any more. Fields: revision, oldest."""
+    """Some events after this revision have been compacted. Fields: revision, oldest."""
 
     slug = "revision-forgotten"
     status = 410
 
 
 class LimitReached(StateError):
-    """A bound of the product is reached. Fields: field, limit, reason."""
+    """A built-in limit is reached. Fields: field, limit, reason."""
 
     slug = "limit-reached"
     status = 429
 
 
 class ClusterError(RaftcoordError):
-    """The cluster cannot now. What was refused was not executed."""
+    """The cluster cannot serve the request now. The request was not executed."""
 
     blame: ClassVar[Blame] = "cluster"
     status = 503
@@ -551,7 +560,7 @@ class ClusterError(RaftcoordError):
 
 
 class NotLeader(ClusterError):
-    """Only the leader can do this, and it is another node. Fields: leader, leader_http."""
+    """The request must go to the leader, which is another node. Fields: leader, leader_http."""
 
     slug = "not-leader"
     status = 421
@@ -564,51 +573,53 @@ class NoLeader(ClusterError):
 
 
 class Overloaded(ClusterError):
-    """There is more to do than this node gets done in time, or a bounded queue is full.
-
-    Fields: retry_after.
-    """
+    """The node cannot keep up with its load, or a queue is full. Fields: retry_after."""
 
     slug = "overloaded"
 
 
 class RateLimited(ClusterError):
-    """The caller asks more often than this node lets one caller. Fields: limit (requests a second),
-    retry_after."""
+    """The caller exceeded its rate limit on this node.
+
+    Fields: limit (requests per second), retry_after.
+    """
 
     slug = "rate-limited"
     status = 429
 
 
 class StorageFull(ClusterError):
-    """The disk of too many members is full. Fields: reason."""
+    """Too many members have a full disk. Fields: reason."""
 
     slug = "storage-full"
 
 
 class NotReady(ClusterError):
-    """This node is starting, stopping, or cut off; or its members are just being changed
-    (`not-now`). Fields: reason."""
+    """The node is starting, stopping or partitioned, or a membership change is in progress
+    (`not-now`).
+
+    Fields: reason.
+    """
 
     slug = "not-ready"
 
 
 class RevisionNotReached(ClusterError):
-    """The node did not get to `min_revision` in time. Fields: revision, wanted."""
+    """The node did not reach `min_revision` in time. Fields: revision, wanted."""
 
     slug = "revision-not-reached"
     status = 504
 
 
 class UpgradeUnfinished(ClusterError):
-    """Not every member is new enough for this yet. Fields: level (the cluster's)."""
+    """Some members do not support this feature yet. Fields: level (the cluster's)."""
 
     slug = "upgrade-unfinished"
     status = 501
 
 
 class InternalError(ClusterError):
-    """A bug was met and undone. Fields: index (of the log entry)."""
+    """The command hit a bug and was rolled back. Fields: index (of the log entry)."""
 
     slug = "internal-error"
     status = 500
@@ -616,9 +627,9 @@ class InternalError(ClusterError):
 
 
 class OutcomeUnknown(RaftcoordError):
-    """It may have been executed, or may be yet.
+    """The request may have been executed, or may still be.
 
-    Fields: reason, idempotency_key (under which it is safe to repeat; null where none was sent).
+    Fields: reason, idempotency_key (makes a retry safe; null if none was sent).
     """
 
     slug = "outcome-unknown"
@@ -628,7 +639,7 @@ class OutcomeUnknown(RaftcoordError):
 
 
 class NodeError(RaftcoordError):
-    """This node cannot start, or cannot go on; the process ends with `exit_code`."""
+    """The node cannot start or continue; the process exits with `exit_code`."""
 
     blame: ClassVar[Blame] = "cluster"
     status = 503
@@ -636,21 +647,21 @@ class NodeError(RaftcoordError):
 
 
 class DataDamaged(NodeError):
-    """Stored bytes are not what was written. Fields: file, offset."""
+    """Stored data is corrupt. Fields: file, offset."""
 
     slug = "data-damaged"
     exit_code = 65
 
 
 class UnknownFormat(NodeError):
-    """Stored by a newer version, or not by raftcoord. Fields: file, format, known."""
+    """The data was written by a newer version or another program. Fields: file, format, known."""
 
     slug = "format-unknown"
     exit_code = 65
 
     @classmethod
     def of(cls, what: str, format: int, known: int, **fields: Any) -> Self:  # noqa: A002
-        """The error of a build that reads the format `known` and met `what` in another."""
+        """Return the error for data in `format`, raised by a build that reads `known`."""
         way_out = (
             "upgrade this node"
             if format > known
@@ -661,27 +672,27 @@ class UnknownFormat(NodeError):
 
 
 class DataMissing(NodeError):
-    """The data folder is empty where the member should have data. Fields: folder."""
+    """The data folder is empty although the member should have data. Fields: folder."""
 
     slug = "data-missing"
     exit_code = 66
 
 
 class CannotApply(NodeError):
-    """The log holds something this node does not know how to apply. Fields: index."""
+    """The log has an entry that this node cannot apply. Fields: index."""
 
     slug = "cannot-apply"
     exit_code = 76
 
 
 class NodeTooOld(CannotApply):
-    """The cluster is past the feature levels this version knows. Fields: level, known."""
+    """This version does not support the cluster's feature level. Fields: level, known."""
 
     slug = "node-too-old"
 
     @classmethod
     def at(cls, what: str, level: int, known: int) -> Self:
-        """The error of a node that knows levels up to `known` and met `what` of a higher one."""
+        """Return the error for data at `level`, raised by a build that supports up to `known`."""
         return cls(
             f"{what} has feature level {level}, and this version of raftcoord knows up to level"
             f" {known}: upgrade this node",
@@ -698,7 +709,7 @@ class DataLocked(NodeError):
 
     @classmethod
     def of(cls, folder: str) -> Self:
-        """The error that names the folder."""
+        """Return the error for this folder."""
         return cls(
             f"{folder} is in use by another process: stop that one first",
             folder=folder,
@@ -706,8 +717,10 @@ class DataLocked(NodeError):
 
 
 class CannotListen(NodeError):
-    """An address of this node cannot be listened at: another program has it, or the network is not
-    there yet. Fields: host, port."""
+    """The node cannot bind an address: it is in use, or the network is not up yet.
+
+    Fields: host, port.
+    """
 
     slug = "cannot-listen"
     exit_code = 75
@@ -720,13 +733,13 @@ class PortReserved(CannotListen):
 
     @classmethod
     def of(cls, host: str, port: int) -> Self:
-        """Return the error that says how to get around it."""
+        """Return the error for this address, with the remedies."""
         text = f"this user may not listen on {host}:{port}: choose a port from 1024 on, or give the"
         return cls(f"{text} node CAP_NET_BIND_SERVICE", host=host, port=port)
 
 
 class ConfigInvalid(NodeError):
-    """The configuration is wrong. Fields: field, allowed."""
+    """The configuration is invalid. Fields: field, allowed."""
 
     slug = "config-invalid"
     exit_code = 78

@@ -1,7 +1,8 @@
-"""Access: who may do what.
+"""Commands for access control.
 
-A caller shows a credential, which stands for an identity. An identity has roles, a role has rules,
-and what no rule allows is refused. Nothing of it is asked before the first credential is made.
+A caller presents a credential, which authenticates an identity. An identity has roles, a role has
+rules, and a request is rejected unless a rule allows it. Access control is off until the first
+credential is created.
 """
 
 from typing import Final, Literal, NamedTuple
@@ -14,13 +15,13 @@ Verb = Literal["read", "write", "admin"]
 Kind = Literal["locks", "elections", "once", "rings", "transactions", "sessions", "cluster", "*"]
 
 VERBS: Final = ("read", "write", "admin")
-"""Each allows what stands before it too."""
+"""In ascending order: each verb includes the ones before it."""
 OPERATOR: Final = "@operator"
-"""The identity of who knows the members' secret, and may do everything."""
+"""Identity of a caller that knows the cluster secret. It has all permissions."""
 
 
 class Caller(NamedTuple):
-    """Who sends a command, and by which of his credentials; neither where nobody is asked."""
+    """Sender of a command. Both fields are empty while access control is off."""
 
     identity: str = ""
     credential: str = ""
@@ -30,12 +31,12 @@ NOBODY: Final = Caller()
 
 
 class Rule(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """What a role may do.
+    """Permission that a role grants.
 
     Args:
-        kind: of resources; "*" for all, and for access itself.
-        prefix: of their names. Transactions, sessions and the cluster have none: only rules without
-            a prefix are about them.
+        kind: kind of resource; "*" covers all kinds, and access control itself.
+        prefix: prefix of the resource names. Transactions, sessions and the cluster have no names,
+            so only rules without a prefix apply to them.
     """
 
     verb: Verb
@@ -44,10 +45,12 @@ class Rule(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 
 class BeginAccess(Command, frozen=True, tag="access.begin"):
-    """Ask everybody for a credential from here on, and make the first one.
+    """Command to turn access control on and create the first admin.
 
     Args:
-        identity: who may do everything. credential, digest: as in `PutCredential`.
+        identity: name of the admin.
+        credential: as in `PutCredential`.
+        digest: as in `PutCredential`.
 
     Errors: access-begun, malformed.
     """
@@ -58,10 +61,10 @@ class BeginAccess(Command, frozen=True, tag="access.begin"):
 
 
 class PutRole(Command, frozen=True, tag="role.put"):
-    """Make a role, or change it.
+    """Command to create or update a role.
 
     Args:
-        if_exists: True: only change a role that exists. False: only create one.
+        if_exists: True only updates, False only creates.
 
     Errors: last-admin, limit-reached, unknown-role, precondition-failed.
     """
@@ -72,7 +75,7 @@ class PutRole(Command, frozen=True, tag="role.put"):
 
 
 class DeleteRole(Command, frozen=True, tag="role.delete"):
-    """Delete a role that no identity has.
+    """Command to delete an unused role.
 
     Errors: unknown-role, role-in-use.
     """
@@ -81,13 +84,13 @@ class DeleteRole(Command, frozen=True, tag="role.delete"):
 
 
 class PutIdentity(Command, frozen=True, tag="identity.put"):
-    """Make an identity, or change its roles.
+    """Command to create an identity or replace its roles.
 
     Args:
-        if_exists: True: only change an identity that exists. False: only create one.
+        if_exists: True only updates, False only creates.
 
     Errors: unknown-role, last-admin, limit-reached, malformed, unknown-identity,
-        precondition-failed.
+    precondition-failed.
     """
 
     name: str
@@ -96,7 +99,7 @@ class PutIdentity(Command, frozen=True, tag="identity.put"):
 
 
 class DeleteIdentity(Command, frozen=True, tag="identity.delete"):
-    """Delete an identity with its credentials.
+    """Command to delete an identity and its credentials.
 
     Errors: unknown-identity, last-admin.
     """
@@ -105,10 +108,11 @@ class DeleteIdentity(Command, frozen=True, tag="identity.delete"):
 
 
 class PutCredential(Command, frozen=True, tag="credential.put"):
-    """Give an identity a credential more.
+    """Command to add a credential to an identity.
 
     Args:
-        credential: its public part. digest: SHA-256 of all of it, the public part being the salt.
+        credential: public part of the credential.
+        digest: SHA-256 of the whole credential; the public part serves as salt.
 
     Errors: unknown-identity, limit-reached.
     """
@@ -119,7 +123,7 @@ class PutCredential(Command, frozen=True, tag="credential.put"):
 
 
 class DeleteCredential(Command, frozen=True, tag="credential.delete"):
-    """Let a credential stand for nobody.
+    """Command to revoke a credential.
 
     Errors: unknown-credential, last-admin.
     """
@@ -128,6 +132,6 @@ class DeleteCredential(Command, frozen=True, tag="credential.delete"):
 
 
 class AccessChanged(Reply, frozen=True, tag="access.changed"):
-    """It is as the command wanted it; the name of what it changed."""
+    """Reply to an access command, with the name of the role or identity that it changed."""
 
     name: str

@@ -1,8 +1,8 @@
-"""What every command and every reply has in common.
+"""Base classes of commands and replies.
 
-A command says what the caller wants, a reply what became of it; both are frozen, carry their tag
-in the field `type`, and refuse fields they do not know. Durations are integer milliseconds of
-cluster time. Ids of sessions and transactions and the tokens of grants come from the machine.
+Both are frozen, carry their tag in the field `type`, and reject unknown fields. Durations are
+integer milliseconds of cluster time. The state machine assigns session ids, transaction ids and
+fencing tokens.
 """
 
 from typing import Any, ClassVar
@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from msgspec import Struct
 
 Meta = dict[str, Any]
-"""What a caller attaches: a JSON object, at most `bounds.META_BYTES` as MessagePack."""
+"""Caller-defined metadata: a JSON object of at most `bounds.META_BYTES` as MessagePack."""
 
 
 class Command(
@@ -21,15 +21,16 @@ class Command(
     tag_field="type",
     gc=False,
 ):
-    """A change somebody wants. `decode` knows the concrete ones.
+    """Request to change the replicated state.
 
-    A field with its default is not written: a build that does not know it yet reads the command.
+    Fields at their default are not encoded, so a build that lacks them can still read the command.
 
     Attributes:
-        priority: it keeps the living alive, lets go of something, or decides. It has room of its
-            own on its way, and what became due within the last second does not end by it:
-            whoever sent it in time is not late because another's was read first.
-        gather: the leader may make one entry of several such (`server.duties.merge_keepalives`).
+        priority: the command renews a lease, releases a resource, or records a vote or decision. It
+            has reserved queue capacity and does not trigger deadlines of the last second, so a
+            request sent in time does not fail because another one was read first.
+        gather: the leader may merge several such commands into one entry (`merge_keepalives`).
+        internal: only nodes send the command, so permissions are not checked.
     """
 
     priority: ClassVar[bool] = False
@@ -44,5 +45,8 @@ class Reply(
     tag_field="type",
     gc=False,
 ):
-    """What became of a command that was not refused. It is stored with the state, where its bytes
-    must be the same in every build: as with commands, defaults are not written."""
+    """Result of a successful command.
+
+    Replies are stored in the replicated state and must have the same bytes in every build, so
+    fields at their default are not encoded.
+    """

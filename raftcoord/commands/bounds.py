@@ -1,6 +1,6 @@
-"""The product's bounds. Durations in milliseconds, sizes in bytes.
+"""Limits on requests and on the state. Durations are in milliseconds, sizes in bytes.
 
-The door checks what a caller sends against them; the machine checks again what would hurt it.
+The server validates requests against them. The state machine rechecks those that it depends on.
 """
 
 from typing import Any, Final
@@ -22,7 +22,7 @@ WAIT: Final = 3_600_000
 QUEUE: Final = 10_000
 JOINED_REQUESTS: Final = 64
 ELECTIONS: Final = 10_000
-"""Elections without a leader that are remembered."""
+"""Leaderless elections that are retained."""
 ELECTION_MEMORY: Final = 2_592_000_000
 SLOTS: Final = 100_000
 SLOT_RETENTION: Final = 2_592_000_000
@@ -32,39 +32,39 @@ WEIGHT_MIN: Final = 0.01
 WEIGHT: Final = 100.0
 RING_VERSIONS: Final = 128
 RING_POINTS: Final = 1 << 17
-"""A lookup makes them all at once where they are not there yet."""
+"""Points per ring. A lookup computes all of them at once if they are not cached."""
 HANDOFF_POINTS: Final = 1_024
-"""Of one member of a ring that hands over: each is a range to be handed over in one entry."""
+"""Points per member of a handoff ring. Each is a range, and all are handed off in one entry."""
 HANDOFF_MEMBERS: Final = 16
-"""Of one session, in all rings that hand over: they leave in one entry, at some 10 ms each."""
+"""Members per session in all handoff rings. They leave in one entry, at about 10 ms each."""
 LOOKUP_PLACES: Final = 100_000
-"""Keys times members for each, of one lookup."""
+"""Keys times members per key, in one lookup."""
 PARTICIPANTS: Final = 64
 GUARDS: Final = 64
 GUARDED_RINGS: Final = 4
-"""Whose keys one transaction guards: the points of each can take 0.2 s to make, in one entry."""
+"""Rings with key guards per transaction. Computing a ring's points can take 0.2 s of one entry."""
 GUARD_KEY: Final = 1_024
-"""Characters of a ring's key: the log keeps it."""
+"""Characters in a guarded ring key, which is stored in the log."""
 CALLBACK_URL: Final = 1_024
-"""Characters."""
+"""Characters in a callback URL."""
 CALLBACK_ERROR: Final = 200
 CALLBACK_NOTES: Final = 1_024
 TRANSACTION_TIMEOUT: Final = 86_400_000
 RETENTION: Final = 3_600_000
-"""How long a transaction is remembered where nothing is said."""
+"""Default retention of a transaction."""
 RETENTION_MAX: Final = 2_592_000_000
 FORGOTTEN_COMMITS: Final = 100_000
-"""Marks that operators may leave: each stays for ever."""
+"""Commits that operators may forget. Each leaves a permanent marker."""
 SIMPLE_EXPIRE: Final = 86_400_000
 SIMPLE_RETENTION: Final = 600_000
 STORED_ANSWERS: Final = 16_384
 STORED_ANSWER_BYTES: Final = 16 << 20
 KEY_MEMORY: Final = 600_000
 KEYS: Final = 100_000
-"""Kept for each caller."""
+"""Idempotency keys per caller."""
 KEY_ANSWER_BYTES: Final = 4_096
 KEYS_BYTES: Final = 256 << 20
-"""Of memory, for the keys of all callers."""
+"""Memory for the idempotency keys of all callers."""
 GATEWAY_MEMORY: Final = 86_400_000
 FEED: Final = 100_000
 """Events kept for watchers."""
@@ -72,18 +72,18 @@ FEED_BYTES: Final = 32 << 20
 
 ROLES: Final = 1_000
 RULES: Final = 256
-"""Of one role."""
+"""Rules per role."""
 IDENTITIES: Final = 10_000
 ROLES_OF_ONE: Final = 64
-"""Of one identity."""
+"""Roles per identity."""
 CREDENTIALS: Final = 8
-"""Of one identity: one that is used, one that takes its place, and some that were forgotten."""
+"""Credentials per identity: one in use, its replacement, and a few that were never cleaned up."""
 
 _encoder = msgspec.msgpack.Encoder()
 
 
 def name_problem(name: str) -> str | None:
-    """What is wrong with a name of a lock, ring, member or participant; None when it is fine."""
+    """Return why the name of a lock, ring, member or participant is invalid, or None."""
     if not name:
         return "is empty"
     try:
@@ -100,10 +100,10 @@ def name_problem(name: str) -> str | None:
 
 
 def meta_problem(meta: dict[str, Any]) -> str | None:
-    """What is wrong with a caller's meta; None when it is fine.
+    """Return why a caller's metadata is invalid, or None.
 
-    The depth is bounded because decoding is recursive: what one node's stack could just decode,
-    another's could not.
+    The depth is limited because decoding is recursive: a value that just fits on one node's stack
+    could overflow another's.
     """
     if _depth(meta, META_DEPTH + 1) > META_DEPTH:
         return f"is nested deeper than {META_DEPTH}"
@@ -117,7 +117,7 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
 
 
 def _depth(value: Any, room: int) -> int:
-    """How deep lists and dicts are nested in `value`; no deeper than `room` is looked at."""
+    """Return the nesting depth of lists and dicts in `value`, counting up to `limit`."""
     if room == 0:
         return 0
     if isinstance(value, dict):

@@ -1,10 +1,10 @@
-"""The cluster's clock."""
+"""Commands that the leader issues for the whole cluster: its clock and its feature level."""
 
 from raftcoord.commands.base import Command, Reply
 
 
 class AdvanceClock(Command, frozen=True, tag="clock.advance"):
-    """Let time pass, because something is due. Ignored when `term` is not its entry's term."""
+    """Command to advance the clock to a deadline. Ignored unless `term` is its entry's term."""
 
     term: int
 

@@ -15,17 +15,20 @@ LOCK: Final = "\x01"
 
 
 def candidacy(value: Any, meta: Meta | None) -> Meta | None:
-    """What a campaign attaches to its lock: the value it will set when it is elected, and the
-    caller's own meta. None stands for neither."""
+    """Return the lock metadata of a campaign, or None if both arguments are None.
+
+    Args:
+        value: the value to set when the candidate is elected.
+        meta: the caller's own metadata.
+    """
     attached = {"value": value, "meta": meta}
     return {key: item for key, item in attached.items() if item is not None} or None
 
 
 class ProclaimValue(Command, frozen=True, tag="election.proclaim"):
-    """Set the value of an election that one leads; None takes it away.
+    """Command by which the leader of an election sets its value; None clears it.
 
-    Args:
-        owner, session, token: of the leader's grant.
+    `owner`, `session` and `token` identify the leader's grant.
 
     Errors: session-gone, not-holder.
     """
@@ -38,7 +41,7 @@ class ProclaimValue(Command, frozen=True, tag="election.proclaim"):
 
 
 class Proclaimed(Reply, frozen=True, tag="election.proclaimed"):
-    """The value stands, proclaimed in the term of this token."""
+    """Confirmation that the value was set in the term with this token."""
 
     name: str
     token: int

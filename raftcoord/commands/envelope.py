@@ -1,10 +1,11 @@
-"""Commands on their way through the log, and how they become bytes and back.
+"""Encoding of log entries and stored replies.
 
-The first byte is the feature level that the entry needs (`versions`), the rest is MessagePack of
-`Envelope`. From feature level 2 on its command can be a `Batch` of what callers sent together.
-What a node cannot decode it cannot apply: `decode` then raises, and the node stops
-before its applied index moves, instead of skipping what others apply. Every build can read the
-first byte, so an older one says what it lacks. From 0x80 on it is left for another form.
+The first byte of an entry is the feature level that it requires (see `versions`); the rest is an
+`Envelope` as MessagePack. From feature level 2 on, the command can be a `Batch`.
+
+If a node cannot decode an entry, `decode` raises and the node stops before its applied index moves:
+skipping the entry would make it diverge. Every build can read the first byte, so an older one can
+report the level that it lacks. Values from 0x80 on are reserved for another format.
 """
 
 from collections.abc import Iterable
@@ -133,18 +134,14 @@ AnyCommand = (
 
 
 class Key(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A caller's own key for a command, and the digest of that command, see `keyed`."""
+    """Idempotency key and the digest of its command; see `keyed`."""
 
     name: str
     command: bytes
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A command of a batch.
-
-    Args:
-        seq: the request's number, as in `Envelope`. All other fields are those of `Envelope`.
-    """
+    """One command of a batch. The fields have the same meaning as in `Envelope`."""
 
     seq: int
     command: AnyCommand
@@ -155,11 +152,12 @@ class Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
 
 class Batch(Command, frozen=True, tag="batch"):
-    """Commands that came to a gateway together. Each is carried out, refused or undone by itself,
-    and has a revision of its own.
+    """Commands that reached a gateway together.
+
+    Each is executed, rejected or rolled back independently, and has its own revision.
 
     Args:
-        parts: those with priority first.
+        parts: the commands, priority commands first.
     """
 
     parts: tuple[Part, ...]
@@ -173,7 +171,7 @@ class Rejected(Reply, frozen=True, tag="rejected"):
 
 
 class Refused(Reply, frozen=True, tag="refused"):
-    """An error with its sentence: as feature level 1 stores it."""
+    """An error as feature level 1 stores it, including its message."""
 
     slug: str
     detail: str
@@ -181,8 +179,7 @@ class Refused(Reply, frozen=True, tag="refused"):
 
 
 class Replayed(Reply, frozen=True, tag="replayed"):
-    """The answer to an earlier request under the same key of the caller, as `encode_reply` made it
-    of it."""
+    """Reply to an earlier request with the same idempotency key, encoded by `encode_reply`."""
 
     answer: bytes
 
@@ -216,11 +213,11 @@ OneReply = (
 
 
 class BatchDone(Reply, frozen=True, tag="batch.done"):
-    """The answers to the commands of a batch, in its order.
+    """Replies to the commands of a batch, in order.
 
     Args:
-        first: the revision of the first command; each of the others has the next one.
-        replies: an error is a `Rejected` where this is stored, and itself everywhere else.
+        first: revision of the first command; the others follow consecutively.
+        replies: errors are `Rejected` in the stored form, and exceptions everywhere else.
     """
 
     first: int
@@ -233,19 +230,19 @@ AnyReply = OneReply | BatchDone
 class Envelope(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False
 ):
-    """A command, who wants it, and the request id of the gateway that sent it.
+    """A command with its caller and request id.
 
     Args:
-        gateway: the node whose front door took the request.
-        boot: that node's incarnation; greater after every start.
-        seq: the request's number in that boot, growing; 0 for what may be executed twice. A batch
-            has a number of its own, greater than those of its parts.
-        low: the lowest number of that boot whose outcome the gateway does not know yet; answers
-            below it are dropped.
-        identity: on whose behalf.
-        v: version of the command, as `versions` counts them.
-        key: under which its caller may send it again.
-        credential: the public part of what its caller showed, where that is asked for.
+        gateway: the node that received the request.
+        boot: that node's incarnation; increases with every start.
+        seq: increasing number of the request within that boot; 0 if the command may be executed
+            twice. A batch has its own number, greater than those of its parts.
+        low: lowest number in that boot for which the gateway still awaits the outcome. Stored
+            replies below it are dropped.
+        identity: the caller.
+        v: version of the command; see `versions`.
+        key: the caller's idempotency key.
+        credential: public part of the caller's credential, if access control is on.
     """
 
     gateway: str
@@ -290,10 +287,10 @@ _reply_decoder: msgspec.msgpack.Decoder[AnyReply] = msgspec.msgpack.Decoder(AnyR
 
 
 def keyed(name: str, command: AnyCommand) -> Key:
-    """The key for a command.
+    """Return the idempotency key for a command.
 
-    The digest is over what the command says beside its defaults: a repeat is known again where
-    another version of the node that takes it knows more fields.
+    The digest omits fields at their default, so a retry is recognised even if it arrives through a
+    newer node that knows more fields.
     """
     said = {
         field.name: value
@@ -308,12 +305,13 @@ def keyed(name: str, command: AnyCommand) -> Key:
 
 
 def encode(envelope: Envelope, levels: Levels = LEVELS) -> bytes:
-    """The bytes for the log, tried by decoding them: what gets into the log stops every node that
-    cannot decode it.
+    """Return the bytes of a log entry.
+
+    They are decoded once as a check, because an undecodable entry would stop every node.
 
     Raises:
-        Malformed: something in it has no MessagePack form (a number beyond 64 bits, half a
-            surrogate pair, too deep a nesting), or a field is of another type than it says.
+        Malformed: a field has the wrong type, or MessagePack cannot represent a value (an integer
+            beyond 64 bits, a lone surrogate, nesting that is too deep).
     """
     try:
         data = _encoder.encode(envelope)
@@ -329,7 +327,7 @@ def encode(envelope: Envelope, levels: Levels = LEVELS) -> bytes:
 
 
 def encode_part(part: Part, levels: Levels = LEVELS) -> EncodedPart:
-    """Return a command as a part of a batch, tried as in `encode`. Raises Malformed."""
+    """Encode one command of a batch, with the same check as `encode`. Raises Malformed."""
     try:
         data = _encoder.encode(part)
         _part_decoder.decode(data)
@@ -361,16 +359,16 @@ def encode_batch(
 
 
 def level_of(payload: bytes) -> int:
-    """The feature level that a node must know to apply the entry; 0 for one without a command."""
+    """Return the feature level that an entry requires; 0 if it has no command."""
     return payload[0] if payload else 0
 
 
 def decode(payload: bytes, levels: Levels = LEVELS) -> Envelope:
-    """The envelope in the bytes of a log entry.
+    """Decode a log entry.
 
     Raises:
-        NodeTooOld: it needs a higher feature level than this build knows.
-        CannotApply: a command or a field that there is not.
+        NodeTooOld: the entry requires a higher feature level than this build supports.
+        CannotApply: the entry has an unknown command or field.
     """
     if payload[0] > levels.highest:
         raise NodeTooOld.at("the entry", payload[0], levels.highest)
@@ -402,11 +400,7 @@ def encode_reply(reply: Reply | RaftcoordError, level: int = LEVELS.highest) -> 
 
 
 def decode_reply(data: bytes) -> Reply | RaftcoordError:
-    """Return what `encode_reply` was given.
-
-    Raises:
-        msgspec.DecodeError: it is something else.
-    """
+    """Decode the output of `encode_reply`. Raises msgspec.DecodeError for other data."""
     reply = _reply_decoder.decode(data)
     if type(reply) is BatchDone:
         return BatchDone(reply.first, cast(Any, tuple([_restored(one) for one in reply.replies])))

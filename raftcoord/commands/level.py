@@ -4,10 +4,10 @@ from raftcoord.commands.base import Command, Reply
 
 
 class RaiseLevel(Command, frozen=True, tag="level.raise"):
-    """From here on the log may contain what `level` brings. Of no effect below the present one.
+    """Command to raise the feature level. A level below the current one has no effect.
 
-    The leader appends it when every member has said that it can; its entry needs the level that it
-    raises to, so that whoever cannot stops here.
+    The leader appends it once every member supports `level`. The entry itself requires that level,
+    so an older node stops here.
     """
 
     level: int

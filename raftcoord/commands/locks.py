@@ -1,8 +1,14 @@
-"""Locks: exclusive, shared or with so many permits; first come first served, with fencing tokens.
+"""Commands for locks, elections and run-once slots.
 
-A holder is (session, owner), or (identity of the caller, owner) where there is no session.
+A lock is exclusive, shared or a semaphore. Waiters are served first in, first out, and every grant
+has a fencing token. A holder is (session, owner), or (identity, owner) without a session.
 
-Source: Chubby (OSDI 2006) §2.4 for the token (its sequencer).
+An election is a lock with a value, named `ELECTION_PREFIX` plus the election's name. Campaigning is
+`AcquireLock` and resigning is `ReleaseLock`; queue, lease, token and cancellation work as for any
+lock. Only the value has its own command.
+
+Source: Chubby (OSDI 2006) §2.4 for the token (its sequencer), and §2.2, in which the leader writes
+its identity into the file that it has locked.
 """
 
 from typing import ClassVar, Literal
@@ -13,27 +19,28 @@ Mode = Literal["exclusive", "shared"]
 
 
 class AcquireLock(Command, frozen=True, tag="lock.acquire", omit_defaults=True):
-    """Take a lock, or queue for it.
+    """Command to acquire a lock or queue for it.
 
     Args:
         name: lock name, 1-256 bytes of UTF-8.
-        session: who will hold it; without one, `ttl` gives the grant a lease of its own.
-        owner: the agent (thread, task) that will hold it.
-        ttl: milliseconds the grant lives from when it is given; with a session it ends with
-            whichever ends first.
-        wait: milliseconds to stay in the queue; 0 answers at once.
-        meta: what others see of the holder.
-        mode: alone, or beside others who share it.
-        permits, limit: take so many of a semaphore's `limit`; None where it is none.
-        delay: milliseconds the lock stays closed when its session or lease ends.
-        hold_at_least: milliseconds from the grant in which nobody else gets it, also when it is
-            released earlier.
-        max_hold: milliseconds after which the grant ends, however often it is refreshed.
-        reentrant: count on where this very holder has the lock.
+        owner: the thread or task that will hold the lock.
+        session: the session that will hold the lock; without one, `ttl` is required.
+        ttl: lease in milliseconds, counted from the grant. With a session, the grant ends when
+            either of them expires.
+        wait: milliseconds to stay in the queue; 0 replies immediately.
+        meta: metadata about the holder, visible to other clients.
+        mode: exclusive or shared.
+        permits: permits to take from a semaphore.
+        limit: total permits of the semaphore; None for other locks.
+        delay: milliseconds that the lock stays closed after its session or lease ends.
+        hold_at_least: milliseconds from the grant during which no other client gets the lock, even
+            if it is released earlier.
+        max_hold: milliseconds after which the grant ends, regardless of refreshes.
+        reentrant: increment the count if this holder already has the lock.
 
-    Answers: `Granted`, or `Queued` where the answer comes later as an event.
+    Replies: `Granted`, or `Queued` if the result follows as an event.
     Errors: session-gone, lock-held, already-held, mode-conflict, limit-mismatch, limit-reached,
-        malformed.
+    malformed.
     """
 
     name: str
@@ -52,14 +59,13 @@ class AcquireLock(Command, frozen=True, tag="lock.acquire", omit_defaults=True):
 
 
 class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=True):
-    """Take several locks or none, in one entry; or queue for all, and hold none meanwhile.
+    """Command to acquire several locks atomically. A waiting caller holds none of them.
 
     Args:
-        names: 1 to 64 different ones.
-        others: as in `AcquireLock`, for each of them.
+        names: 1 to 64 distinct lock names. The other fields apply to each, as in `AcquireLock`.
 
-    Answers: `AllGranted`, or `Queued` where the answer comes later as an event.
-    Errors: as `AcquireLock`.
+    Replies: `AllGranted`, or `Queued` if the result follows as an event.
+    Errors: as for `AcquireLock`.
     """
 
     names: tuple[str, ...]
@@ -74,7 +80,7 @@ class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=T
     max_hold: int | None = None
 
     def single(self, name: str) -> AcquireLock:
-        """What it says about one of them."""
+        """Return the equivalent command for one of the locks."""
         return AcquireLock(
             name,
             self.owner,
@@ -90,7 +96,7 @@ class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=T
 
 
 class ReleaseLock(Command, frozen=True, tag="lock.release"):
-    """Give a lock back.
+    """Command to release a lock.
 
     Errors: session-gone, not-holder.
     """
@@ -103,7 +109,7 @@ class ReleaseLock(Command, frozen=True, tag="lock.release"):
 
 
 class ReleaseLocks(Command, frozen=True, tag="lock.release-all"):
-    """Give several locks back, all or none.
+    """Command to release several locks atomically.
 
     Args:
         tokens: lock name → token of the grant.
@@ -118,11 +124,11 @@ class ReleaseLocks(Command, frozen=True, tag="lock.release-all"):
 
 
 class RefreshLock(Command, frozen=True, tag="lock.refresh"):
-    """Let the lease of a grant start anew.
+    """Command to renew the lease of a grant.
 
     Args:
-        ttl: a new length in milliseconds; None keeps the grant's own. A grant that lives with
-            its session alone is answered as it is.
+        ttl: new lease in milliseconds. None keeps the grant's TTL, and leaves a grant that depends
+            only on its session unchanged.
 
     Errors: session-gone, not-holder, malformed.
     """
@@ -136,14 +142,14 @@ class RefreshLock(Command, frozen=True, tag="lock.refresh"):
 
 
 class CancelAcquire(Command, frozen=True, tag="lock.cancel"):
-    """Take back one acquire: nobody is there to hear its answer.
+    """Command to cancel one acquire request after its caller has gone.
 
-    Ends that request's wait, or releases the grant it was given, unless another request of the
-    same holder joined it. Sent before its acquire, it makes that one answer wait-cancelled.
+    It ends the request's wait or releases its grant, unless another request of the same holder has
+    joined it. If it overtakes the acquire, the acquire fails with wait-cancelled. `gateway`, `boot`
+    and `seq` are the request id of the acquire.
 
     Args:
-        gateway, boot, seq: the request id of the acquire.
-        others: the other locks, where it was for several.
+        others: the remaining lock names, if the request was `AcquireLocks`.
     """
 
     priority: ClassVar[bool] = True
@@ -157,10 +163,10 @@ class CancelAcquire(Command, frozen=True, tag="lock.cancel"):
 
 
 class CancelWait(Command, frozen=True, tag="lock.cancel-wait"):
-    """Leave the queue: the holder's wait ends, whoever of his requests joined it.
+    """Command to remove a holder from the queue, with all requests that joined its wait.
 
-    Answers: `AcquireCancelled`, which was `waiting` or `nothing`.
-    Errors: session-gone, already-held (it was granted meanwhile: release it).
+    Replies: `AcquireCancelled` with `waiting` or `nothing`.
+    Errors: session-gone, already-held (the lock was granted meanwhile and must be released).
     """
 
     priority: ClassVar[bool] = True
@@ -170,12 +176,12 @@ class CancelWait(Command, frozen=True, tag="lock.cancel-wait"):
 
 
 class ForceRelease(Command, frozen=True, tag="lock.force-release"):
-    """Take a lock away from those who hold it, and open it where it is closed.
+    """Command to revoke the grants of a lock, and to reopen it if it is closed.
 
     Args:
-        token: only this grant.
+        token: revoke only this grant.
 
-    Answers: `ForceReleased`.
+    Replies: `ForceReleased`.
     """
 
     priority: ClassVar[bool] = True
@@ -184,13 +190,12 @@ class ForceRelease(Command, frozen=True, tag="lock.force-release"):
 
 
 class Granted(Reply, frozen=True, tag="lock.granted", omit_defaults=True):
-    """The lock is held.
+    """Grant of a lock.
 
     Args:
-        token: greater than that of every earlier grant in the cluster.
-        expires_in: milliseconds from the grant until it ends by itself if nothing is refreshed
-            or kept alive.
-        count: how many releases end it, where a reentrant holder has it more than once.
+        token: fencing token, greater than that of every earlier grant in the cluster.
+        expires_in: milliseconds until the grant expires, barring refreshes and keepalives.
+        count: releases needed to end the grant, if it was acquired reentrantly.
     """
 
     name: str
@@ -202,10 +207,11 @@ class Granted(Reply, frozen=True, tag="lock.granted", omit_defaults=True):
 
 
 class AllGranted(Reply, frozen=True, tag="lock.all-granted"):
-    """All of the locks are held.
+    """Grant of several locks.
 
     Args:
-        tokens: lock name → token. expires_in: of the first that ends.
+        tokens: lock name → token.
+        expires_in: milliseconds until the first grant expires.
     """
 
     tokens: dict[str, int]
@@ -215,17 +221,17 @@ class AllGranted(Reply, frozen=True, tag="lock.all-granted"):
 
 
 class AllReleased(Reply, frozen=True, tag="lock.all-released"):
-    """The grants with these tokens are over, or held less often by a reentrant holder."""
+    """Grants that were released, or had their reentrant count decremented."""
 
     tokens: dict[str, int]
 
 
 class Queued(Reply, frozen=True, tag="lock.queued"):
-    """The request waits; a `lock.granted` or `lock.wait-ended` event names it when that is over.
+    """Reply to a request that waits. A `lock.granted` or `lock.wait-ended` event has the result.
 
     Args:
-        queue: how many holders wait for the lock now, this one counted.
-        ends_in: milliseconds of cluster time this request waits at most.
+        queue: number of waiters, including this one.
+        ends_in: milliseconds of cluster time until the wait times out.
     """
 
     name: str
@@ -234,7 +240,7 @@ class Queued(Reply, frozen=True, tag="lock.queued"):
 
 
 class Released(Reply, frozen=True, tag="lock.released", omit_defaults=True):
-    """Given back; a reentrant holder may have it `count` times still."""
+    """Confirmation of a release. `count` is the remaining count of a reentrant holder."""
 
     name: str
     token: int
@@ -242,7 +248,7 @@ class Released(Reply, frozen=True, tag="lock.released", omit_defaults=True):
 
 
 class Refreshed(Reply, frozen=True, tag="lock.refreshed"):
-    """The grant goes on for `expires_in` milliseconds."""
+    """Confirmation that the grant lasts another `expires_in` milliseconds."""
 
     name: str
     token: int
@@ -250,17 +256,17 @@ class Refreshed(Reply, frozen=True, tag="lock.refreshed"):
 
 
 class AcquireCancelled(Reply, frozen=True, tag="lock.cancelled"):
-    """What the cancelled acquire was: waiting, granted (and now released), or neither."""
+    """State in which a cancel found the acquire: waiting, granted (now released), or neither."""
 
     name: str
     was: Literal["waiting", "granted", "nothing"]
 
 
 class ForceReleased(Reply, frozen=True, tag="lock.force-released"):
-    """These grants are over.
+    """Grants that were revoked.
 
     Args:
-        more: others of then hold it still: there were more than one entry ends.
+        more: some holders remain, because there were too many to revoke in one entry.
     """
 
     name: str

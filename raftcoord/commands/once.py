@@ -5,16 +5,17 @@ from typing import Final
 from raftcoord.commands.base import Command, Meta, Reply
 
 RETENTION: Final = 86_400_000
-"""Milliseconds a slot is kept where its claimant says nothing."""
+"""Milliseconds that a slot is retained by default."""
 
 
 class ClaimSlot(Command, frozen=True, tag="once.claim"):
-    """Claim a slot. The first claimant has it for as long as it is kept.
+    """Command to claim a run-once slot. The first claimant keeps it until it expires.
 
     Args:
-        name, slot: what is to be done once (`report`), and which time of it (`2026-11-24T08:00`).
-        owner: who claims it; the same one again is answered as the first time.
-        retention: milliseconds the slot is kept from now on.
+        name: the job, such as `report`.
+        slot: the occurrence of the job, such as `2026-11-24T08:00`.
+        owner: the claimant. A repeated claim by the same owner gets the original reply.
+        retention: milliseconds until the slot expires.
 
     Errors: slot-taken, limit-reached, malformed.
     """
@@ -27,7 +28,7 @@ class ClaimSlot(Command, frozen=True, tag="once.claim"):
 
 
 class SlotClaimed(Reply, frozen=True, tag="once.claimed"):
-    """The slot is the owner's; `retention` as it was first claimed."""
+    """Confirmation that the owner has the slot. `retention` is that of the first claim."""
 
     name: str
     slot: str

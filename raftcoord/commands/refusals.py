@@ -1,9 +1,11 @@
-"""The errors of the state machine, and the sentence of each.
+"""Messages for the errors of the state machine.
 
-An error is stored as its slug and fields; its sentence is made from them when a client reads it. So
-every sentence here can be reworded freely: no replicated byte changes. Fields may not: the slug,
-the names of the fields and the codes in `reason` are part of the replicated state, and a change to
-them needs a new feature level (`versions`). `level_1` has what feature level 1 stores instead.
+An error is stored as its slug and fields, and its message is built from them when a client reads
+it. The messages here can therefore be reworded freely. The slug, the field names and the codes in
+`reason` are replicated state: changing them needs a new feature level (`versions`). Feature level 1
+stores the frozen messages in `level_1` instead.
+
+Write "lock {name}" without quotes: the server replaces that phrase in errors about elections.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,17 +18,17 @@ E = TypeVar("E", bound=RaftcoordError)
 
 
 def refuse(kind: type[E], /, **fields: Any) -> E:
-    """Return the error with the sentence that its fields give.
+    """Return an error with the message built from its fields.
 
     Args:
         kind: class of the error.
-        **fields: the facts for programs, without prose. `reason` tells errors of one slug apart.
+        **fields: machine-readable details. `reason` distinguishes errors with the same slug.
     """
     return kind(sentence(kind.slug, fields), **fields)
 
 
 def sentence(slug: str, fields: Fields) -> str:
-    """Return the sentence of a stored error."""
+    """Return the message of a stored error."""
     found = SENTENCES.get(f"{slug}:{fields.get('reason')}") or SENTENCES.get(slug)
     if found is not None:
         try:
@@ -69,7 +71,7 @@ def _deadlock(fields: Fields) -> str:
 def _forbidden(fields: Fields) -> str:
     if "identity" not in fields:
         return "another of the locks that were requested together is forbidden"
-    rule = "{verb} {kind} {name}".format_map(fields).rstrip()  # as `access role --allow` takes it
+    rule = "{verb} {kind} {name}".format_map(fields).rstrip()  # syntax of `access role --allow`
     return f"{fields['identity']} may not do this: none of its roles allows '{rule}'"
 
 
@@ -244,4 +246,4 @@ SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     "unknown-identity": "there is no identity {identity}",
     "unknown-role": "there is no role {role}",
 }
-"""By slug, or `slug:reason` where one slug has several. Templates take the error's fields."""
+"""Message templates by slug, or by `slug:reason` if a slug has several."""

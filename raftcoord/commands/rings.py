@@ -1,7 +1,7 @@
-"""Rings: who is responsible for which key.
+"""Commands for hash rings, which assign keys to members.
 
-Source: Karger et al., Consistent Hashing and Random Trees (STOC 1997); `raftcoord.hashring`
-for the points.
+Source: Karger et al., Consistent Hashing and Random Trees (STOC 1997). `raftcoord.hashring`
+computes the points.
 """
 
 from typing import ClassVar, Literal
@@ -14,15 +14,15 @@ MemberState = Literal["active", "draining"]
 
 
 class PutRing(Command, frozen=True, tag="ring.put"):
-    """Create a ring, or change its settings.
+    """Command to create a ring or change its settings.
 
     Args:
-        virtual_nodes: points of a member of weight 1; None for what the algorithm has by default.
-        replicas: how many members a lookup gives where it does not say.
-        hash: the algorithm of the points.
-        handoff: let no key have two owners who both may serve it.
-        if_version: only where the ring has this version; so in all changes of rings.
-        if_exists: True: only change a ring that exists. False: only create one.
+        virtual_nodes: points per member of weight 1; None uses the algorithm's default.
+        replicas: default number of members that a lookup returns.
+        hash: hash algorithm.
+        handoff: guarantee that at most one member may serve a key at a time.
+        if_version: apply only if the ring has this version; likewise in the other ring commands.
+        if_exists: True only updates, False only creates.
 
     Errors: malformed, version-conflict, ring-in-use, unknown-ring, precondition-failed.
     """
@@ -37,18 +37,19 @@ class PutRing(Command, frozen=True, tag="ring.put"):
 
 
 class JoinRing(Command, frozen=True, tag="ring.join"):
-    """Put a member into a ring, or change it; a ring that is not there is made with defaults.
+    """Command to add or update a member. A missing ring is created with default settings.
 
     Args:
-        weight: 0.01-100, multiplies the member's points.
-        address, meta: what clients learn about it.
+        weight: 0.01-100; multiplies the member's points.
+        address: passed on to clients.
+        meta: passed on to clients.
         session: the member leaves when this session ends.
-        zone: what it can fail together with; members for a key are of different zones first.
-        state: a draining member stays, and is chosen for no key.
-        if_exists: True: only change a member that exists. False: only add one.
+        zone: failure domain; lookups prefer members in different zones.
+        state: a draining member stays in the ring but gets no keys.
+        if_exists: True only updates, False only adds.
 
     Errors: session-gone, session-needed, limit-reached, malformed, version-conflict,
-        unknown-member, precondition-failed.
+    unknown-member, precondition-failed.
     """
 
     ring: str
@@ -64,7 +65,7 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
 
 
 class LeaveRing(Command, frozen=True, tag="ring.leave"):
-    """Take a member out; one that is not in it changes nothing.
+    """Command to remove a member. It has no effect if the member is not in the ring.
 
     Errors: unknown-ring, version-conflict.
     """
@@ -75,10 +76,10 @@ class LeaveRing(Command, frozen=True, tag="ring.leave"):
 
 
 class AcknowledgeRing(Command, frozen=True, tag="ring.acknowledge"):
-    """A member stopped serving what it lost in a version or before.
+    """Confirmation that a member has stopped serving the keys that it lost up to `version`.
 
     Args:
-        session: the member's; it speaks for what that owned, not for others of the same id.
+        session: the member's session. Other sessions with the same member id are not affected.
 
     Errors: unknown-ring, unknown-version, session-gone.
     """
@@ -92,7 +93,7 @@ class AcknowledgeRing(Command, frozen=True, tag="ring.acknowledge"):
 
 
 class DeleteRing(Command, frozen=True, tag="ring.delete"):
-    """Delete a ring with its members.
+    """Command to delete a ring and its members.
 
     Errors: unknown-ring, version-conflict, ring-in-use.
     """
@@ -102,7 +103,7 @@ class DeleteRing(Command, frozen=True, tag="ring.delete"):
 
 
 class RingChanged(Reply, frozen=True, tag="ring.changed"):
-    """The ring's version now, and whether the command changed it."""
+    """The ring's current version, and whether the command changed the ring."""
 
     name: str
     version: int
@@ -110,7 +111,7 @@ class RingChanged(Reply, frozen=True, tag="ring.changed"):
 
 
 class RingDeleted(Reply, frozen=True, tag="ring.deleted"):
-    """The ring is gone; `version` was its last."""
+    """Confirmation that a ring was deleted, with its last version."""
 
     name: str
     version: int

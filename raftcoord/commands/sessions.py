@@ -1,4 +1,4 @@
-"""Sessions: leases that carry what a client holds.
+"""Commands for sessions: leases that cover all resources of a client.
 
 Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 """
@@ -9,11 +9,11 @@ from raftcoord.commands.base import Command, Meta, Reply
 
 
 class OpenSession(Command, frozen=True, tag="session.open"):
-    """Open a session.
+    """Command to open a session.
 
     Args:
-        ttl: milliseconds it lives without a keepalive.
-        meta: what others see of it.
+        ttl: milliseconds that the session lasts without a keepalive.
+        meta: metadata, visible to other clients.
     """
 
     ttl: int
@@ -21,7 +21,7 @@ class OpenSession(Command, frozen=True, tag="session.open"):
 
 
 class KeepAlive(Command, frozen=True, tag="session.keepalive"):
-    """Extend many sessions in one entry; ids that are unknown or over are answered as such."""
+    """Command to renew many sessions in one entry. The reply marks unknown and expired ids."""
 
     priority: ClassVar[bool] = True
     gather: ClassVar[bool] = True
@@ -29,7 +29,7 @@ class KeepAlive(Command, frozen=True, tag="session.keepalive"):
 
 
 class CloseSession(Command, frozen=True, tag="session.close"):
-    """End a session and all it holds.
+    """Command to end a session and release its resources.
 
     Errors: unknown-session.
     """
@@ -39,16 +39,18 @@ class CloseSession(Command, frozen=True, tag="session.close"):
 
 
 class SessionOpened(Reply, frozen=True, tag="session.opened"):
-    """The session lives for `ttl` milliseconds from this entry."""
+    """New session, valid for `ttl` milliseconds from this entry."""
 
     id: int
     ttl: int
 
 
 class KeptAlive(Reply, frozen=True, tag="session.kept-alive"):
-    """Milliseconds left; None where the session is gone.
+    """Result of a keepalive.
 
-    ids: whose, in the same order: the entry may have answered for others too.
+    Args:
+        expires_in: remaining milliseconds per session; None if the session has ended.
+        ids: the sessions, in the same order. A merged entry includes those of other callers.
     """
 
     expires_in: tuple[int | None, ...]
@@ -56,6 +58,6 @@ class KeptAlive(Reply, frozen=True, tag="session.kept-alive"):
 
 
 class SessionClosed(Reply, frozen=True, tag="session.closed"):
-    """The session is over, and what it held is free."""
+    """Confirmation that a session has ended and its resources are released."""
 
     id: int

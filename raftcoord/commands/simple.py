@@ -8,9 +8,11 @@ SimpleState = Literal["prepared", "committed", "aborted"]
 
 
 class SimpleLock(Command, frozen=True, tag="simple.lock"):
-    """Take lock `key` for `expire` milliseconds; `value` frees it, and is no identity.
+    """Command to acquire lock `key` for `expire` milliseconds.
 
-    Answers: `Granted`. Errors: lock-held, malformed.
+    `value` is needed to unlock it, but does not identify the holder.
+
+    Replies: `Granted`. Errors: lock-held, malformed.
     """
 
     key: str
@@ -19,9 +21,9 @@ class SimpleLock(Command, frozen=True, tag="simple.lock"):
 
 
 class SimpleUnlock(Command, frozen=True, tag="simple.unlock"):
-    """Free lock `key` that was taken with `value`.
+    """Command to release lock `key` if it was acquired with `value`.
 
-    Answers: `Released`. Errors: not-holder.
+    Replies: `Released`. Errors: not-holder.
     """
 
     priority: ClassVar[bool] = True
@@ -30,9 +32,9 @@ class SimpleUnlock(Command, frozen=True, tag="simple.unlock"):
 
 
 class SimplePrepare(Command, frozen=True, tag="simple.prepare"):
-    """Prepare `value` under `key`; undecided after `expire` milliseconds, it aborts.
+    """Command to prepare `value` under `key`. It aborts if undecided after `expire` milliseconds.
 
-    Answers: `SimpleAnswer`. Errors: already-prepared, malformed.
+    Replies: `SimpleAnswer`. Errors: already-prepared, malformed.
     """
 
     key: str
@@ -41,9 +43,9 @@ class SimplePrepare(Command, frozen=True, tag="simple.prepare"):
 
 
 class SimpleCommit(Command, frozen=True, tag="simple.commit"):
-    """Commit the prepare of `value`.
+    """Command to commit a prepared value.
 
-    Answers: `SimpleAnswer`. Errors: not-prepared, transaction-decided.
+    Replies: `SimpleAnswer`. Errors: not-prepared, transaction-decided.
     """
 
     priority: ClassVar[bool] = True
@@ -52,9 +54,9 @@ class SimpleCommit(Command, frozen=True, tag="simple.commit"):
 
 
 class SimpleRollback(Command, frozen=True, tag="simple.rollback"):
-    """Roll the key's prepare back; with `prepared`, only where that value is the prepared one.
+    """Command to roll back the key's prepared value. If `prepared` is set, it must match.
 
-    Answers: `SimpleAnswer`. Errors: not-prepared, transaction-decided.
+    Replies: `SimpleAnswer`. Errors: not-prepared, transaction-decided.
     """
 
     priority: ClassVar[bool] = True

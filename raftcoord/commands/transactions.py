@@ -1,7 +1,7 @@
-"""Transactions: one decision for all participants.
+"""Commands for two-phase commit.
 
-Source: Mohan, Lindsay, Obermarck, Transaction Management in R* (TODS 1986) §3, presumed abort;
-Gray and Lamport, Consensus on Transaction Commit (TODS 2006) §3 for the decision in the log.
+Source: Mohan, Lindsay, Obermarck, Transaction Management in R* (TODS 1986) §3, presumed abort; Gray
+and Lamport, Consensus on Transaction Commit (TODS 2006) §3 for the decision in the log.
 """
 
 from typing import Annotated, ClassVar, Literal
@@ -20,12 +20,12 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """What must hold in the entry that decides commit; one of these:
+    """Condition that must hold when the commit is decided. One of:
 
-    - `lock`, `token`: this grant of the lock holds.
+    - `lock`, `token`: this grant of the lock is valid.
     - `ring`, `version`: the ring is at this version.
-    - `ring`, `key`, `member`: the key is this member's, and settled.
-    - `session`: it lives.
+    - `ring`, `key`, `member`: the member owns the key, and no handoff of it is pending.
+    - `session`: the session is open.
     """
 
     lock: str | None = None
@@ -38,12 +38,12 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
     @property
     def complete(self) -> bool:
-        """Whether it says one of the above, and nothing else."""
+        """Whether exactly one of the allowed combinations of fields is set."""
         given = tuple([name for name in self.__struct_fields__ if getattr(self, name) is not None])
         return given in _GUARDED
 
     def words(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         if self.lock is not None:
             return f"lock {self.lock} with token {self.token}"
         if self.member is not None:
@@ -59,23 +59,23 @@ _GUARDED = frozenset(
 
 
 class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
-    """Open a transaction.
+    """Command to begin a transaction.
 
     Args:
-        participants: 1-64 different names; all must vote commit.
-        timeout: milliseconds of cluster time; undecided by then, it aborts.
-        decide: "on_request": the `commit` command decides; "auto": the last missing vote.
-        session: undecided when this session ends, it aborts.
-        votes: participant → vote, of those who voted already.
-        retention: milliseconds for which it is remembered once nobody waits for it;
-            None: `bounds.RETENTION`.
-        guards: at most 64, all of which must hold now and when commit is decided; where one does
-            not hold then, it aborts.
-        callbacks: participant → URL at which the leader tells it the decision.
-        key: the caller's own name for it, while it is remembered.
+        participants: 1-64 distinct names; all must vote commit.
+        timeout: milliseconds of cluster time after which an undecided transaction aborts.
+        decide: with "on_request" the commit command decides, with "auto" the last vote.
+        session: an undecided transaction aborts when this session ends.
+        votes: participant → vote, for participants that have already voted.
+        retention: milliseconds to keep the record once no participant depends on it; None means
+            `bounds.RETENTION`.
+        guards: at most 64 conditions that must hold now and at commit. If one fails at commit, the
+            transaction aborts.
+        callbacks: participant → URL to which the leader sends the decision.
+        key: caller-defined name, valid as long as the record is kept.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
-        malformed.
+    malformed.
     """
 
     participants: tuple[str, ...]
@@ -91,10 +91,10 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
 
 
 class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
-    """Give the votes of one or several participants, all or none.
+    """Command to record the votes of one or more participants atomically.
 
-    Errors: unknown-transaction, forgotten, unknown-participant, vote-conflict,
-        transaction-decided, malformed.
+    Errors: unknown-transaction, forgotten, unknown-participant, vote-conflict, transaction-decided,
+    malformed.
     """
 
     priority: ClassVar[bool] = True
@@ -103,7 +103,7 @@ class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
 
 
 class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
-    """Decide commit.
+    """Command to commit a transaction.
 
     Errors: unknown-transaction, forgotten, votes-missing, transaction-decided.
     """
@@ -113,7 +113,7 @@ class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
 
 
 class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
-    """Decide abort.
+    """Command to abort a transaction.
 
     Errors: unknown-transaction, forgotten, transaction-decided.
     """
@@ -123,13 +123,13 @@ class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
 
 
 class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
-    """Say that a participant has carried the decision out.
+    """Confirmation that a participant has applied the decision.
 
     Args:
-        decision: what it carried out; None: what was decided.
+        decision: the decision that it applied; None means the recorded one.
 
     Errors: unknown-transaction, forgotten, unknown-participant, transaction-open,
-        transaction-decided (the other one was).
+    transaction-decided (the recorded decision differs).
     """
 
     priority: ClassVar[bool] = True
@@ -139,7 +139,7 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
 
 
 class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
-    """Wait no longer for those who did not acknowledge a commit; that it was one stays known.
+    """Command to stop waiting for acknowledgements of a commit. The decision stays on record.
 
     Errors: unknown-transaction, forgotten, transaction-open, limit-reached.
     """
@@ -148,7 +148,7 @@ class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
 
 
 class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
-    """Tell the decision now to those who were not reached, instead of after their pause.
+    """Command to retry pending callbacks now, skipping their backoff.
 
     Errors: unknown-transaction, forgotten, transaction-open.
     """
@@ -159,10 +159,11 @@ class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
 class CallbackNote(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False
 ):
-    """An attempt that failed.
+    """Failed attempt to deliver a callback.
 
     Args:
-        attempts: so far. pause: milliseconds until the next.
+        attempts: number of attempts so far.
+        pause: milliseconds until the next attempt.
     """
 
     id: int
@@ -173,25 +174,24 @@ class CallbackNote(
 
 
 class NoteCallbacks(Command, frozen=True, tag="transaction.callbacks"):
-    """Attempts of the leader to tell a decision have failed; of those that need not be made any
-    more nothing is noted."""
+    """Command by which the leader records failed callbacks. Obsolete notes are ignored."""
 
     notes: tuple[CallbackNote, ...]
 
 
 class CallbacksNoted(Reply, frozen=True, tag="transaction.callbacks-noted"):
-    """How many were noted."""
+    """Number of failures that were recorded."""
 
     count: int
 
 
 class TransactionAnswer(Reply, frozen=True, tag="transaction.answer"):
-    """Where the transaction stands.
+    """State of a transaction.
 
     Args:
-        reason: why it was aborted: vote, timeout, rollback, session-gone, guard. Of a commit:
-            "forgotten" where an operator gave up waiting for acknowledgements.
-        guard: the one that did not hold.
+        reason: cause of an abort: vote, timeout, rollback, session-gone or guard. For a commit,
+            "forgotten" if an operator stopped waiting for acknowledgements.
+        guard: the guard that failed.
     """
 
     id: int

@@ -1,23 +1,23 @@
-"""Which commands the log may contain: the versions of each, by feature level.
+"""Feature levels: the versions of each command that the log may contain.
 
-The cluster's feature level is one number. It is part of the replicated state, begins at 1, and is
-raised by an entry of the log once every member has said that it can. A build knows all levels up to
-its highest, and goes on to do what is below it as it was done there.
+The cluster's feature level is part of the replicated state. It starts at 1, and a log entry raises
+it once every member supports the new level. A build supports all levels up to its highest, and
+preserves the behaviour of each.
 
-A change that an older build would not understand, or would carry out differently, is a new level
-here, with a new version of the command:
+A change that an older build would not understand, or would execute differently, needs a new level
+and a new version of the command:
 
     LEVELS = Levels(
-        {},                                             # level 1: each command's version 1
+        {},                                             # level 1: version 1 of every command
         {                                               # level 2
-            "lock.acquire": Change(2, ("permits",)),    # has a new field
-            "lock.release": Change(2),                  # does something else: ask `envelope.v`
-            "lock.steal": Change(1),                    # is new
+            "lock.acquire": Change(2, ("permits",)),    # new field
+            "lock.release": Change(2),                  # new behaviour: check `envelope.v`
+            "lock.steal": Change(1),                    # new command
         },
     )
 
-A new field has a default, under which the command does what it did before. The default is not
-written, so the older version has the same bytes in both builds.
+The default of a new field must preserve the old behaviour. Defaults are not encoded, so the older
+version has the same bytes in both builds.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,17 +27,17 @@ from raftcoord.commands.base import Command
 
 
 class Change(NamedTuple):
-    """A version of a command. fields: what it brought; whoever sets one needs this version."""
+    """Version of a command. Setting any of the new `fields` requires this version."""
 
     version: int
     fields: tuple[str, ...] = ()
 
 
 class Levels:
-    """All levels that a build knows.
+    """Feature levels that a build supports.
 
     Args:
-        *levels: command's tag → its change, for level 1, 2, …
+        *levels: command tag → change, for level 1, 2, …
     """
 
     def __init__(self, *levels: Mapping[str, Change]) -> None:
@@ -49,8 +49,11 @@ class Levels:
                 self._changes.setdefault(tag, []).append((level, change))
 
     def version(self, command: Command, level: int) -> int:
-        """The version to send a command in, to a cluster of this level: the newest that may be in
-        its log, or the one that the command needs for what it says."""
+        """Return the version in which to send a command to a cluster at `level`.
+
+        This is the newest version that the level allows, or a newer one if the command's fields
+        require it.
+        """
         changes = self._of(command)
         if not changes:
             return 1
@@ -59,8 +62,7 @@ class Levels:
         return max([1, *allowed, *used])
 
     def since(self, command: Command, version: int) -> int:
-        """The level from which on the log may contain this version of the command; one above the
-        highest where this build does not know it."""
+        """Return the first level that allows this version; `highest` + 1 if it is unknown."""
         for level, change in self._of(command):
             if change.version == version:
                 return level
@@ -81,14 +83,16 @@ def _uses(command: Command, change: Change) -> bool:
 
 
 SLUGS_ONLY: Final = 2
-"""From this level on refusals are stored without their sentences."""
+"""From this level on, errors are stored without their messages."""
 REVOKED: Final = 2
 """From this level on a session knows which of its grants were released by force."""
 BATCHED: Final = 2
 """From this level on one entry can hold several commands (`envelope.Batch`)."""
 COMPARED: Final = 2
-"""From this level on members compare the digests of their states; `consensus.rules.levels` says so too.
-The digest starts anew there."""
+"""From this level on, members compare their state digests, and the digest restarts.
+
+`consensus.rules.levels` has the same constant.
+"""
 
 LEVELS: Final = Levels(
     {},  # level 1: commit 1687404

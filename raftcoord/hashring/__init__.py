@@ -1,10 +1,10 @@
-"""Consistent hashing, the one reckoning that the server, the clients and the tests share.
+"""Consistent hashing, shared by the server, the clients and the tests.
 
-- A member has points on the ring, a key a position: `algorithms` says which, by the ring's `hash`.
-- A key belongs to the member of the first point at or behind its position, and behind the last
-  point to that of the first one.
-- Equal points are in the order of their members' ids, bytewise, whatever the order of joining.
-- n members for a key are the first n different ones met from its position on.
+- A member has points on the ring and a key has a position; `algorithms` computes both.
+- A key belongs to the member with the first point at or after its position, wrapping around at the
+  end of the ring.
+- Equal points are ordered bytewise by member id, regardless of the order of joining.
+- The n members for a key are the first n distinct ones clockwise from its position.
 
 Source: Karger et al., Consistent Hashing and Random Trees (STOC 1997) §4.
 """

@@ -1,4 +1,4 @@
-"""Where members and keys stand on a ring: three algorithms, each known by its id.
+"""The three algorithms that place members and keys on a ring.
 
 | id | position of a key | points of a member |
 |---|---|---|
@@ -6,17 +6,17 @@
 | xxh64 | XXH64 with seed 0, 64 bits | XXH64 of id + str(i) |
 | ketama | first quarter of its MD5, little-endian | all quarters of MD5 of id + "-" + str(i) |
 
-A member has virtual_nodes × weight points, one at least; in a ketama ring its share, by weight, of
-virtual_nodes × members, rounded down to a multiple of four.
+A member has virtual_nodes × weight points, rounded half up and at least one. In a ketama ring it
+has its weighted share of virtual_nodes × members, rounded down to a multiple of four.
 
-Texts are hashed as UTF-8, i counts from 0, halves are rounded up. A position is written in
-lower-case hexadecimal digits, as many as it has half bytes.
+Strings are hashed as UTF-8, and i counts from 0. Positions are written as zero-padded lower-case
+hexadecimal.
 
-ketama is what libmemcached 1.1 does with MEMCACHED_BEHAVIOR_KETAMA_WEIGHTED, where a server is
-`host` at port 11211 and `host:port` at others, and has 160 points. Its counts follow from the
-weights of all members, reckoned in single precision. So a member that joins with another weight
-can take a few points from the others; of 25 or 100 equal members, for one, each has 156 points
-instead of 160; and one with a very small weight may have none.
+ketama matches libmemcached 1.1 with MEMCACHED_BEHAVIOR_KETAMA_WEIGHTED. There a server has 160
+points and is named `host` on port 11211, otherwise `host:port`. The point counts depend on the
+weights of all members and are computed in single precision. As a result, a new member with a
+different weight can take a few points from the others, 25 or 100 equal members have 156 points each
+instead of 160, and a member with a very small weight may have none.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,26 +28,26 @@ from typing import NamedTuple
 from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
 
-try:  # Without the detour through OpenSSL it takes a quarter of the time.
+try:  # Bypassing OpenSSL is four times as fast.
     from _md5 import md5  # type: ignore[import-not-found]
-except ImportError:  # another Python
+except ImportError:  # not every Python has this module
     from hashlib import md5
 
 _single = Struct("<f")
 UNENCODABLE = (AttributeError, UnicodeEncodeError)
-"""Raised by `key.encode()` if the key is no `str`, or has lone surrogates. Lookups catch it because
+"""Raised by `key.encode()` if the key is not a `str` or has lone surrogates. Lookups catch it because
 a check of each key would take longer than the search."""
 
 
 class Algorithm(NamedTuple):
-    """One way to put members and keys on a ring.
+    """Algorithm that places members and keys on a ring.
 
     Args:
-        width: bytes of a position.
-        virtual_nodes: how many points a member of weight 1 has where nobody says.
-        locate: a text's position, big-endian, so that bytes sort as positions do.
-        points: the points number `first` .. `end` - 1 of a member.
-        relative: whether a member's count depends on the others' weights.
+        width: size of a position in bytes.
+        virtual_nodes: default number of points for a member of weight 1.
+        locate: returns a key's position, big-endian so that the bytes sort numerically.
+        points: returns a member's points numbered `first` to `end` - 1.
+        relative: whether a member's point count depends on the other members' weights.
     """
 
     id: str
@@ -58,20 +58,20 @@ class Algorithm(NamedTuple):
     relative: bool
 
     def counts(self, weights: Mapping[str, float], virtual_nodes: int) -> dict[str, int]:
-        """How many points each member has."""
+        """Return the number of points of each member."""
         if self.relative:
             return _shares(weights, virtual_nodes)
         return {member: point_count(virtual_nodes, weight) for member, weight in weights.items()}
 
 
 def point_count(virtual_nodes: int, weight: float) -> int:
-    """How many points a member has by its own weight."""
+    """Return the number of points of a member with this weight."""
     return max(1, floor(virtual_nodes * weight + 0.5))
 
 
 def _shares(weights: Mapping[str, float], virtual_nodes: int) -> dict[str, int]:
-    # Step by step in single precision, as libmemcached's update_continuum() reckons: rounded
-    # otherwise, one member in some hundreds would have four points more or less.
+    # Round each step to single precision, like libmemcached's update_continuum(). Otherwise one
+    # member in a few hundred would be off by four points.
     total, members = _rounded(fsum(weights.values())), len(weights)
     counts = {}
     for weight in dict.fromkeys(weights.values()):
@@ -99,7 +99,7 @@ def _md5_points(member: bytes, first: int, end: int) -> list[bytes]:
 
 @cache
 def _xxh64() -> Callable[[bytes], bytes]:
-    # Only here, because raftcoord.simple needs md5 alone and no package at all.
+    # Imported lazily: raftcoord.simple needs only md5 and has no dependencies.
     from xxhash import xxh64_digest
 
     return xxh64_digest
@@ -155,16 +155,16 @@ def _encoded(what: str, text: str) -> bytes:
 
 
 def position(text: str, algorithm: str = "md5") -> int:
-    """Where a key stands on the ring."""
+    """Return the position of a key on the ring."""
     return int.from_bytes(algorithm_of(algorithm).locate(_encoded("key", text)))
 
 
 def position_hex(text: str, algorithm: str = "md5") -> str:
-    """The same in hexadecimal digits."""
+    """Return the position of a key in hexadecimal."""
     return algorithm_of(algorithm).locate(_encoded("key", text)).hex()
 
 
 def points(member: str, count: int, algorithm: str = "md5") -> list[int]:
-    """A member's first `count` points, in the order of their number."""
+    """Return a member's first `count` points, in the order in which they are generated."""
     found = algorithm_of(algorithm).points(_encoded("member", member), 0, count)
     return [int.from_bytes(point) for point in found]

@@ -1,7 +1,7 @@
-"""Sorted points that do not change: a change gives new ones, which share what stayed.
+"""Immutable sorted points, stored in chunks that are shared between versions.
 
-The points lie in sorted chunks. A member of 128 points among 131,072 touches at most 128 chunks of
-128; making the whole list anew would take ten milliseconds, in which a node does nothing else.
+A member with 128 of 131,072 points touches at most 128 chunks of 128 points. Rebuilding the whole
+list would block the node for ten milliseconds.
 """
 
 from bisect import bisect_left, insort
@@ -12,7 +12,7 @@ SORTED_ABOVE = 8
 
 
 class Circle:
-    """Points as bytes, in a circle. size: how many there are."""
+    """Circular sorted list of `size` points."""
 
     __slots__ = ("_chunks", "_lasts", "size")
 
@@ -23,7 +23,8 @@ class Circle:
         self.size = len(ordered)
 
     def changed(self, gone: Iterable[bytes], come: Iterable[bytes]) -> "Circle":
-        """This circle without the points that are `gone`, all of which it has, and with others."""
+        """Return a copy without the points in `gone`, which must exist, and with those in
+        `come`."""
         lasts, chunks = self._lasts, self._chunks.copy()
         if not chunks:
             return Circle(come)
@@ -48,7 +49,7 @@ class Circle:
         return result
 
     def first(self, position: bytes) -> bytes:
-        """The first point at or behind a position; there must be one somewhere."""
+        """Return the first point at or after a position. The circle must not be empty."""
         at = bisect_left(self._lasts, position)
         if at == len(self._lasts):
             return self._chunks[0][0]
@@ -57,11 +58,11 @@ class Circle:
 
     @property
     def last(self) -> bytes | None:
-        """The point with the highest position; None where there is none."""
+        """The highest point, or None if the circle is empty."""
         return self._lasts[-1] if self._lasts else None
 
     def before(self, position: bytes) -> bytes | None:
-        """The last point before a position; None where it is the first of all."""
+        """Return the last point before a position, or None. Does not wrap around."""
         at = bisect_left(self._lasts, position)
         if at < len(self._lasts):
             inside = bisect_left(self._chunks[at], position)
@@ -70,7 +71,7 @@ class Circle:
         return self._lasts[at - 1] if at else None
 
     def turn(self, position: bytes) -> Iterator[bytes]:
-        """All points, from the first one at or behind a position on."""
+        """Yield all points clockwise, starting at a position."""
         if not self._chunks:
             return
         at = bisect_left(self._lasts, position) % len(self._lasts)
@@ -97,7 +98,7 @@ def _merged(chunk: list[bytes], points: list[bytes]) -> list[bytes]:
 
 
 def _even(chunks: list[list[bytes]]) -> Iterator[list[bytes]]:
-    """The chunks without empty ones, and with large ones cut in two."""
+    """Yield the chunks, dropping empty ones and splitting large ones."""
     for chunk in chunks:
         if len(chunk) > 2 * CHUNK:
             for at in range(0, len(chunk), CHUNK):

@@ -16,15 +16,22 @@ from raftcoord.hashring.ring import HashRing
 
 DEFAULT_BALANCE = 1.25
 _ROUNDING = 1e-9
-"""What a product of fractions may be too high by without counting as more."""
+"""Tolerance for floating-point error when a capacity is rounded up."""
 
 
 class Spread:
-    """Places keys one after the other, each counting as one more for its member.
+    """Consistent hashing with bounded loads: no member gets much more than its share.
+
+    A key goes to the first member clockwise that has spare capacity. With m keys placed, including
+    this one, a member's capacity is balance × m × its share of the total weight, rounded up. Only
+    keys of full members move on. The same loads give the same result on every node and client.
+
+    Source: Mirrokni, Thorup, Zadimoghaddam, Consistent Hashing with Bounded Loads (2016) §2,
+    extended with weights; `balance` is its c = 1 + ε.
 
     Args:
-        loads: member → what it has already, 0 by default; others are not heeded.
-        balance: 1 or more; the nearer to 1, the evener, and the more keys are passed on.
+        loads: member → current load, 0 by default. Unknown members are ignored.
+        balance: at least 1. Values near 1 spread the load more evenly but move more keys.
     """
 
     def __init__(
@@ -37,10 +44,10 @@ class Spread:
         self._part = balance / fsum(self._weights.values()) if self._weights else 0.0
 
     def place(self, key: str) -> str | None:
-        """The member for a key, which has one more from now on; None in an empty ring."""
+        """Return the member for a key and increment its load; None if the ring is empty."""
         self._placed += 1
         chosen = next((m for m in self._ring.met(key) if self._has_room(m)), None)
-        if chosen is None:  # Who has room has no point: a ketama member of little weight.
+        if chosen is None:  # Only ketama members too light to have a point have capacity.
             chosen = self._ring.owner(key)
         if chosen is not None:
             self._loads[chosen] += 1

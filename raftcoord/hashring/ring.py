@@ -1,8 +1,8 @@
-"""A ring of members, and who is responsible for a key.
+"""The hash ring and its lookups.
 
-With zones, n members for a key are the first ones of n different zones; where there are fewer
-zones, the members that were passed over follow, in their order from the key on. A member without a
-zone has one of its own.
+With zones, a lookup for n members returns the first member in each of n zones. If there are fewer
+zones, the skipped members follow in clockwise order. A member without a zone counts as its own
+zone.
 """
 
 from bisect import bisect_left
@@ -20,22 +20,23 @@ from raftcoord.hashring.circle import Circle
 _T = TypeVar("_T")
 _NONE: list[bytes] = []
 _PATIENCE = 8
-"""Points looked at for each member wanted before `HashRing.met` goes on by member."""
+"""Points to scan per requested member before `HashRing.met` searches member by member."""
 
 
 class HashRing:
-    """A ring that does not change; `joined` and `left` give new ones, which share what stayed.
+    """Immutable hash ring. `joined` and `left` return new rings that share unchanged points.
 
     Args:
-        members: id → weight, or ids, each of weight 1.
-        virtual_nodes: points of a member of weight 1; by default what the algorithm says.
+        members: id → weight, or ids with weight 1.
+        virtual_nodes: points per member of weight 1; the default depends on the algorithm.
         algorithm: `md5`, `xxh64` or `ketama`.
-        zones: id → zone, of the members that have one.
+        zones: id → zone, for members that have one.
 
-    Raises Malformed for an id that is no `str`, a weight that is no number, an unknown algorithm.
+    Raises:
+        Malformed: an id is not a `str`, a weight is not a number, or the algorithm is unknown.
 
     Attributes:
-        circle: the points, each followed by its member's id: so equal ones are in the order of ids.
+        circle: the points, each with its member's id appended so that equal points sort by id.
     """
 
     __slots__ = ("_kinds", "_own", "_weights", "_zones", "algorithm", "circle", "virtual_nodes")
@@ -58,31 +59,30 @@ class HashRing:
 
     @property
     def members(self) -> dict[str, float]:
-        """id → weight."""
+        """Member id → weight."""
         return dict(self._weights)
 
     @property
     def size(self) -> int:
-        """How many points it has."""
+        """Number of points."""
         return self.circle.size
 
     def __len__(self) -> int:
         return len(self._weights)
 
     def joined(self, member: str, weight: float = 1.0, zone: str | None = None) -> "HashRing":
-        """This ring with the member in it at that weight, in that zone."""
+        """Return a ring with the member added or updated."""
         zones = _without(self._zones, member)
         if zone is not None:
             zones[member] = zone
         return self.changed({**self._weights, **_weights({member: weight})}, zones)
 
     def left(self, member: str) -> "HashRing":
-        """This ring without the member."""
+        """Return a ring without the member."""
         return self.changed(_without(self._weights, member), _without(self._zones, member))
 
     def changed(self, members: Mapping[str, float], zones: Mapping[str, str]) -> "HashRing":
-        """A ring with these members and the settings of this one, from which it takes the points
-        that stay."""
+        """Return a ring with the same settings and these members, reusing unchanged points."""
         own = self._own.copy()
         gone: list[bytes] = []
         come: list[bytes] = []
@@ -106,7 +106,7 @@ class HashRing:
         return result
 
     def _counts(self, members: Mapping[str, float]) -> dict[str, int]:
-        """How many points members shall have, of those that may have another number now."""
+        """Return the new point counts of the members that the change may affect."""
         before, now = self._weights, members
         left = [member for member in before if member not in members]
         if not self.algorithm.relative:
@@ -114,8 +114,7 @@ class HashRing:
         return dict.fromkeys(left, 0) | self.algorithm.counts(now, self.virtual_nodes)
 
     def lookup(self, key: str, count: int = 1) -> list[str]:
-        """The first `count` different members from the key's position on, of different zones
-        first; fewer if it has fewer."""
+        """Return up to `count` distinct members for a key, preferring different zones."""
         if not self.circle.size or count < 1:
             return []
         if count == 1:
@@ -128,11 +127,11 @@ class HashRing:
         return walk.found()
 
     def met(self, key: str, patience: int = _PATIENCE) -> Iterator[str]:
-        """All members with points in the order in which they are met from a key on, some of them
-        more than once.
+        """Yield all members that have points, clockwise from a key. Members may repeat.
 
         Args:
-            patience: points looked at before going on by member: the rest may have few points.
+            patience: points to scan before searching member by member, since the remaining members
+                may have few points.
         """
         width, position = self.algorithm.width, self._position(key)
         for point in islice(self.circle.turn(position), patience):
@@ -140,7 +139,7 @@ class HashRing:
         yield from self._from(position)
 
     def owner(self, key: str) -> str | None:
-        """The member a key belongs to; None in a ring without points."""
+        """Return the owner of a key, or None if the ring has no points."""
         return self.owner_at(self._position(key))
 
     def _position(self, key: str) -> bytes:
@@ -151,11 +150,11 @@ class HashRing:
             raise
 
     def owner_at(self, position: bytes) -> str | None:
-        """The member that a position belongs to; behind the last one is before the first."""
+        """Return the owner of a position, wrapping around after the last point."""
         return self._name(self.circle.first(position)) if self.circle.size else None
 
     def points_of(self, member: str) -> list[bytes]:
-        """A member's entries of `circle`, ascending; the same list as long as it keeps them."""
+        """Return a member's sorted entries in `circle`: the same list object until they change."""
         return self._own.get(member, _NONE)
 
     def _name(self, point: bytes) -> str:
@@ -166,7 +165,7 @@ class HashRing:
         return sorted([point + name for point in self.algorithm.points(name, first, end)])
 
     def _from(self, position: bytes) -> list[str]:
-        """All members with points, in the order in which they are met from a position on."""
+        """Return all members that have points, clockwise from a position."""
         nexts = []
         for member, own in self._own.items():
             at = bisect_left(own, position)
@@ -194,7 +193,7 @@ def _weights(
 
 
 def _pair(member: Any) -> tuple[str, float]:
-    """Return a member and its weight; any object that is no pair counts as a member."""
+    """Return a member and its weight. Anything but a pair is a member of weight 1."""
     return (member[0], member[1]) if isinstance(member, tuple | list) else (member, 1.0)
 
 
@@ -203,7 +202,7 @@ def _without(rows: Mapping[str, _T], member: str) -> dict[str, _T]:
 
 
 def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list[bytes]:
-    """Sorted points with others in place of some, each taken out once."""
+    """Return the sorted points with `come` added and one copy of each in `gone` removed."""
     left = points + come
     left.sort()
     for point in gone:
@@ -212,16 +211,16 @@ def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list
 
 
 def _kinds(weights: dict[str, float], zones: dict[str, str]) -> int:
-    """How many different zones the members have; who has none counts as one."""
+    """Return the number of zones. A member without a zone counts as one."""
     return len(weights) - len(zones) + len(set(zones.values()))
 
 
 class _Walk:
-    """Chooses `wanted` members among those that are met, of different zones first.
+    """Selection of `wanted` members during a walk around the ring, preferring different zones.
 
     Args:
-        zones: member → zone, of those that have one.
-        kinds: how many different zones there are to meet.
+        zones: member → zone, for members that have one.
+        zone_count: number of zones in the ring.
     """
 
     __slots__ = ("_chosen", "_different", "_passed", "_taken", "_wanted", "_zones")
@@ -235,7 +234,7 @@ class _Walk:
         self._taken: set[str] = set()
 
     def meet(self, member: str) -> bool:
-        """Take note of the next member, new or not; whether it is decided who is found."""
+        """Consider the next member, which may be a repeat. Return whether the result is final."""
         if member in self._chosen or member in self._passed:
             return False
         zone = self._zones.get(member)
@@ -251,5 +250,5 @@ class _Walk:
         )
 
     def found(self) -> list[str]:
-        """Those chosen, and as many as are still wanted of those passed over."""
+        """Return the chosen members, filled up with skipped ones."""
         return [*self._chosen, *self._passed][: self._wanted]

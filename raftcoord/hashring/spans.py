@@ -1,12 +1,11 @@
-"""Ranges of positions: what belongs to a member, and what a change moves, exactly.
+"""Exact ranges of positions: those that a member owns, and those that a change moves.
 
-A range has both its ends, `first` and `last`, and never reaches over the end of the ring: what
-belongs to the first point but lies behind the last one is a range of its own. So lengths are whole
-numbers, and those of all members together are the ring's.
+A range includes both ends and never wraps: the positions after the last point form a separate
+range, owned by the first point. Lengths are therefore integers that add up to the size of the ring.
 
-Between two neighbouring points of a ring there is one owner. What moves between two rings with the
-same points but for those of some members therefore ends at one of these members' points: nothing
-else is looked at, and a change of one member costs its own points.
+There is one owner between two adjacent points, so every range that moves ends at a point that was
+added or removed. Only those points are examined, and the cost of changing a member is proportional
+to its own points.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,14 +15,14 @@ from raftcoord.hashring.ring import HashRing
 
 
 class Span(NamedTuple):
-    """Positions `first` to `last`, both of them included."""
+    """Positions `first` to `last`, inclusive."""
 
     first: int
     last: int
 
 
 class Move(NamedTuple):
-    """A range that another member has after a change; None where there is nobody."""
+    """Range that changes its owner. None means no owner."""
 
     first: int
     last: int
@@ -32,16 +31,16 @@ class Move(NamedTuple):
 
 
 def owned(ring: HashRing, member: str) -> Iterator[Span]:
-    """What belongs to a member, ascending; neighbouring ranges may touch."""
+    """Yield a member's ranges in ascending order. Adjacent ranges are not merged."""
     for span, position in _spans((ring,), ring.points_of(member)):
         if ring.owner_at(position) == member:
             yield span
 
 
 def moved(before: HashRing, after: HashRing) -> Iterator[Move]:
-    """What has another owner in `after`, ascending; neighbouring ranges may touch.
+    """Yield the ranges that change their owner, in ascending order.
 
-    Both rings have the same algorithm.
+    Adjacent ranges are not merged. Both rings must use the same algorithm.
     """
     assert before.algorithm is after.algorithm, "positions of two algorithms have no common order"
     points: set[bytes] = set()
@@ -56,8 +55,11 @@ def moved(before: HashRing, after: HashRing) -> Iterator[Move]:
 
 
 def _spans(rings: tuple[HashRing, ...], points: Iterable[bytes]) -> Iterator[tuple[Span, bytes]]:
-    """The ranges that end at these points and hold no other point of the rings, and what lies
-    behind all points; each with a position that has the owner of the whole range."""
+    """Yield the range that ends at each of these points, then the range after the last point.
+
+    No range contains another point of the rings. Each comes with a position at which to look up its
+    owner.
+    """
     width = rings[0].algorithm.width
     for position in sorted({point[:width] for point in points}):
         befores = [ring.circle.before(position) for ring in rings]

@@ -1,7 +1,7 @@
-"""Owners of keys at once: a table over the first bits of a position.
+"""Fast owner lookups through a table indexed by the leading bits of a position.
 
-Positions are spread evenly, so most of many equal parts of the ring have no point in them, and one
-owner. Only in the others is there something to search.
+Positions are uniformly distributed, so most slices of the ring contain no point and have a single
+owner. Only the other slices need a search.
 """
 
 from bisect import bisect_left
@@ -13,15 +13,15 @@ from raftcoord.hashring.algorithms import UNENCODABLE
 from raftcoord.hashring.ring import HashRing
 
 PARTS = 16
-"""Parts for each point, at least."""
+"""Minimum number of slices per point."""
 MOST_BITS = 18
-"""Then it has 2 MiB."""
+"""Limits the table to 2 MiB."""
 
 
 class Table:
-    """Answers for a ring that does not change; it takes about a microsecond for each point to make.
+    """Lookup table that gives the same results as `HashRing.owner`.
 
-    It answers as `HashRing.owner` does.
+    Building it takes about a microsecond per point.
     """
 
     __slots__ = ("_locate", "_owners", "_parts", "_points", "_shift")
@@ -31,7 +31,7 @@ class Table:
         bits = min((ring.size * PARTS).bit_length(), MOST_BITS)
         self._locate = _number_of(ring)
         self._shift = shift = 8 * width - bits
-        names = {name.encode(): name for name in ring.members}  # one object each
+        names = {name.encode(): name for name in ring.members}  # one string per member
         self._points: list[int] = []
         self._owners: list[str | None] = []
         parts: list[str | None] = []
@@ -43,13 +43,13 @@ class Table:
             parts += repeat(owner, part - len(parts))
             if part == len(parts):
                 parts.append(None)
-        # Behind the last one is before the first.
+        # Positions after the last point wrap around to the first.
         self._owners.append(self._owners[0] if self._owners else None)
         parts += repeat(self._owners[-1], (1 << bits) - len(parts))
         self._parts = parts
 
     def owner(self, key: str) -> str | None:
-        """The member a key belongs to; None in a ring without points."""
+        """Return the owner of a key, or None if the ring has no points."""
         try:
             return self._parts[self._locate(key.encode()) >> self._shift] or self._search(key)
         except UNENCODABLE:
@@ -57,7 +57,7 @@ class Table:
             raise
 
     def owners(self, keys: Iterable[str]) -> dict[str, str | None]:
-        """Key → its member."""
+        """Return the owner of each key."""
         keys = tuple(keys)
         parts, locate, shift, search = self._parts, self._locate, self._shift, self._search
         try:
@@ -72,7 +72,7 @@ class Table:
 
 
 def _number_of(ring: HashRing) -> Callable[[bytes], int]:
-    """Where a key stands, as a number."""
+    """Return a function that computes a key's position as an integer."""
     if ring.algorithm.id == "xxh64":
         from xxhash import xxh64_intdigest  # see `algorithms`
 

@@ -1,6 +1,13 @@
-"""The replicated state machine. No clock, no randomness, no I/O: a function of the log.
+"""The replicated state machine: a function of the log, without clock, randomness or I/O.
 
-`Machine.apply` is the way in; the tables (`machine.locks.locks`, `machine.rings.rings`, …) answer reads.
+Writes go through `Machine.apply`; reads through its components, such as `Machine.locks`.
+
+- `machine`, `execution`, `fast_path`, `handlers`: applying entries and dispatching commands.
+- `store`: tables, savepoints, deadlines, snapshots and the change feed.
+- `requests`, `replays`: request deduplication and idempotency keys.
+- `sessions`, `locks`, `rings`, `transactions`, `simple`, `access`: the resources.
+- `events`: notifications for waiters and watchers.
+- `fork`: the initial state of a cluster that is restored from a backup.
 """
 
 from raftcoord.machine.events import (

@@ -1,4 +1,4 @@
-"""What happened in an entry, for those who wait or watch.
+"""Events that log entries emit for waiters and watchers.
 
 | kind | key | data |
 |---|---|---|
@@ -9,16 +9,16 @@
 | lock.released | lock | `LockReleased` |
 | election.elected | election | `Elected` |
 | election.proclaimed | election | `ValueProclaimed` |
-| election.vacant | election | `Vacant`; not where another leads at once |
+| election.vacant | election | `Vacant`; omitted if a successor is elected immediately |
 | once.claimed | name | `Claimed` |
 | ring.changed, ring.deleted, ring.settled | ring | version |
 | transaction.begun, .decided, .finished, .forgotten | transaction id | `TransactionEvent` |
-| transaction.retry | transaction id | participant that is to be told of the decision now |
-| alarm | what failed | `AlarmRaised` |
+| transaction.retry | transaction id | participant to notify of the decision now |
+| alarm | the failed command or expiry | `AlarmRaised` |
 
-Keys are text. Events leave with `Applied`. What watchers see of them is kept in the change feed
-(`feed`); the table `SHOWN` says for each kind what that is. Locks whose names begin with a control
-character belong to other resources, which have events of their own: nobody is shown theirs.
+Keys are strings. Events are returned in `Applied`. Those that `SHOWN` makes visible to watchers are
+also kept in the change feed (`store.feed`). Lock names that begin with a control character belong
+to other resources, which have their own events; their lock events are hidden.
 """
 
 from collections.abc import Callable
@@ -31,7 +31,7 @@ from raftcoord.errors import RaftcoordError
 
 
 class Event(NamedTuple):
-    """One thing that happened."""
+    """One change of the state."""
 
     kind: str
     key: str
@@ -39,7 +39,7 @@ class Event(NamedTuple):
 
 
 class RequestId(Struct, frozen=True, array_like=True, gc=False):
-    """The request id of a gateway: who waits for an answer. `seq` is 0 where none was given."""
+    """Id that a gateway assigned to a request. `seq` is 0 if it assigned none."""
 
     gateway: str
     boot: int
@@ -47,14 +47,17 @@ class RequestId(Struct, frozen=True, array_like=True, gc=False):
 
 
 class SessionEvent(Struct, frozen=True, gc=False):
-    """A session began or ended; `reason`: opened, closed, expired."""
+    """Start or end of a session. `reason` is opened, closed or expired."""
 
     reason: str
 
 
 class LockGranted(Struct, frozen=True, gc=False):
-    """A grant, and the requests that it answers. simple: its owner is a value of the simple
-    protocol, which frees the lock."""
+    """Grant of a lock, and the requests that it completes.
+
+    Args:
+        simple: the owner is a value of the simple protocol, which suffices to release the lock.
+    """
 
     requests: tuple[RequestId, ...]
     reply: Granted
@@ -62,23 +65,29 @@ class LockGranted(Struct, frozen=True, gc=False):
 
 
 class AllLocksGranted(Struct, frozen=True, gc=False):
-    """Several locks were granted at once: the requests that this answers. Each of them has its own
-    `lock.granted` before, which answers nobody."""
+    """Grant of several locks, and the requests that it completes.
+
+    It follows one `lock.granted` event per lock, and those list no requests.
+    """
 
     requests: tuple[RequestId, ...]
     reply: AllGranted
 
 
 class WaitEnded(Struct, frozen=True, gc=False):
-    """These requests wait no longer; `error` is their answer."""
+    """End of a wait without a grant. The requests fail with `error`."""
 
     requests: tuple[RequestId, ...]
     error: RaftcoordError
 
 
 class LockReleased(Struct, frozen=True, gc=False):
-    """A grant is over; `reason`: released, expired, session-gone, cancelled, forced.
-    simple: as there."""
+    """End of a grant.
+
+    Args:
+        reason: released, expired, session-gone, cancelled or forced.
+        simple: as in `LockGranted`.
+    """
 
     token: int
     session: int | None
@@ -88,7 +97,7 @@ class LockReleased(Struct, frozen=True, gc=False):
 
 
 class Elected(Struct, frozen=True, gc=False):
-    """Somebody leads; `value` is the election's from now on."""
+    """New leader of an election, and the election's current value."""
 
     token: int
     session: int | None
@@ -98,21 +107,21 @@ class Elected(Struct, frozen=True, gc=False):
 
 
 class ValueProclaimed(Struct, frozen=True, gc=False):
-    """The leader of this token set the value."""
+    """New value, set by the leader with this token."""
 
     token: int
     value: Any
 
 
 class Vacant(Struct, frozen=True, gc=False):
-    """Nobody leads; token: of the term that ended, reason: as in `LockReleased`."""
+    """End of the term with this token, without a successor. `reason` is as in `LockReleased`."""
 
     token: int
     reason: str
 
 
 class Claimed(Struct, frozen=True, gc=False):
-    """A slot has its one claimant."""
+    """First claim of a slot."""
 
     slot: str
     owner: str
@@ -120,7 +129,7 @@ class Claimed(Struct, frozen=True, gc=False):
 
 
 class TransactionEvent(Struct, frozen=True, gc=False):
-    """Where a transaction stands after the entry."""
+    """State of a transaction after the entry."""
 
     state: str
     decision: str | None
@@ -128,23 +137,23 @@ class TransactionEvent(Struct, frozen=True, gc=False):
 
 
 class AlarmRaised(Struct, frozen=True, gc=False):
-    """A bug was met and undone; `trace` is for the node's own log and differs between nodes."""
+    """Bug that caused a rollback. `trace` is for the local log and differs between nodes."""
 
     index: int
     error: str
     trace: str
 
 
-# What watchers see, in the words of the API: durations in seconds, no fields without a value.
+# Events in their API form: durations in seconds, empty fields omitted.
 
 
 class Shown(NamedTuple):
-    """How watchers see a kind of event.
+    """Presentation of one kind of event to watchers.
 
     Args:
-        collection: the first part of its path; the event's key is the rest.
-        type: of the event's data, to read it back from where it is kept.
-        data: what is told of that.
+        collection: first segment of the event's path; its key is the rest.
+        type: type of the event's data, for decoding it from the feed.
+        data: converts that data to its API form.
     """
 
     collection: str
@@ -210,7 +219,7 @@ def _version(version: int) -> dict[str, Any]:
 
 
 SIMPLE_OWNER = "simple protocol"
-"""Shown in place of a value of the simple protocol: who knows it may free the lock."""
+"""Placeholder for a value of the simple protocol, which would let a reader release the lock."""
 
 SHOWN: dict[str, Shown | None] = {
     "session.opened": Shown("sessions", SessionEvent, _session),
@@ -233,4 +242,4 @@ SHOWN: dict[str, Shown | None] = {
     "transaction.retry": None,
     "alarm": None,
 }
-"""One row for each kind of event; None: it is for the gateway or the operator, not for watchers."""
+"""One row per kind of event. None hides events that are meant for the gateway or the operator."""

@@ -1,9 +1,8 @@
-"""Carrying out an entry: what is due at its time, and its commands.
+"""Execution of one entry: first the expired deadlines, then the commands.
 
-Each expiry and each command is an undo unit of its own. A refusal (`RaftcoordError`) is raised
-before its unit changed anything. Any other exception is a bug: the unit is undone to the byte, on
-every node alike, an alarm is raised, and an expiry is set aside, a command answered
-`internal-error`.
+Each expiry and each command runs under its own savepoint. A handler must raise its `RaftcoordError`
+before it changes anything. Any other exception is a bug: every node rolls back to the savepoint and
+raises an alarm. A failed expiry is then skipped, and a failed command gets `internal-error`.
 """
 
 import traceback
@@ -25,22 +24,22 @@ from raftcoord.machine.store.tables import Mark, Store
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
-"""What is due beyond these waits for the next entry."""
+"""Expiries beyond these two limits are deferred to the next entry."""
 
 Handler = Callable[[Any, Envelope], Reply]
 """Carries out a command."""
 
 
 class LateRefusalError(Exception):
-    """A refusal that was raised after something had changed: a bug."""
+    """Bug: a handler rejected its command after changing the state."""
 
 
 class Execution:
-    """Carries out entries for `Machine`, whose tables it changes.
+    """Executor of entries on the tables of a `Machine`.
 
     Args:
-        handlers: type of a command → what carries it out.
-        due: kind of a deadline → what ends it.
+        handlers: command type → handler.
+        due: kind of deadline → function to call when it expires.
     """
 
     def __init__(
@@ -68,7 +67,7 @@ class Execution:
         self._due = due
 
     def run_due(self, index: int) -> bool:
-        """Expire what has timed out, within the limits above; return whether nothing is left."""
+        """Run expired deadlines, within the per-entry limits. Return whether none is left."""
         ledger = self._ledger
         for _ in range(EXPIRIES_PER_ENTRY):
             entry = self._deadlines.first()
@@ -86,13 +85,13 @@ class Execution:
                 ledger.add_to_digest()
             except MemoryError:
                 raise
-            except Exception as error:  # noqa: BLE001 - a bug must not stop what others wait for
+            except Exception as error:  # noqa: BLE001 - a bug must not block the other expiries
                 self._undo(mark, index, f"{kind} {which}", error)
                 self._deadlines.disarm(entry[2])
         return False
 
     def answer(self, index: int, envelope: Envelope) -> Reply | RaftcoordError:
-        """Carry out a command that is an entry of its own."""
+        """Execute an entry with a single command."""
         keyed = envelope.seq != 0
         if keyed:
             known = self._unit(index, self._answers.begin, envelope)
@@ -107,14 +106,14 @@ class Execution:
     def answer_batch(
         self, index: int, envelope: Envelope, first: int
     ) -> tuple[Reply | RaftcoordError, tuple[int, ...]]:
-        """Carry out the commands of a batch.
+        """Execute the commands of a batch.
 
         Args:
-            first: the revision of the first command.
+            first: revision of the first command.
 
         Returns:
-            `BatchDone`, or an error that stands for all. And for each command how many events there
-            were after it; nothing if the batch was carried out before, or not at all.
+            `BatchDone` or an error for the whole batch, and the cumulative event count after each
+                command. The counts are empty if the batch is a duplicate or was not executed.
         """
         assert isinstance(envelope.command, Batch)
         known = self._unit(index, self._answers.begin, envelope)
@@ -127,7 +126,7 @@ class Execution:
         parts = envelope.command.parts
         while (at := len(replies)) < len(parts):
             if ledger.clock < ledger.time and not parts[at].command.priority:
-                ledger.clock = ledger.time  # those with priority, which come first, are done
+                ledger.clock = ledger.time  # the priority commands, which come first, are done
             # The fast path expires nothing between its commands, so no expiry may be pending.
             if self.run_due(index) and (fast := self._plain.apply(envelope, low, parts[at:])):
                 replies += fast.replies
@@ -146,7 +145,7 @@ class Execution:
             ledger.add_to_digest()
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - nothing may be done whose answer is not kept
+        except Exception as error:  # noqa: BLE001 - no effect without a stored reply
             self._undo(mark, index, "batch", error)
             self._deadlines.rebuild_soon()
             return refuse(InternalError, index=index), ()
@@ -158,7 +157,7 @@ class Execution:
         action: Callable[[Envelope], Reply | RaftcoordError | None],
         envelope: Envelope,
     ) -> Reply | RaftcoordError | None:
-        """Do it whole or, where it meets a bug, not at all."""
+        """Run the action, and roll it back if it hits a bug."""
         mark = self._ledger.mark()
         try:
             reply = action(envelope)
@@ -200,7 +199,7 @@ class Execution:
         return reply
 
     def _undo(self, mark: Mark, index: int, what: str, error: Exception) -> None:
-        """Take a unit back and raise the alarm."""
+        """Roll back to the savepoint and raise an alarm."""
         trace = "".join(traceback.format_exception(error))
         self._ledger.undo(mark)
         name = type(error).__name__

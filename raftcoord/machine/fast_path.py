@@ -1,11 +1,10 @@
 """Fast path of the state machine: consecutive plain acquires, refreshes or releases of a batch.
 
 A command is plain if it succeeds, its lock is exclusive and has no waiters, and it uses no option
-beyond a session and a TTL. `execution` applies all other commands by the general rules (`locks`,
-`turns`, `grants`).
+beyond a session and a TTL. `execution` applies all other commands by the general rules in `locks`.
 
 This file repeats those rules without function calls. It must change the same records in the same
-order and produce the same replies and events; `tests/machine/test_plain.py` compares the two.
+order and produce the same replies and events; `tests/machine/test_fast_path.py` compares the two.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -248,7 +247,7 @@ class Plain:
         ledger, grants, table = self._ledger, self._locks.grants, self._locks.table
         notes, changes, events, moved = ledger.notes, ledger.changes, ledger.events, ledger.moved
         emptied = ledger.emptied
-        # A deleted row holds None until the entry is sealed: see `ledger`.
+        # A deleted row holds None until the entry is committed: see `store.tables`.
         locks: dict[str, Any] = table.rows
         by_token: dict[int, Any] = grants.table.rows
         held: dict[Holder, Any] = grants.held

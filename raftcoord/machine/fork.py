@@ -1,17 +1,18 @@
-"""What a new cluster begins with that is made from a backup of another.
+"""Initial state of a new cluster that is restored from another cluster's backup.
 
-The other one may have gone on after the backup, or go on still. So everything that clients compare
-(tokens, versions, ids, revisions) begins `LEAP` higher, far above whatever they can have seen. What
-somebody held or waited for when the backup was made is his no more: sessions, locks, waits, and
-members that came with a session are left out, and so are the answers that were kept for requests
-of the other cluster's nodes. What nobody has to be there for stays: rings and their members, what
-was decided and is not carried out everywhere, the values of elections, slots that were claimed, and
-who may do what.
+The original cluster may have continued after the backup, or may still be running. All numbers that
+clients compare (tokens, versions, ids, revisions) therefore start `LEAP` higher, far above any that
+clients have seen.
 
-Where the end of the state's log may not have been committed, there are two states: one with that
-end and one without. What became of a transaction is taken from the one without: the old cluster may
-have decided otherwise, and told the participants. Everything else is taken from the one with it: a
-slot that somebody was told is his is not given out again, a right that was revoked stays so.
+- Dropped: sessions, locks, waits, ring members with a session, and the stored replies to requests
+  of the original nodes.
+- Kept: rings and their other members, decided transactions that are not applied everywhere,
+  election values, claimed slots, and access control.
+
+If the tail of the log may be uncommitted, there are two states: with and without the tail.
+Transactions come from the state without it, because the original cluster may have sent participants
+a different decision. The rest comes from the state with it, so that a claimed slot is not granted
+twice and a revoked permission stays revoked.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,7 +27,7 @@ _COUNTERS: Final = ("session", "token", "transaction", "ring")
 
 
 class Begun(NamedTuple):
-    """A new cluster's first state, the index of its first entry, and its time."""
+    """Snapshot, first log index and cluster time of a new cluster."""
 
     chunks: Iterator[bytes]
     applied: int
@@ -34,14 +35,14 @@ class Begun(NamedTuple):
 
 
 class Successor(Machine):
-    """The state of a backup, once it is restored, on its way into a new cluster."""
+    """State machine that converts a restored backup into the state of a new cluster."""
 
     def begin_after(self, clusters: Sequence[str], certain: "Successor | None" = None) -> Begun:
-        """The new cluster's first state, where it is not the first that comes of this one.
+        """Return the initial state of a new cluster, allowing for earlier forks of this state.
 
         Args:
-            clusters: that of the state, and those that began with it since and are given up as
-                well: what each of them gave out is below all that the new one will.
+            clusters: the original cluster, then each abandoned cluster that was restored from this
+                state. The new cluster issues higher numbers than all of them.
             certain: as for `fork_cluster`.
         """
         first = self.fork_cluster(clusters[0], certain)
@@ -52,12 +53,14 @@ class Successor(Machine):
         return heir.begin_after(clusters[1:])
 
     def fork_cluster(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
-        """The new cluster's first state, as `Machine.restore` takes it. `applied` is then the index
-        of that cluster's first entry, and nothing else is to be done with this object.
+        """Return the new cluster's initial snapshot, for `Machine.restore`.
+
+        Afterwards `applied` is the index of that cluster's first entry, and this object must not be
+        used otherwise.
 
         Args:
-            ancestor: the cluster that the state is of.
-            certain: its state before what may not have been committed; None where all was.
+            ancestor: the original cluster.
+            certain: its state without the possibly uncommitted entries; None if there are none.
         """
         ledger = self._ledger
         certain = certain or self

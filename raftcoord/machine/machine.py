@@ -1,23 +1,23 @@
-"""The replicated state machine: entries in log order in, replies and events out.
+"""The replicated state machine: log entries in, replies and events out.
 
-The rule: `apply` is a function of the state and the entry. What it does, in this order:
+`apply` depends only on the state and the entry. It does the following:
 
-1. decodes the entry; what this build does not know stops it here, before anything changed;
-2. sets clock = max(clock, the entry's time), and runs what is due (`execution`);
-3. runs the command, or all commands of a batch, and keeps the answers for the gateway's retries.
+1. Decode the entry. An entry that this build cannot read fails here, before any change.
+2. Set clock = max(clock, the entry's time) and run the expired deadlines (`execution`).
+3. Execute the command or batch, and store the replies for the gateway's retries.
 
-A command with priority keeps somebody alive or lets go of something. It moves the clock only to a
-second before its time, so one that waited in the leader's sockets beside others ends none of
-those. What begins with it (a lease that is renewed, the grant of who waited for a release) begins
-at its time all the same: counted from the clock, it would end early.
+Priority commands renew a lease, release a resource or record a vote. They advance the clock only to
+one second before their time, so that renewals that waited together in the leader's sockets do not
+expire each other's leases. A lease that such a command starts (a renewal, or a grant after a
+release) still counts from the entry's time: counted from the clock, it would end early.
 
-Running out of memory is no bug of a command: everything of the entry is undone and the error goes
-on to the node, which stops.
+Running out of memory is not treated as a bug in a command. The whole entry is rolled back, and the
+error propagates and stops the node.
 
-The revision counts what was applied: every command has its own, and so has every entry without
-one. While no entry holds more than one command, it is the index of the log.
+Each command has its own revision, and so has each entry without a command. Without batches, the
+revision equals the log index.
 
-Callers reach the tables through the machine's attributes each time: `become` puts others there.
+Do not keep references to the machine's components: `become` replaces them.
 """
 
 from bisect import bisect_right
@@ -103,18 +103,18 @@ from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
 
 LATE = 1_000
-"""Milliseconds by which a command with priority passes over what is due."""
+"""Milliseconds by which the clock lags behind the time of a priority command."""
 
 
 class Applied(Struct, frozen=True):
-    """What became of an entry.
+    """Result of applying an entry.
 
     Args:
-        reply: what the command is answered; an error is an answer. None for entries without one.
-        events: what happened, in order.
-        envelope: the decoded command; None for entries without one.
-        revision: of the entry, or of the first command of its batch.
-        ends: for each command of a batch that was carried out, how many events there were then.
+        reply: the command's reply or error; None for an entry without a command.
+        events: the emitted events, in order.
+        envelope: the decoded command; None for an entry without one.
+        revision: revision of the entry, or of the first command of its batch.
+        ends: cumulative event count after each command of an executed batch.
     """
 
     reply: Reply | RaftcoordError | None
@@ -128,13 +128,13 @@ class Applied(Struct, frozen=True):
         return self.revision + min(bisect_right(self.ends, event), max(len(self.ends) - 1, 0))
 
     def each(self) -> "Iterator[Applied]":
-        """What became of each command, as if it had been an entry of its own."""
+        """Yield the result of each command as if it had been a separate entry."""
         envelope, reply = self.envelope, self.reply
         if envelope is None or not isinstance(envelope.command, Batch):
             yield self
             return
         before = 0
-        if not self.ends:  # it was carried out before
+        if not self.ends:  # the batch is a duplicate
             yield Applied(None, self.events, None, self.revision)
         for number, part in enumerate(envelope.command.parts):
             own = reply.replies[number] if isinstance(reply, BatchDone) else reply
@@ -249,7 +249,7 @@ class Machine:
 
     @property
     def revision(self) -> int:
-        """How much was applied: see above."""
+        """Number of commands and empty entries applied so far."""
         return self.applied + self._ledger.counters.get(AHEAD, 0)
 
     @property
@@ -259,25 +259,26 @@ class Machine:
 
     @property
     def level(self) -> int:
-        """The cluster's feature level: what the log may contain, see `commands.versions`."""
+        """The cluster's feature level; see `commands.versions`."""
         return self._ledger.level
 
     @property
     def alarms(self) -> list[Alarm]:
-        """The last hundred bugs met, the oldest first."""
+        """The last hundred alarms, oldest first."""
         return self._alarms.all()
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Applied:
-        """Apply the log's next entry.
+        """Apply the next log entry.
 
         Args:
-            index, term: the entry's.
-            time: cluster time in ms that the leader stamped.
-            payload: an encoded `Envelope`; empty for entries that carry no command.
+            index: the entry's log index.
+            term: the entry's Raft term.
+            time: cluster time in ms, stamped by the leader.
+            payload: an encoded `Envelope`; empty for an entry without a command.
 
         Raises:
-            CannotApply: this build does not know the command, or had the entry before.
-            MemoryError: there was not enough memory. In both cases nothing changed.
+            CannotApply: the command is unknown or the entry was already applied. Nothing changed.
+            MemoryError: the entry was rolled back.
         """
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
@@ -326,16 +327,16 @@ class Machine:
         return Applied(reply, events, envelope, revision, ends)
 
     def next_deadline(self) -> int | None:
-        """Cluster time in ms at which something is due first; not above the clock when late."""
+        """Return the earliest deadline in cluster time (ms). It may already have passed."""
         first = self._deadlines.first()
         return None if first is None else first[0]
 
     def digest(self) -> int:
-        """A CRC-32 over everything that ever changed; the same on every node at one index."""
+        """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
         return self._ledger.digest
 
     def pack(self) -> Iterator[bytes]:
-        """The whole state, in chunks of at most 64 KiB; the same state gives the same bytes."""
+        """Return a deterministic snapshot of the state, in chunks of at most 64 KiB."""
         ledger = self._ledger
         return snapshot.pack(
             ledger.clock,
@@ -348,11 +349,11 @@ class Machine:
         )
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Become what `pack` gave, or stay as it is where that raises.
+        """Replace the state with a snapshot from `pack`. On error the state is unchanged.
 
         Raises:
-            DataDamaged, UnknownFormat: the chunks are not what a `pack` of this format gave.
-            NodeTooOld: the state is of a cluster whose level this build does not know.
+            DataDamaged, UnknownFormat: the chunks are not a valid snapshot in this format.
+            NodeTooOld: this build does not support the snapshot's feature level.
         """
         *_, prepared = self.prepare(chunks)
         assert prepared is not None
@@ -360,10 +361,10 @@ class Machine:
             pass
 
     def prepare(self, chunks: Iterable[bytes]) -> "Iterator[Machine | None]":
-        """Make another machine of what `pack` gave, for `become`; this one stays as it is.
+        """Load a snapshot into a new machine for `become`, leaving this one unchanged.
 
-        The last step gives it, those before give None and take a millisecond or two each, so that
-        the loop can go on between them. Raises what `restore` raises.
+        Yields None every millisecond or two so that the event loop can run, and finally the new
+        machine. Raises the same errors as `restore`.
         """
         fresh = Machine(self.levels)
         contents = snapshot.Contents(fresh._tables(), self._check_head)
@@ -372,8 +373,7 @@ class Machine:
         yield fresh
 
     def become(self, prepared: "Machine") -> Iterator[None]:
-        """Have the state of that machine from now on. The steps that are returned give back the
-        memory of the former state, which nobody has any more."""
+        """Adopt the state of another machine. Return steps that free the old state's memory."""
         former = Machine.__new__(Machine)
         former.__dict__.update(self.__dict__)
         self.__dict__.update(prepared.__dict__)
@@ -446,6 +446,6 @@ class Machine:
     def _raise_level(self, command: RaiseLevel, envelope: Envelope) -> Reply:
         if command.level > self.level:
             if self.level < COMPARED <= command.level:
-                self._ledger.digest = 0  # at level 1 builds may have stored different sentences
+                self._ledger.digest = 0  # at level 1, builds may have stored different messages
             self._ledger.set(self._ledger.counters, LEVEL, command.level)
         return LevelRaised(self.level)

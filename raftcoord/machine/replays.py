@@ -1,7 +1,7 @@
-"""What the first answer under a caller's key says when it is given again: the same, but for time.
+"""Adjustment of stored replies that are replayed under an idempotency key.
 
-Who counted from a repeat with the first answer's duration would believe to hold a lock longer than
-it does. So what is left is said anew, and what is over is refused.
+A client that counted the original duration from a replay would overestimate its lease. A replay
+therefore reports the remaining time, and fails if the grant has ended.
 """
 
 from msgspec import structs
@@ -16,24 +16,24 @@ from raftcoord.machine.requests.idempotency import joined
 from raftcoord.machine.sessions import Sessions
 
 Attempts = tuple[RequestId, ...]
-"""The earlier ones under the key."""
+"""Earlier requests with the same key."""
 
 
 class Repeats:
-    """The answers that say how long something lives."""
+    """Replay functions for the replies that contain a remaining time."""
 
     def __init__(self, locks: Locks, sessions: Sessions) -> None:
         self._locks = locks
         self._sessions = sessions
 
     def granted(self, reply: Granted, envelope: Envelope, attempts: Attempts) -> Granted:
-        """A grant; who gets it again has it too, and has to go away as well before it is freed."""
+        """Replay a grant. Freeing it by cancellation then requires cancelling this request too."""
         grant = self._live(reply.name, reply.token)
         left = self._join(reply.token, grant, envelope, attempts)
         return structs.replace(reply, expires_in=left)
 
     def all_granted(self, reply: AllGranted, envelope: Envelope, attempts: Attempts) -> AllGranted:
-        """Several at once: all of them live, or the repeat is refused."""
+        """Replay a multi-lock grant. Fails unless all its grants are live."""
         grants = [(token, self._live(name, token)) for name, token in reply.tokens.items()]
         left = [self._join(token, grant, envelope, attempts) for token, grant in grants]
         return structs.replace(reply, expires_in=min(left))
@@ -44,19 +44,19 @@ class Repeats:
             joined(one, request) if any(other in attempts for other in one) else one
             for one in grant.again
         ]
-        if again != list(grant.again):  # a reentrant holder took it once more under this key
+        if again != list(grant.again):  # the key belongs to a reentrant acquire
             grants.answer_to(token, grant, grant.requests, tuple(again))
         else:
             grants.answer_to(token, grant, joined(grant.requests, request), grant.again)
         return grants.expires_in(grant)
 
     def refreshed(self, reply: Refreshed, envelope: Envelope, attempts: Attempts) -> Refreshed:
-        """A lease that was let start anew; it is not let start again."""
+        """Replay a refresh without renewing the lease again."""
         grant = self._live(reply.name, reply.token)
         return structs.replace(reply, expires_in=self._locks.grants.expires_in(grant))
 
     def kept_alive(self, reply: KeptAlive, envelope: Envelope, attempts: Attempts) -> KeptAlive:
-        """Sessions that were kept alive; they are not kept alive longer."""
+        """Replay a keepalive without renewing the sessions again."""
         assert isinstance(envelope.command, KeepAlive)
         ids = envelope.command.ids
         lives = [self._sessions.live(number) if isinstance(number, int) else None for number in ids]

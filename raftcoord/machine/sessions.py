@@ -1,18 +1,18 @@
-"""Sessions, and what each of them holds.
+"""Sessions and the resources that they hold.
 
-The rule: what a session holds ends with it, in the same entry. First its waits are cancelled, so
-that nothing is granted to the dead; then its undecided transactions abort, its locks are freed
-and its ring members leave.
+A session's resources end in the same entry as the session. Its waits are cancelled first, so that
+it is granted nothing more. Then its undecided transactions abort, its locks are released and its
+ring members leave.
 
-A session lives while the clock is below `expires`. One past that counts as gone, also where it
-was not collected yet.
+A session is live while the clock is below `expires`. After that it counts as ended, even before it
+is collected.
 
-A client keeps many grants alive with one session, and learns from the answers to its keepalives
-which of them were released by force: the table `revoked` has those, from feature level 2 on.
+A client keeps many grants alive with one session, and learns from keepalive replies which of them
+were released by force. The table `revoked` records those, from feature level 2 on.
 
-The index `holdings` says what each session holds: the tokens of its grants, and ("wait", sequence),
-("member", ring, id), ("former", ring, version), ("transaction", id). It follows from the other
-tables; its order means nothing, what ends is sorted.
+The index `holdings` lists each session's resources: grant tokens, ("wait", sequence), ("member",
+ring, id), ("former", ring, version) and ("transaction", id). It is derived from the other tables.
+Its order is arbitrary, so resources are sorted before they are ended.
 """
 
 from collections.abc import Callable
@@ -41,7 +41,7 @@ ENDING = ("wait", "transaction", "grant", "member", "former")
 
 
 class Session(Record, frozen=True):
-    """A session. `ttl` in ms; `expires` in cluster time; `identity`: who opened it."""
+    """Session opened by `identity`. `ttl` is in ms, `expires` in cluster time."""
 
     id: int
     ttl: int
@@ -51,7 +51,7 @@ class Session(Record, frozen=True):
 
 
 class Revoked(Record, frozen=True):
-    """A grant of a living session that was released by force.
+    """A grant of a live session that was released by force.
 
     Args:
         at: cluster time in ms.
@@ -76,38 +76,34 @@ class Sessions:
         self._ends: dict[str, Callable[..., None]] = {}
 
     def on_end(self, kind: str, end: Callable[..., None]) -> None:
-        """What to call for a holding of this kind when its session ends."""
+        """Register the function that ends a resource of this kind when its session ends."""
         self._ends[kind] = end
 
     # Reads.
 
     def live(self, number: int) -> Session | None:
-        """The session; None when it is unknown or over."""
+        """Return the session, or None if it is unknown or has ended."""
         session = self.table.get(number)
         if session is None or session.expires <= self._ledger.clock:
             return None
         return session
 
     def get(self, number: int) -> Session:
-        """The session.
-
-        Raises:
-            UnknownSession: it is unknown or over.
-        """
+        """Return the session. Raises UnknownSession if it is unknown or has ended."""
         session = self.live(number)
         if session is None:
             raise refuse(UnknownSession, id=number)
         return session
 
     def expires_in(self, session: Session) -> int:
-        """Milliseconds it has left."""
+        """Return the session's remaining milliseconds."""
         return max(session.expires - self._ledger.time, 0)
 
     def revoked_from(self, number: int) -> tuple[Revoked, ...] | None:
-        """Return the session's grants that were released by force; None where that is not known.
+        """Return the session's grants that were released by force; None below feature level 2.
 
-        Each is returned for two TTLs. A client that got no answer for one TTL takes all of
-        the session for lost, so lost answers do not hide a grant from it.
+        Each is reported for two TTLs. A client that gets no reply for one TTL treats the whole
+        session as lost, so lost replies cannot hide a revocation.
         """
         return tuple(self._recently_revoked(number)) if self._ledger.level >= REVOKED else None
 
@@ -119,7 +115,7 @@ class Sessions:
         return [one for one in known if one.at > since]
 
     def page(self, after: int | None = None, limit: int = 100) -> list[Session]:
-        """Sessions with ids above `after`, ascending."""
+        """Return a page of live sessions, sorted by id."""
         found: list[Session] = []
         assert self.table.order is not None
         for number in self.table.order.after(after):
@@ -133,22 +129,18 @@ class Sessions:
     # For the other tables.
 
     def require(self, number: int) -> Session:
-        """The session that a command names.
-
-        Raises:
-            SessionGone: it is unknown or over.
-        """
+        """Return the session that a command uses. Raises SessionGone if it is not live."""
         session = self.live(number)
         if session is None:
             raise refuse(SessionGone, session=number)
         return session
 
     def held_by(self, number: int) -> dict[str, list[tuple[Any, ...]]]:
-        """What a living session holds, by kind."""
+        """Return the resources of a live session, by kind."""
         return _by_kind(self.holdings[number])
 
     def check_room(self, number: int, more: int = 1) -> None:
-        """Raise LimitReached when the session may not hold so many things more."""
+        """Raise LimitReached if the session cannot hold `more` additional resources."""
         held, most = self.holdings[number], bounds.HOLDINGS - more
         if len(held) > most and sum(map(bool, held.values())) > most:
             raise refuse(
@@ -160,22 +152,22 @@ class Sessions:
             )
 
     def hold(self, number: int, holding: Holding) -> None:
-        """Note that a living session holds something."""
+        """Add a resource to a live session."""
         self._ledger.set(self.holdings[number], holding, True)
 
     def let_go(self, number: int, holding: Holding) -> None:
-        """Note that it holds it no more; nothing to do where the session is ending."""
+        """Remove a resource from a session. Does nothing while the session is ending."""
         held = self.holdings.get(number)
         if held is not None:
             self._ledger.unset(held, holding)
 
     def revoke(self, number: int, name: str, tokens: list[int], by: str) -> None:
-        """Note that a living session's grants of a lock are released by force."""
+        """Record that grants of a live session were released by force."""
         session = self.live(number)
         if session is not None and self._ledger.level >= REVOKED:
             now, recent = self._ledger.time, self._recently_revoked(number)
             recent += [Revoked(name, token, now, by) for token in tokens]
-            # As many as it can hold at once: no renewal misses one.
+            # Keep as many as a session can hold, so that no keepalive misses one.
             self._ledger.put(self.revoked, number, tuple(recent[-bounds.HOLDINGS :]))
 
     # Commands.
@@ -195,7 +187,7 @@ class Sessions:
         return SessionOpened(number, command.ttl)
 
     def keep_alive(self, command: KeepAlive, envelope: Envelope) -> KeptAlive:
-        """Extend those that live."""
+        """Renew the sessions that are still live."""
         left = tuple([self._extend(number) for number in command.ids])
         return KeptAlive(left, command.ids)
 
@@ -211,12 +203,12 @@ class Sessions:
         return session.ttl
 
     def close(self, command: CloseSession, envelope: Envelope) -> SessionClosed:
-        """End a session because its client asks for it."""
+        """End a session at its client's request."""
         self._end(self.get(command.id), "closed")
         return SessionClosed(command.id)
 
     def expire(self, number: int) -> None:
-        """End a session whose time is over."""
+        """End an expired session."""
         self._end(self.table.rows[number], "expired")
 
     def _end(self, session: Session, reason: str) -> None:
@@ -234,7 +226,7 @@ class Sessions:
                 self._ends[kind](*which)
 
     def rebuild(self) -> None:
-        """Make the index for the sessions of the table; the holders add to it."""
+        """Reset `holdings`. The other components then add their resources."""
         self.holdings = {number: {} for number in self.table.rows}
 
 

@@ -1,13 +1,10 @@
 """The simple protocol: locks and transactions by key and value.
 
-The rules:
-
-- A lock is /v1's lock of that name; its value frees it and is no identity.
-- A prepare is a transaction without participants, found by its key (the latest prepare) and by
-  (key, value) (the latest prepare of that value). So its timeout, its one decision and its being
-  forgotten, here after ten minutes, are those of every transaction.
-- While one is prepared under a key, no other is. A decision about a value that was prepared
-  before stays, also after a new prepare of another value.
+- A lock is the /v1 lock of the same name. Its value releases it, but does not identify a holder.
+- A prepare is a transaction without participants. The latest one is indexed by key, and by (key,
+  value). Timeout, decision and retention (ten minutes) work as for any transaction.
+- A key has at most one undecided prepare. The decision for an earlier value is kept when another
+  value is prepared.
 """
 
 from raftcoord.commands import (
@@ -37,7 +34,7 @@ ROLLBACK_VALUE = "0"
 
 
 class Simple:
-    """Names for locks and transactions."""
+    """Handlers that map the simple protocol to locks and transactions."""
 
     def __init__(self, ledger: Store, locks: Locks, transactions: Transactions) -> None:
         self._ledger = ledger
@@ -50,10 +47,7 @@ class Simple:
     # Reads.
 
     def state(self, key: str) -> SimpleAnswer | None:
-        """Where the latest prepare under the key stands; None when nothing is known of one.
-
-        Raises OutcomeLost.
-        """
+        """Return the state of the key's latest prepare, or None. Raises OutcomeLost."""
         number = self.latest.get(key)
         record = None if number is None else self._transactions.known(number)
         if number is None or record is None:
@@ -63,7 +57,7 @@ class Simple:
     # Commands.
 
     def lock(self, command: SimpleLock, envelope: Envelope) -> Granted:
-        """Take a lock."""
+        """Acquire a lock."""
         self._check_expire(command.expire)
         request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
         return self._locks.take_simple(
@@ -71,7 +65,7 @@ class Simple:
         )
 
     def unlock(self, command: SimpleUnlock, envelope: Envelope) -> Released:
-        """Free a lock."""
+        """Release a lock."""
         return self._locks.release_simple(command.key, command.value)
 
     def prepare(self, command: SimplePrepare, envelope: Envelope) -> SimpleAnswer:
@@ -128,13 +122,13 @@ class Simple:
         return SimpleAnswer(key, number, "aborted")
 
     def forget(self, number: int, named: Named) -> None:
-        """The transaction behind a prepare is forgotten."""
+        """Remove a deleted transaction from the indexes."""
         if self.latest.get(named.key) == number:
             self._ledger.delete(self.latest, named.key)
         if self.values.get((named.key, named.value)) == number:
             self._ledger.delete(self.values, (named.key, named.value))
 
-    # The parts.
+    # Helpers.
 
     def _of_value(self, key: str, value: str) -> tuple[int, Transaction]:
         return self._found(key, self.values.get((key, value)))

@@ -1,7 +1,7 @@
-"""Makes logs: entries that one after the other make sense for a machine, and some that do not.
+"""Generator of random logs, with mostly valid commands and some invalid ones.
 
-Few names, so that commands meet; many retries, late copies, cancels and clock steps around the
-deadlines, because that is where rules break.
+It uses few names so that commands collide, and many retries, late duplicates, cancels and clock
+steps near deadlines, because those expose bugs.
 """
 
 from random import Random
@@ -69,7 +69,7 @@ Entry = tuple[int, int, int, bytes]
 
 
 class LogMaker:
-    """Makes entries for a machine, looking at what stands in it."""
+    """Generator of entries that fit the current state of a machine."""
 
     def __init__(self, random: Random, machine: Machine) -> None:
         self._random = random
@@ -82,7 +82,7 @@ class LogMaker:
         self._batches: list[bytes] = []
 
     def entry(self) -> Entry:
-        """The next entry; it is to be applied before another is made."""
+        """Return the next entry. Apply it before generating another."""
         random = self._random
         self._index += 1
         self._time += random.choices(list(STEPS), list(STEPS.values()))[0]
@@ -96,15 +96,16 @@ class LogMaker:
         return self._index, 1, self._time, payload
 
     def raised(self) -> Entry:
-        """An entry that raises the feature level to the highest."""
+        """Return an entry that raises the feature level to the highest."""
         self._index += 1
         level = encode(Envelope("", 0, 0, 0, "", RaiseLevel(LEVELS.highest)))
         return self._index, 1, self._time, level
 
     def batch(self, *, repeats: bool = True) -> tuple[Entry, list[Envelope]]:
-        """The next entry, with several commands, and these as they would be sent alone.
+        """Return the next entry as a batch, and its commands as separate envelopes.
 
-        repeats: some are batches that were sent before.
+        Args:
+            repeats: sometimes return a duplicate of an earlier batch.
         """
         random = self._random
         self._index += 1
@@ -118,7 +119,7 @@ class LogMaker:
         ]
         commands.sort(key=lambda command: not command.priority)
         seq, boot = self._seqs[gateway], self._boots[gateway]
-        # Some cancels name the number behind an acquire's, which is never that of a batch.
+        # Skip a number: some cancels name the one after an acquire, which must not be a batch's.
         self._seqs[gateway] = number = seq + len(commands) + 2
         low = max(1, seq - 20)
         identity = random.choice(("", "", "", "eve"))
@@ -143,7 +144,7 @@ class LogMaker:
         identity = random.choice(("", "", "", "eve"))
         boot = self._boots[gateway]
         command = self._command()
-        if isinstance(command, AdvanceClock):  # not keyed: it may be executed twice
+        if isinstance(command, AdvanceClock):  # no request id: it may be executed twice
             return Envelope(gateway, boot, 0, 0, "", command)
         envelope = Envelope(gateway, boot, seq, low, identity, command)
         self._sent.append(envelope)
@@ -220,7 +221,7 @@ class LogMaker:
         return replace(command, mode=random.choice(MODES)) if name in SHARED else command
 
     def _held(self) -> AnyCommand:
-        """Release or refresh: what is held, or what is not."""
+        """Return a release or refresh, usually of an existing grant."""
         random = self._random
         grants = self._machine.locks.grants.table
         name, owner, session, token = random.choice(NAMES), random.choice(OWNERS), None, 1
@@ -258,7 +259,7 @@ class LogMaker:
         )
 
     def _election(self) -> AnyCommand:
-        """Campaign, or proclaim as somebody who leads, or did; or claim a slot."""
+        """Return a campaign, a proclamation by the current or last leader, or a slot claim."""
         random, terms = self._random, self._machine.elections.table.rows
         name = random.choice(NAMES[:2])
         if random.randrange(4) == 0:
@@ -332,7 +333,7 @@ class LogMaker:
         )
 
     def _guards(self) -> tuple[Guard, ...]:
-        """On what is there, most of the time."""
+        """Return guards, most of which hold."""
         random, machine = self._random, self._machine
         guards = [Guard(session=number) for number in list(machine.sessions.table.rows)[:1]]
         guards += [Guard(ring=name, version=version) for name, version in machine.rings.page()[:1]]
@@ -344,7 +345,7 @@ class LogMaker:
         random = self._random
         key, value = random.choice(NAMES[:2]), random.choice(VALUES)
         if random.randrange(3) == 0:
-            key = "s"  # a lock nobody else wants
+            key = "s"  # an uncontended lock
         return self._one_of(
             SimpleLock(key, random.choice((500, 4_000)), value),
             SimpleUnlock(key, value),
@@ -358,7 +359,7 @@ class LogMaker:
 
 
 def make(seed: int, length: int) -> list[Entry]:
-    """A log of that length; the same for the same seed."""
+    """Return the log for a seed."""
     machine = Machine()
     maker = LogMaker(Random(seed), machine)
     entries = []

@@ -1,7 +1,9 @@
-"""Apply logs to the machine of whichever build is on the path, and print what became of them.
+"""Apply logs with whichever build is on the path, and print the resulting states.
 
-Standard input: first bounds to change as JSON, then a log in each line. For each log one line:
-the digest and the snapshot.
+Input: one line of JSON with overrides for `bounds`, then one log per line.
+Output: the digest and snapshot of each log, one line each.
+
+This also runs under the released build, so it may use only names that exist there.
 """
 
 import json

@@ -1,28 +1,27 @@
-"""Runs a story: log entries in, replies, events and state out, as text.
+"""Runner for stories: scripted tests with log entries as input, and their results as text.
 
-A story is a text file. Lines that start at the margin say what happens, indented lines what came
-of it; `# ` starts a comment line, an empty line stays. What can happen:
+Unindented lines are input and indented lines are output. `# ` starts a comment. The inputs:
 
-    at 1500                          entries from here on carry this cluster time (ms)
+    at 1500                          set the cluster time (ms) of the following entries
     tick                             an entry without a command
-    lock.acquire name=a owner=x      a command by its tag and fields (JSON, or a bare word)
+    lock.acquire name=a owner=x      a command, by tag and fields (JSON or a bare word)
     n2/1#5<3 bob [k]: lock.acquire … the same from gateway n2, boot 1, seq 5, low 3, identity bob,
-                                     under the caller's key k; each part may be left out
+                                     with idempotency key k; each part is optional
                                      (default: n1/1, the next seq, no key)
-    again                            the last command once more, under the same request id
+    again                            repeat the last command with the same request id
     show lock a | election e | slot n s | ring r [V] | transaction 1 | session 1 | simple K
     show digest | alarms
-    show answers | keys              what is kept for gateways, and under the keys of callers
-    check a 3                        does token 3 hold lock a
+    show answers | keys              the stored replies of gateways, or of idempotency keys
+    check a 3                        whether token 3 holds lock a
     lookup r key [n]                 the members for a key
-    page locks [prefix]              names in a list
-    fault lock.acquire | due session the next handler of that name does its work, then fails
-    watch 7 locks/                   what watchers of a prefix are shown since revision 7
-    state                            all tables but the stored answers and keys, and the deadlines
+    page locks [prefix]              the names in a listing
+    fault lock.acquire | due session make the next such handler fail after it has run
+    watch 7 locks/                   the events under a prefix since revision 7
+    state                            the deadlines, and all tables except stored replies and keys
 
-The lock behind election e is written election:e.
+The lock of election e is written election:e.
 
-What comes of it: `= reply` or `= refused slug status fields`, then `! event` lines.
+The output is `= reply` or `= refused slug status fields`, followed by `! event` lines.
 """
 
 import json
@@ -61,7 +60,7 @@ _FIELD = re.compile(r'(\w+)=((?:"(?:[^"\\]|\\.)*"|\{[^ ]*\}|\[[^ ]*\]|[^ ]+))')
 
 
 class Story:
-    """One machine of the newest feature level, and the log it is told."""
+    """Machine at the newest feature level, and the log applied to it."""
 
     def __init__(self, *, restoring: bool = False) -> None:
         self.machine = Machine()
@@ -73,7 +72,7 @@ class Story:
         self._last = b""
 
     def run(self, text: str) -> str:
-        """The story with what came of it."""
+        """Return the story with its actual output."""
         lines: list[str] = []
         for line in text.splitlines():
             if line.startswith(" "):
@@ -84,7 +83,7 @@ class Story:
         return "\n".join(lines) + "\n"
 
     def step(self, line: str) -> Iterator[str]:
-        """What comes of one line."""
+        """Yield the output of one line."""
         word, _, rest = line.partition(" ")
         special: dict[str, Callable[[list[str]], Iterator[str]]] = {
             "at": self._at,
@@ -112,7 +111,7 @@ class Story:
         if self._restoring:
             self.machine.restore(list(self.machine.pack()))
         applied = self.machine.apply(*entry)
-        if isinstance(applied.reply, RaftcoordError):  # what it says is all in its fields
+        if isinstance(applied.reply, RaftcoordError):  # the fields must determine the message
             assert decode_reply(encode_reply(applied.reply)) == applied.reply
         return applied
 
@@ -248,13 +247,13 @@ class Story:
             raise ZeroDivisionError("a fault was injected")
 
         handlers[key] = fail
-        # The fault sits in this machine; a restored one would be without it.
+        # A restored machine would lose the injected fault.
         self._restoring = False
         yield from ()
 
 
 def tag_of(kind: Any) -> str:
-    """The tag of a command's class."""
+    """Return the tag of a command class."""
     return str(kind.__struct_config__.tag)
 
 
@@ -268,7 +267,7 @@ def _value(text: str) -> Any:
 
 
 def plain(value: Any) -> str:
-    """Structs as `Name field=value`, without the fields that are None, empty or false."""
+    """Format structs as `Name field=value`, omitting fields that are None, empty or false."""
     if isinstance(value, msgspec.Struct):
         fields = [
             f"{name}={plain(item)}"
@@ -284,14 +283,14 @@ def plain(value: Any) -> str:
 
 
 def kept_text(kept: Kept) -> str:
-    """What is kept under a caller's key."""
+    """Format the record of an idempotency key."""
     answer = reply_text(decode_reply(kept.answer)) if kept.answer else "waits"
     attempts = f" for {_names(kept.attempts)}" if kept.attempts else ""
     return f"{kept.identity} [{kept.name}] until {kept.ends}{attempts}: {answer}".strip()
 
 
 def reply_text(reply: Reply | RaftcoordError) -> str:
-    """A reply or an error on one line."""
+    """Format a reply or error on one line."""
     if isinstance(reply, Replayed):
         return f"replayed {reply_text(decode_reply(reply.answer))}"
     if isinstance(reply, RaftcoordError):
@@ -301,7 +300,7 @@ def reply_text(reply: Reply | RaftcoordError) -> str:
 
 
 def event_text(data: Any) -> str:
-    """An event's data behind its kind and key."""
+    """Format the data of an event."""
     if isinstance(data, LockGranted):
         return f" token={data.reply.token} for {_names(data.requests)}"
     if isinstance(data, WaitEnded):

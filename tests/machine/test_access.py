@@ -1,4 +1,4 @@
-"""What the tables of access cost."""
+"""Cost of permission checks and access listings."""
 
 from typing import Any, get_args
 
@@ -26,7 +26,7 @@ HOUR = 3_600_000
 
 
 class Counted(dict[str, Any]):
-    """Counts how often all of it is gone through."""
+    """Dict that counts full scans."""
 
     passes = 0
 
@@ -36,7 +36,7 @@ class Counted(dict[str, Any]):
 
 
 def test_a_page_of_identities_goes_through_the_credentials_once() -> None:
-    """There can be 80,000, and a page has a thousand identities."""
+    """There can be 80,000 credentials, and a page has a thousand identities."""
     machine = Machine()
     commands: list[Any] = [BeginAccess("root", "c", b"d")]
     for name in ("a", "b", "c"):
@@ -57,12 +57,12 @@ def test_a_page_of_identities_goes_through_the_credentials_once() -> None:
 def test_waits_that_lost_their_right_are_found_a_few_in_an_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """There can be a million places in queues, and every node looks at them."""
+    """There can be a million waiters, and every node scans them."""
     monkeypatch.setattr(ended_rights, "PLACES", 16)
     machine, names = Machine(), tuple(f"x/{number}" for number in range(8))
 
     def do(command: Any, identity: str) -> int:
-        """What the entry looks at."""
+        """Apply a command and return the number of permission checks."""
         index, asked = machine.applied + 1, len(looked)
         envelope = Envelope("n", 1, index, 1, identity, command)
         machine.apply(index, 1, 10 * index, encode(envelope))
@@ -100,7 +100,7 @@ def test_what_is_looked_up_is_what_the_rules_say(rules: list[Rule], need: Need) 
 
 
 def test_a_name_is_not_held_against_each_rule() -> None:
-    """There can be 16,384, and an entry can be about 64 names."""
+    """An identity can have 16,384 rules, and an entry can check 64 names."""
     reach = reach_of(Role(tuple(Rule("write", "locks", f"customer-{n:03}/") for n in range(256))))
     assert reach.lengths == (13,)
     assert reach.covers(Need("write", "locks", "customer-255/a"))

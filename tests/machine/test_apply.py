@@ -1,4 +1,4 @@
-"""How entries are applied: what stops a node, what is due when, what does not stay."""
+"""Applying entries: undecodable input, expiry, rollback and limits."""
 
 import sys
 from typing import Any, get_args
@@ -115,7 +115,7 @@ def test_at_most_256_expiries_an_entry_and_the_rest_counts_as_gone() -> None:
     assert ended == 256
     machine = log.machine
     assert machine.next_deadline() == 2_000
-    # Not collected yet, and gone.
+    # Sessions that are not collected yet already count as ended.
     assert len(machine.sessions.table) == 344
     assert machine.sessions.live(last) is None
     assert machine.sessions.page() == []
@@ -128,7 +128,7 @@ def test_who_comes_again_for_several_locks_while_his_last_wait_is_being_collecte
     log, names = Log(), tuple(f"a{number:02}" for number in range(64))
     held = {name: log.do(AcquireLock(name, "holder", ttl=60_000)).token for name in names}
     log.do(AcquireLock("a00", "before", ttl=60_000, wait=5_000))
-    for number in range(4):  # one place of the last one's 64 is left when 256 were collected
+    for number in range(4):  # 256 expiries leave one of the last request's 64 waiters
         log.do(AcquireLocks(names, f"w{number}", ttl=60_000, wait=5_000))
     log.time = 5_000
     again = log.do(AcquireLocks(names[::-1], "w3", ttl=60_000, wait=50_000))
@@ -161,12 +161,12 @@ def test_what_is_over_and_not_collected_cannot_be_used(monkeypatch: pytest.Monke
     assert isinstance(log.do(VoteTransaction(1, {"p": "commit"})), TransactionDecided)
     assert isinstance(log.do(CommitTransaction(2)), TransactionDecided)
     assert log.do(RollbackTransaction(2)).reason == "timeout"
-    # Locks are free, and their dead holders and waiters stand in nobody's way.
+    # Expired holders and waiters do not block the locks.
     assert isinstance(log.do(AcquireLock("a", "x", ttl=5_000)), Granted)
     assert isinstance(log.do(AcquireLock("b", "x", ttl=5_000)), Granted)
     assert isinstance(log.do(SimpleLock("s", 2_000, "v")), Granted)
     assert log.do(SimplePrepare("s", 2_000, "w")).state == "prepared"
-    # The same holder again, whose wait is over, gets a new place at the end.
+    # A holder that queues again after its timeout goes to the end.
     assert isinstance(log.do(AcquireLock("b", "third", ttl=5_000, wait=1_000)), Queued)
     log.time = 3_000
     assert isinstance(log.do(AcquireLock("b", "fourth", ttl=5_000, wait=1_000)), Queued)
@@ -267,7 +267,7 @@ def test_the_queue_of_a_lock_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     full = log.do(AcquireLock("a", "more", ttl=1, wait=9_000))
     assert isinstance(full, LimitReached)
     assert full.fields == {"field": "queue", "limit": 5, "reason": "queue", "name": "a"}
-    # Who is in may join itself, up to a bound.
+    # A limited number of requests may join an existing wait.
     assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
     assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
     assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), LimitReached)
@@ -291,9 +291,9 @@ def test_what_a_session_holds_is_bounded() -> None:
         refused = log.do(command)
         assert isinstance(refused, LimitReached)
         assert refused.fields["field"] == refused.fields["reason"] == "holdings"
-    # A member that stays with its session takes no more room.
+    # Updating a member does not count as another resource.
     assert not isinstance(log.do(JoinRing("r", "m", 2.0, session=number)), RaftcoordError)
-    # A wait that is granted stays one thing, and what is given back makes room.
+    # A granted wait still counts as one resource; ending a resource frees capacity.
     log.do(ReleaseLock("other", "x", log.machine.locks.get("other").holders[0].token))
     assert isinstance(log.do(AcquireLock("l-more", "w", number)), LimitReached)
     log.do(RollbackTransaction(1))
@@ -312,7 +312,7 @@ def test_a_gateway_with_too_many_bytes_of_answers_is_refused(
     assert isinstance(replies[-1], Overloaded)
     granted = sum(isinstance(reply, Granted) for reply in replies)
     assert granted == len(machine.locks.table) < 20
-    # Once it says that it knows the outcomes, it goes on.
+    # Raising `low` lets the gateway continue.
     envelope = Envelope("n1", 1, 40, 40, "", AcquireLock("m", "w", ttl=60_000))
     assert isinstance(machine.apply(40, 1, 0, encode(envelope)).reply, Granted)
 
@@ -334,7 +334,7 @@ def test_names_that_were_used_leave_nothing() -> None:
 
 
 def test_a_lock_costs_the_same_among_few_and_many() -> None:
-    """Counted in calls, not in time: what runs does not depend on how much is there."""
+    """Count calls instead of measuring time."""
 
     def calls(log: Log) -> int:
         count = 0

@@ -34,7 +34,7 @@ from tests.machine.test_properties import check_inside, packed
 
 
 def rows(machine: Machine) -> dict[str, Any]:
-    """All tables but those that know how the commands came."""
+    """Return all tables except those for deduplication, which depend on the batching."""
     tables = {table.name: dict(table.items()) for table in machine._tables()}
     del tables["answers"], tables["gateways"]
     return tables
@@ -63,7 +63,7 @@ def test_a_batch_does_what_its_commands_do_one_by_one(seed: int) -> None:
 
 
 class Caller:
-    """Sends batches to a machine at the highest level."""
+    """Sender of batches to a machine at the highest feature level."""
 
     def __init__(self) -> None:
         self.machine = Machine()
@@ -71,7 +71,7 @@ class Caller:
         self.time = 1_000
 
     def send(self, *commands: Any, seq: int, low: int = 1, after: int = 0) -> Applied:
-        """Apply commands with the numbers from `seq` on, as a batch with the next one."""
+        """Apply a batch of commands numbered from `seq`. The batch gets the next number."""
         parts = [encode_part(Part(at, command)) for at, command in enumerate(commands, seq)]
         payload = encode_batch("n1", 1, seq + len(commands), low, parts)
         self.time += after
@@ -121,7 +121,7 @@ def test_a_batch_that_comes_again_is_answered_and_not_carried_out() -> None:
     again = caller.send(*commands, seq=1)
     assert again.reply == first.reply
     assert len(packed(caller.machine)) == len(before)
-    # What became of the wait is said instead of that it began.
+    # The outcome of the wait replaces `Queued`.
     caller.send(ReleaseLock("a", "x", granted.token), seq=4)
     assert replies(caller.send(*commands, seq=1))[1] == Granted("a", 2, "y", None, 5_000)
     assert caller.machine.locks.get("a").holders[0].owner == "y"
@@ -149,7 +149,7 @@ def test_a_command_whose_caller_was_told_already_is_not_carried_out() -> None:
 
 
 def test_a_release_in_time_comes_before_what_expired_meanwhile() -> None:
-    """Releases pass over what became due within the last second; the others in the batch do not."""
+    """Releases skip the deadlines of the last second; the other commands of the batch do not."""
     caller = Caller()
     held = replies(caller.send(AcquireLock("a", "x", ttl=500), seq=1))[0]
     released, taken = replies(
@@ -195,7 +195,7 @@ def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.Mo
         )
     assert isinstance(applied.reply, InternalError)
     assert rows(caller.machine) == {**before, "alarms": rows(caller.machine)["alarms"]}
-    # What was due is due still, and ends with the next entry.
+    # The deadline is still armed, and expires with the next entry.
     caller.send(OpenSession(5_000), seq=6)
     assert not caller.machine.locks.get("old").holders
     check_inside(caller.machine)

@@ -1,4 +1,4 @@
-"""What a lock costs does not grow with the names that were ever used, nor with who waits."""
+"""The cost of a lock operation does not grow with past names or with the queue."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Caller:
         return self.machine.apply(count, 1, 0, encode(envelope)).reply
 
     def take_and_release(self, names: list[str]) -> None:
-        """Hold them all at once, then none."""
+        """Acquire all the locks, then release them."""
         replies = [self.do(AcquireLock(name, "w", ttl=HOUR)) for name in names]
         for reply in replies:
             assert isinstance(reply, Granted)
@@ -54,7 +54,7 @@ class Caller:
 
 
 def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
-    """How many changes a release makes that grants the lock to the first of so many."""
+    """Count the changes made by a release that passes the lock to the first of `waiting`."""
     caller = Caller()
     held = caller.do(AcquireLock("a", "w", ttl=HOUR))
     for number in range(waiting):
@@ -178,7 +178,7 @@ def test_a_large_circle_is_no_large_answer() -> None:
 
 
 def test_a_search_for_deadlocks_ends() -> None:
-    # Each of these passes the one who waits for both, so each has others in front of him.
+    # Each shared waiter overtakes the multi-lock waiter, so each has different blockers.
     caller = Caller()
     caller.do(AcquireLock("a", "w", ttl=HOUR))
     for number in range(400):
@@ -194,7 +194,7 @@ def test_a_search_for_deadlocks_ends() -> None:
 @pytest.mark.slow
 def test_a_million_names_leave_nothing() -> None:
     caller = Caller()
-    for thousand in range(60):  # the feed of changes is full then
+    for thousand in range(60):  # enough to fill the change feed
         caller.take_and_release([f"first/{thousand}/{number}" for number in range(1_000)])
     gc.collect()
     size, blocks = len(b"".join(caller.machine.pack())), sys.getallocatedblocks()

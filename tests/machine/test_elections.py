@@ -1,4 +1,4 @@
-"""Elections against a plain model, and what their events tell."""
+"""Elections and their events, checked against a reference model."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -52,7 +52,7 @@ def campaign(name: str, owner: str, **fields: Any) -> AcquireLock:
 
 @dataclass
 class Candidate:
-    """Somebody who leads or waits; `ends`: of the wait, then of the lease."""
+    """Leader or waiter. `ends` is the end of its wait, and later of its lease."""
 
     owner: str
     session: int | None
@@ -63,7 +63,7 @@ class Candidate:
 
 @dataclass
 class Plain:
-    """An election as anybody would write it down."""
+    """Reference model of an election."""
 
     leader: Candidate | None = None
     queue: list[Candidate] = field(default_factory=list)
@@ -82,7 +82,7 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         self.last_token = 0
 
     def tell(self, command: AnyCommand | None = None) -> Any:
-        """Apply it, and follow the events as an observer would."""
+        """Apply a command, and track its events as a watcher would."""
         applied = self.told.tell(command)
         for kind, key, data in applied.events:
             leader, value = self.heard.get(key, (None, None))
@@ -105,7 +105,7 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         return candidate.ends is None or candidate.ends > now
 
     def follow(self) -> None:
-        """Time went by, or somebody left: the first who lives leads."""
+        """Drop expired candidates and elect the first live one."""
         for plain in self.plain.values():
             if plain.leader is not None and not self.lives(plain.leader):
                 plain.leader = None
@@ -155,12 +155,12 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         mine = any(item and (item.owner, item.session) == (owner, session) for item in there)
         assert isinstance(reply, Granted) == (not there)
         if isinstance(reply, RaftcoordError) and reply.slug == "deadlock":
-            return  # each leads what the other waits for
+            return  # each leads an election that the other waits for
         if not there:
             self.elect(plain, Candidate(owner, session, ttl, None, value))
         elif wait and not mine:
             plain.queue.append(Candidate(owner, session, ttl, now + wait, value))
-        elif wait:  # a repeat joins the wait, which ends with the later of both
+        elif wait:  # a retry joins the wait, which ends at the later timeout
             for item in plain.queue:
                 if (item.owner, item.session) == (owner, session):
                     item.ends = max(item.ends or 0, now + wait)
@@ -225,7 +225,7 @@ def test_those_without_a_leader_for_the_longest_are_forgotten_first(
     machine = told.machine
     assert [view.name for view in machine.elections.page()] == ["e1", "e3", "e4", "e5"]
     assert machine.elections.get("e1").leader is not None
-    # One that is led again is none of them, and comes back as the youngest.
+    # An election that gets a new leader moves to the end of the eviction order.
     told.tell(campaign("e3", "w", ttl=1_000))
     told.tell(campaign("e6", "w", ttl=1_000))
     told.time = 1_000

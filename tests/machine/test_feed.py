@@ -1,4 +1,4 @@
-"""The change feed: what is kept, what is forgotten, and that every kind of event has its row."""
+"""The change feed: retention, compaction, and a presentation for every kind of event."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A large state costs what it must: memory for each lock, and no operation or step more."""
+"""Large states: bounded memory per lock, and constant work per operation and restore step."""
 
 import gc
 import sys
@@ -25,11 +25,11 @@ from raftcoord.machine.store.tables import STEP
 
 HOUR = 3_600_000
 BYTES = 500
-"""That a held lock may take, with a name of 15 letters and a hundred locks to a session."""
+"""Memory allowed per held lock, with a 15-character name and a hundred locks per session."""
 
 
 class House:
-    """A machine and who holds what in it."""
+    """Machine filled with sessions and locks."""
 
     def __init__(self, locks: int, sessions: int) -> None:
         self.machine = Machine()
@@ -39,26 +39,26 @@ class House:
             self.take(f"orders/{number:08}", number)
 
     def do(self, command: AnyCommand) -> Any:
-        """The reply."""
+        """Apply a command and return its reply."""
         self._count = count = self._count + 1
         envelope = Envelope("n1", 1, count, max(1, count - 50), "team", command)
         return self.machine.apply(count, 1, count // 10, encode(envelope)).reply
 
     def take(self, name: str, number: int) -> Granted:
-        """Let one of the sessions have the lock."""
+        """Acquire a lock for one of the sessions."""
         at = number % len(self._sessions)
         reply = self.do(AcquireLock(name, f"worker-{at}", session=self._sessions[at]))
         assert isinstance(reply, Granted)
         return reply
 
     def cycle(self, number: int) -> None:
-        """Take a lock more, and give it back."""
+        """Acquire and release one more lock."""
         held = self.take("one/more", number)
         self.do(ReleaseLock(held.name, held.owner, held.token, held.session))
 
 
 def calls_in(action: Callable[[], object]) -> int:
-    """How many functions it calls, the built-in ones too."""
+    """Count the function calls of an action, including built-ins."""
     calls = 0
 
     def seen(frame: FrameType, event: str, argument: object) -> None:
@@ -100,7 +100,7 @@ def test_a_held_lock_is_small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def taken() -> int:
-    """Bytes that are in use."""
+    """Return the allocated bytes."""
     gc.collect()
     return tracemalloc.get_traced_memory()[0]
 
@@ -127,7 +127,7 @@ def test_no_step_of_an_install_grows_with_the_state() -> None:
 
 
 def counted(steps: Iterator[None]) -> Iterator[int]:
-    """The calls of each step."""
+    """Yield the number of calls in each step."""
     left = True
 
     def step() -> None:
@@ -151,7 +151,7 @@ def test_a_hundred_thousand_locks_of_a_thousand_sessions(monkeypatch: pytest.Mon
     few, before = House(1_000, 100), resident()
     house = House(100_000, 1_000)
     assert resident() - before < 100_000 * BYTES
-    # Beside each other, and the best of many: others use the machine too.
+    # Interleave the runs and take the best, because other processes share the CPU.
     both = [(cost(few), cost(house)) for _ in range(20)]
     assert min(many for _, many in both) < 1.3 * min(few for few, _ in both)
     chunks, copy = list(house.machine.pack()), Machine()
@@ -162,7 +162,7 @@ def test_a_hundred_thousand_locks_of_a_thousand_sessions(monkeypatch: pytest.Mon
 
 
 def resident() -> int:
-    """Bytes of memory that this process has."""
+    """Return the resident memory of this process in bytes."""
     gc.collect()
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * 4_096

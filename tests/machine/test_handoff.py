@@ -1,9 +1,9 @@
-"""Rings that hand over: whatever comes in whatever order, no key has two who both serve it.
+"""Handoff: in any order of events, at most one member serves a key.
 
-The world here are processes that do what the documents tell them, late and out of order: each
-begins to serve a key when a lookup says that it may, stops when it learns of a version in which the
-key is another's, and then acknowledges that version, which may arrive much later or twice. Beside
-it stands a plain reckoning of each single key, by hashing all members anew for every version.
+The simulated processes follow the documented protocol, but late and out of order. Each starts to
+serve a key when a lookup allows it, stops when it learns that the key has moved, and then
+acknowledges that version. The acknowledgement may arrive much later, or twice. A reference model
+tracks each key by rehashing all members for every version.
 """
 
 import gc
@@ -44,9 +44,11 @@ Owner = tuple[str, int]
 
 @dataclass
 class Process:
-    """One incarnation of a member, as it runs somewhere.
+    """Running incarnation of a member.
 
-    serving: key → the token it has for it. learned: the last version it knows.
+    Args:
+        serving: key → its token.
+        learned: the last version that the process has seen.
     """
 
     serving: dict[str, int] = field(default_factory=dict)
@@ -56,7 +58,7 @@ class Process:
 
 @dataclass
 class Key:
-    """What must be so for one key."""
+    """Expected state of one key."""
 
     owner: Owner | None = None
     since: int = 0
@@ -65,7 +67,7 @@ class Key:
 
 
 class Handover(RuleBasedStateMachine):
-    """One ring, and all who are or were in it."""
+    """One ring with its current and former members."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +80,7 @@ class Handover(RuleBasedStateMachine):
         self.do(PutRing("r", POINTS, handoff=True))
 
     def do(self, command: AnyCommand) -> Any:
-        """Apply a command; those whose sessions are over by now have stopped before."""
+        """Stop the processes of expired sessions, then apply a command."""
         for session in [number for number, end in self.expires.items() if end <= self.time]:
             self.end(session)
         self.index += 1
@@ -89,12 +91,12 @@ class Handover(RuleBasedStateMachine):
         return reply
 
     def end(self, session: int) -> None:
-        """A session is over: its processes serve nothing any more."""
+        """Stop the processes of a session."""
         del self.expires[session]
         for owner in [owner for owner in self.processes if owner[1] == session]:
             del self.processes[owner]
 
-    # The plain reckoning.
+    # Reference model.
 
     def owner_in(self, version: int, key: str) -> Owner | None:
         view = self.machine.rings.get("r", version)
@@ -121,7 +123,7 @@ class Handover(RuleBasedStateMachine):
             if known.former is not None and known.former[1] not in sessions:
                 known.former = None
 
-    # What can happen.
+    # Actions.
 
     @rule(seconds=st.sampled_from((0, 1, 3, 12)))
     def time_passes(self, seconds: int) -> None:
@@ -197,7 +199,7 @@ class Handover(RuleBasedStateMachine):
     @precondition(lambda self: any(process.sent for process in self.processes.values()))
     @rule(data=st.data())
     def acknowledgement_arrives(self, data: st.DataObject) -> None:
-        """Any that was ever sent, also for the second time."""
+        """Deliver any acknowledgement sent so far, possibly again."""
         owners = sorted(owner for owner, process in self.processes.items() if process.sent)
         owner = data.draw(st.sampled_from(owners))
         self.acknowledge(owner, data.draw(st.sampled_from(self.processes[owner].sent)))
@@ -215,7 +217,7 @@ class Handover(RuleBasedStateMachine):
 
     @rule()
     def everybody_catches_up(self) -> None:
-        """Where all have learned and acknowledged, every key is served by its owner."""
+        """Check that every key is served once all members have acknowledged."""
         self.do(AdvanceClock(1))
         for owner in sorted(self.processes):
             self.learn(owner, self.version)
@@ -228,7 +230,7 @@ class Handover(RuleBasedStateMachine):
 
     @rule()
     def ring_is_not_taken_away(self) -> None:
-        """Neither deleted nor placed anew while somebody is in it or waited for."""
+        """Check that a ring in use cannot be deleted or rehashed."""
         self.do(AdvanceClock(1))
         used = bool(self.machine.rings.get("r").members) or any(
             known.former for known in self.keys.values()
@@ -247,7 +249,7 @@ class Handover(RuleBasedStateMachine):
         assert copy.sessions.holdings == self.machine.sessions.holdings
         self.machine = copy
 
-    # What must hold.
+    # Invariants.
 
     @invariant()
     def no_key_has_two_who_serve_it(self) -> None:
@@ -278,7 +280,7 @@ TestHandover.settings = settings(max_examples=60, stateful_step_count=50, deadli
 
 
 def test_a_collection_does_not_look_at_the_parts() -> None:
-    """There are as many as points: looking at 100,000 would stop a node for half a second."""
+    """There is a partition per point: scanning 100,000 would block a node for half a second."""
     machine = Machine()
     commands: tuple[AnyCommand, ...] = (
         OpenSession(TTL),
@@ -297,7 +299,8 @@ def test_a_collection_does_not_look_at_the_parts() -> None:
 
 
 def test_a_session_has_few_members_that_hand_over() -> None:
-    """They all leave in the entry that ends it; those that left and are waited for count, too."""
+    """All leave in the entry that ends the session. Departed members count until they
+    acknowledge."""
     machine, index = Machine(), 0
 
     def do(command: AnyCommand) -> Any:
@@ -319,7 +322,7 @@ def test_a_session_has_few_members_that_hand_over() -> None:
 
 
 def test_members_that_hand_over_weigh_the_same_where_weights_are_relative() -> None:
-    """One of weight 100 among light ones would have 100,000 points, handed over in one entry."""
+    """A member of weight 100 among light ones would hand off 100,000 points in one entry."""
     machine = Machine()
     commands: tuple[AnyCommand, ...] = (
         OpenSession(TTL),
@@ -336,7 +339,7 @@ def test_members_that_hand_over_weigh_the_same_where_weights_are_relative() -> N
 
 
 def test_an_acknowledgement_costs_the_same_however_much_it_is_for() -> None:
-    """All that others got from the first member of a ring waits for it."""
+    """All partitions that other members took from the first one await its acknowledgement."""
     machine, index = Machine(), 0
 
     def do(command: AnyCommand) -> Any:

@@ -1,8 +1,8 @@
-"""The table of keys against a plain model, and its bounds.
+"""Idempotency keys: a reference model, and the limits.
 
-The model is a dict, and a second machine that knows nothing of keys: it is told only what the dict
-says is to be carried out. Both must answer alike and look alike, whatever is repeated, taken back
-or restored.
+The model is a dict of keys and a second machine, which receives only the commands that the dict
+lets through, without their keys. Both machines must have the same replies and state through
+retries, cancels and restores.
 """
 
 from dataclasses import dataclass, field
@@ -61,7 +61,8 @@ Sent = tuple[str, int, str, AnyCommand]
 
 @dataclass
 class Plain:
-    """What is known under a key. attempts: (gateway, number) of who waits or has the grant."""
+    """Model of a key. `attempts` has the (gateway, seq) of requests that await or have the
+    grant."""
 
     command: AnyCommand
     reply: Reply | None
@@ -99,14 +100,15 @@ class KeysAgainstModel(RuleBasedStateMachine):
                 self.past.append(self.keys.pop(key))  # its grant may outlive it
 
     def carry_out(self, envelope: Envelope) -> Reply | RaftcoordError:
-        """Let the machine without keys do it."""
+        """Execute the command on the reference machine."""
         applied = self.apply(self.plain, structs.replace(envelope, key=None))
         self.note(applied)
         assert applied.reply is not None
         return applied.reply
 
     def note(self, applied: Applied) -> None:
-        """Waits that are over give their keys an answer, or make them as new."""
+        """Store the grant of each finished wait under its key, or free the key if the wait
+        failed."""
         for kind, _, data in applied.events:
             if kind not in ("lock.granted", "lock.wait-ended"):
                 continue
@@ -121,7 +123,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
                         if not plain.attempts:
                             del self.keys[key]
 
-    # What happens.
+    # Actions.
 
     @rule(
         gateway=st.sampled_from(("n1", "n2", "n3")),
@@ -191,7 +193,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
     @precondition(lambda self: self.sent)
     @rule(back=st.integers(0, 5))
     def take_back(self, back: int) -> None:
-        """The caller of a request went away."""
+        """Cancel a request, as if its caller had disconnected."""
         self.tick()
         sent = self.sent.pop(max(0, len(self.sent) - 1 - back))
         if not isinstance(sent[3], AcquireLock):
@@ -209,7 +211,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
         self.carry_out(self.cancel(sent))
 
     def lives(self, reply: Reply | None) -> bool:
-        """Whether it is a grant that somebody has."""
+        """Return whether the reply is a live grant."""
         return isinstance(reply, Granted) and bool(self.plain.locks.check(reply.name, reply.token))
 
     def cancel(self, sent: Sent) -> Envelope:
@@ -231,7 +233,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
         assert packed(copy) == packed(self.machine)
         self.machine = copy
 
-    # What must hold.
+    # Invariants.
 
     @invariant()
     def both_look_alike(self) -> None:
@@ -250,7 +252,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
 
 class _Refusal:
-    """Equal to any refusal of this kind."""
+    """Matcher for any error of one class."""
 
     def __init__(self, kind: type[RaftcoordError]) -> None:
         self._kind = kind
@@ -262,7 +264,7 @@ class _Refusal:
 
 
 class _Again:
-    """Equal to this answer, given again."""
+    """Matcher for a replay of one reply."""
 
     def __init__(self, reply: Any) -> None:
         self._reply = reply
@@ -296,7 +298,7 @@ def test_the_model_knows_a_grant_that_outlives_its_key() -> None:
 
 
 def told(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
-    """The answer to a command under a key, from gateway n1."""
+    """Send a command with a key from gateway n1, and return its reply."""
     envelope = Envelope("n1", 1, seq, 1, "", command, key=keyed(name, command))
     return machine.apply(machine.applied + 1, 1, 0, encode(envelope)).reply
 
@@ -342,7 +344,7 @@ def test_the_digest_of_a_command_is_of_what_it_says() -> None:
     plain = keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1, "d": 2}}))
     assert keyed("k", OpenSession(2_000, {"b": {"d": 2, "c": 1}, "a": 1})) == plain
     assert keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1}})) != plain
-    # A field that another version knows, and that is not used, makes no difference.
+    # Fields at their default do not affect the digest.
     assert keyed("k", AcquireLock("a", "w", ttl=1)) == keyed("k", AcquireLock("a", "w", None, 1, 0))
     assert keyed("k", ReleaseLock("a", "w", 1)) != keyed("k", RefreshLock("a", "w", 1))
 

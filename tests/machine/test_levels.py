@@ -1,4 +1,4 @@
-"""Commands' versions by feature level, and what a build makes of those it does not know."""
+"""Command versions by feature level, and the handling of unknown levels."""
 
 from collections.abc import Iterator
 from typing import Any, get_args, get_type_hints
@@ -58,13 +58,13 @@ def test_an_entry_begins_with_the_level_it_needs() -> None:
 
 
 def test_a_default_is_not_written() -> None:
-    """So an older build, which does not know the field, reads the command."""
+    """This lets an older build that lacks the field read the command."""
     assert b"meta" not in entry(PLAIN)
     assert decode(entry(PLAIN), TODAY).command == PLAIN
 
 
 def structs(shape: Any) -> Iterator[type[Struct]]:
-    """The structs that a type is made of, from the outside in."""
+    """Yield all structs within a type, outermost first."""
     if isinstance(shape, type) and issubclass(shape, Struct):
         yield shape
         hints = get_type_hints(shape)
@@ -75,14 +75,14 @@ def structs(shape: Any) -> Iterator[type[Struct]]:
 
 
 def test_no_default_is_written_anywhere_in_a_command_or_a_reply() -> None:
-    """A field that a later build adds would else be met by those that do not know it."""
+    """Otherwise a field that a later build adds would reach builds that lack it."""
     found = set(structs(AnyCommand)) | set(structs(AnyReply))
     assert len(found) > 30
     assert {s for s in found if not (s.__struct_config__.omit_defaults or is_array(s))} == set()
 
 
 def is_array(struct: type[Struct]) -> bool:
-    """Written by position: its fields stay as they are, once released."""
+    """Return whether the struct is encoded by position, which freezes its fields on release."""
     return struct.__struct_config__.array_like
 
 
@@ -114,14 +114,14 @@ def test_the_level_rises_and_never_falls_and_is_in_the_snapshot() -> None:
 
 
 def settle(machine: Machine, index: int, command: Any, seq: int = 0) -> Any:
-    """Apply a command of the gateway n1, under a request id where it has a number."""
+    """Apply a command from gateway n1, with a request id unless `seq` is 0."""
     envelope = Envelope("n1", 1, seq, 1, "", command)
     return machine.apply(index, 1, 1_000, encode(envelope)).reply
 
 
 @pytest.fixture
 def reword(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Let every sentence be another one from now on."""
+    """Return a function that replaces all error messages."""
 
     def other() -> None:
         for key in refusals.SENTENCES:
@@ -149,7 +149,7 @@ def test_sentences_are_not_in_the_state_from_level_2_on(reword: Any) -> None:
 
 
 def test_the_digest_starts_anew_at_level_2() -> None:
-    """Builds may have stored different sentences before."""
+    """At level 1, builds may have stored different messages."""
     digests = set()
     for name in "ab":
         machine = Machine()

@@ -1,4 +1,4 @@
-"""Slots against a plain model."""
+"""Run-once slots, checked against a reference model."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""The parts below the tables: order, deadlines, the ledger."""
+"""Sorted keys, deadlines, savepoints and the digest."""
 
 from itertools import pairwise
 from random import Random
@@ -69,7 +69,7 @@ def test_deadlines_come_in_order_however_often_they_moved(seed: int) -> None:
     random, ledger = Random(seed), Store()
     deadlines = Deadlines(ledger)
     with pytest.MonkeyPatch.context() as patch:
-        # Small, so that entries are on the move from heap to heap most of the time.
+        # Small values keep the heap migration running most of the time.
         patch.setattr(deadlines_module, "SLACK", 2)
         patch.setattr(deadlines_module, "MOVED_PER_PUSH", 1)
         for _ in range(300):

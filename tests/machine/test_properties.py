@@ -1,4 +1,4 @@
-"""What must hold for any log: judged from outside, and against the machine's own copies."""
+"""Properties of random logs, checked against the reference model and against restored copies."""
 
 from random import Random
 from typing import Any
@@ -28,7 +28,7 @@ def copy_of(machine: Machine) -> Machine:
 
 
 def check_inside(machine: Machine) -> None:
-    """Every index says what the tables say."""
+    """Check that every index matches the tables."""
     copy = copy_of(machine)
     assert copy.sessions.holdings == machine.sessions.holdings
     assert copy.locks.queues._places == machine.locks.queues._places
@@ -125,11 +125,11 @@ def test_a_restored_machine_goes_on_alike(random: Random, at: int) -> None:
 
 
 class FaultError(Exception):
-    """A bug, as the tests inject it."""
+    """Injected bug."""
 
 
 def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
-    """Apply with a fault in the command after so many changes of it; how many there were."""
+    """Apply an entry with a fault after `after` changes. Return the number of changes attempted."""
     ledger = machine._ledger
     seen = 0
 
@@ -172,7 +172,7 @@ CHANGING = ("put", "delete", "set", "unset", "emit")
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(random=LOGS)
 def test_an_undone_command_leaves_nothing(random: Random) -> None:
-    """A fault after any number of changes is as if nothing had been tried."""
+    """A fault after any number of changes gives the same state as a fault before the first."""
     machine = Machine()
     maker = LogMaker(random, machine)
     for number in range(60):
@@ -196,7 +196,7 @@ def test_an_undone_command_leaves_nothing(random: Random) -> None:
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(random=LOGS)
 def test_a_failed_expiry_leaves_nothing_but_its_alarm(random: Random) -> None:
-    """A fault in an expiry after any number of changes: what it began is undone."""
+    """An expiry that fails after any number of changes is rolled back."""
     machine = Machine()
     maker = LogMaker(random, machine)
     for _ in range(50):
@@ -233,7 +233,7 @@ def _fail_one_expiry(machine: Machine, after: int) -> None:
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_out_of_memory_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """MemoryError anywhere in an entry undoes all of it, the clock and what was due too."""
+    """A MemoryError rolls back the whole entry, including the clock and the expiries."""
     log = make(seed, 150)
     machine = Machine()
     put, room = Store.put, [10**9]

@@ -1,4 +1,4 @@
-"""At feature level 1, this build and the released one make the same state of the same log."""
+"""At feature level 1, this build and the released one reach the same state from the same log."""
 
 import json
 import os
@@ -58,11 +58,11 @@ SMALL = {
     "RING_POINTS": 300,
     "SLOTS": 2,
 }
-"""Bounds that random logs reach."""
+"""Limits small enough for random logs to reach."""
 
 
 def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
-    """What the released build makes of each log, and what this one does."""
+    """Return the states that the released build and this build reach from each log."""
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -87,7 +87,7 @@ def test_stories_leave_the_same_state() -> None:
         story, text = Story(), path.read_text()
         if "\nfault " not in text:
             story.run(text)
-            if all(level_of(data) <= 1 for *_, data in story.log):  # else only newer builds read it
+            if all(level_of(data) <= 1 for *_, data in story.log):  # the released build can read it
                 logs.append(story.log)
     old, new = states(logs)
     assert len(old) == len(logs) > 40
@@ -114,7 +114,7 @@ ANY = Rule("admin", "*")
 
 
 def rare_log() -> list[Entry]:
-    """Commands that are refused for reasons which stories and random logs do not reach."""
+    """Return a log with errors that the stories and random logs do not reach."""
     sent: list[tuple[Any, dict[str, Any]]] = [
         (OpenSession(60_000), {}),
         (AcquireLock("a", "w", ttl=60_000), {}),
@@ -168,7 +168,7 @@ def test_rare_refusals_leave_the_same_state() -> None:
 
 
 def test_a_snapshot_of_the_released_build_opens_whole() -> None:
-    """What was refused under level 1 keeps its sentence, also in a snapshot of level 2."""
+    """An error stored at level 1 keeps its message, even in a level 2 snapshot."""
     log = rare_log()
     (old,), _ = states([log], **RARE)
     machine = Machine()
@@ -200,7 +200,7 @@ print(json.dumps({name: value for name, value in vars(bounds).items() if name.is
 
 
 def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
-    """Another default or limit leads to another state: it needs a feature level, see `versions`."""
+    """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
     released = subprocess.run(
         [sys.executable, "-c", PRINT_BOUNDS],
         env={**os.environ, "PYTHONPATH": str(released_build()), "PYTHONSAFEPATH": "1"},

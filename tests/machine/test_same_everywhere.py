@@ -1,8 +1,7 @@
-"""The same log gives the same bytes: twice, under any hash seed, on every Python that is present.
+"""The same log gives the same bytes under any hash seed and on every installed Python.
 
-Other interpreters are those named in RAFTCOORD_PYTHONS (paths, separated by colons), `python3.X`
-on the search path and those of pyenv. One without the machine's packages is given them, in a folder
-of pytest's cache, or skipped where that fails.
+Interpreters are taken from RAFTCOORD_PYTHONS (colon-separated paths), pyenv, and `python3.X` on the
+search path. Missing packages are installed into pytest's cache; if that fails, the test is skipped.
 """
 
 import os
@@ -72,7 +71,7 @@ def told_to(python: str, hash_seed: str, packages: str = "") -> list[str]:
 
 
 def candidates(minor: int) -> list[str]:
-    """Where a Python 3.minor may be, the likeliest first."""
+    """Return possible paths of Python 3.minor, the most likely first."""
     named = [sys.executable]
     named += [path for path in os.environ.get("RAFTCOORD_PYTHONS", "").split(":") if path]
     pyenv = Path.home() / ".pyenv" / "versions"
@@ -82,7 +81,7 @@ def candidates(minor: int) -> list[str]:
 
 
 def problem_of(python: str, minor: int) -> str | None:
-    """Why the interpreter cannot be used for this version; None when it can."""
+    """Return why the interpreter cannot be used for this version, or None."""
     code = f"import sys; print(sys.version_info[1]); import {', '.join(PACKAGES)}"
     tried = subprocess.run(
         [python, "-c", code],
@@ -97,12 +96,12 @@ def problem_of(python: str, minor: int) -> str | None:
 
 
 def packages(minor: int) -> str:
-    """The folder with the machine's packages for another version of Python than this one."""
+    """Return the package folder for another Python version."""
     return str(ROOT / ".pytest_cache" / "pythons" / f"3.{minor}")
 
 
 def install(python: str, minor: int) -> None:
-    """Put the packages there, where that can be done: this Python's own versions of them."""
+    """Try to install the package versions that this interpreter uses."""
     wanted = [f"{package}=={version(package)}" for package in PACKAGES]
     command = [python, "-m", "pip", "install", "-q", "--upgrade", "--target", packages(minor)]
     command += wanted

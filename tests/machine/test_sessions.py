@@ -1,4 +1,4 @@
-"""What a session holds: how much it may be, and that all of it ends in one entry."""
+"""Resources of a session: their limit, and their release in a single entry."""
 
 from collections.abc import Callable
 
@@ -38,7 +38,7 @@ THINGS: dict[str, Callable[[int], AnyCommand]] = {
 
 
 def two_sessions() -> Told:
-    """Session 1, and another one that holds what the first can wait for."""
+    """Open session 1, and a second session with locks that the first can wait for."""
     told = Told()
     told.tell(OpenSession(5_000))
     told.tell(OpenSession(80_000))
@@ -56,7 +56,7 @@ def test_a_session_holds_so_much_and_no_more(last: str, monkeypatch: pytest.Monk
     reply = told.tell(THINGS[last](99)).reply
     assert isinstance(reply, LimitReached)
     assert (reply.fields["field"], reply.fields["limit"]) == ("holdings", 6)
-    # What it lets go of makes room.
+    # Releasing a resource frees capacity.
     gone: AnyCommand = {
         "lock": ReleaseLock("mine/0", "w", 3, MINE),
         "transaction": RollbackTransaction(1),
@@ -77,7 +77,7 @@ def test_all_that_a_session_holds_ends_in_one_entry(
     told = two_sessions()
     for number, thing in enumerate(things):
         told.tell(THINGS[thing](number))
-        if others and thing in ("lock", "election"):  # somebody waits for it, and gets it then
+        if others and thing in ("lock", "election"):  # add a waiter that will get it
             name = f"{LOCK if thing == 'election' else ''}mine/{number}"
             told.tell(AcquireLock(name, "next", OTHER, wait=60_000))
     if expires:

@@ -1,4 +1,4 @@
-"""A snapshot is taken back whole or not at all."""
+"""A snapshot is restored completely or not at all."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -25,7 +25,7 @@ def packed(machine: Machine) -> bytes:
 
 
 def reframed(data: bytes, change: dict[int, bytes]) -> bytes:
-    """The same frames with some bodies exchanged, checksums made right."""
+    """Return the snapshot with some frame bodies replaced, and valid checksums."""
     bodies = [body for _, body in snapshot._frames([data])]
     for number, body in change.items():
         bodies[number] = body

@@ -1,8 +1,7 @@
-"""The stories: one text file a rule, in which what came of each line is the expectation.
+"""Scripted tests: each file in `stories/` covers one rule and includes its expected output.
 
-Each is told twice: to one machine, and to one that is packed and restored before every entry.
-With RAFTCOORD_REWRITE_STORIES=1 the files are written anew; what changed is then to be read
-against API.md by a person.
+Each story runs twice: normally, and with a snapshot and restore before every entry.
+RAFTCOORD_REWRITE_STORIES=1 rewrites the files; review the differences against docs/api.md.
 """
 
 import os

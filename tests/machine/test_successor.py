@@ -1,4 +1,4 @@
-"""A new cluster made from a backup: what it must never say again, and what it must still know."""
+"""A cluster restored from a backup keeps its durable state and never reuses a number."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ def successor_of(
 
 
 def ran(random: Random, length: int, machine: Machine) -> Machine:
-    """Some entries more."""
+    """Apply more random entries."""
     maker, index, clock = LogMaker(random, machine), machine.applied, machine.clock
     for _ in range(length):
         number, term, time, payload = maker.entry()
@@ -66,7 +66,7 @@ def test_of_any_state(random: Random, length: int) -> None:
 def test_of_a_state_whose_last_entries_may_not_have_been_committed(
     random: Random, length: int
 ) -> None:
-    """What they say of a transaction is not told; all else is as if they had been."""
+    """Transactions ignore the uncommitted entries; all other state includes them."""
     certain = ran(random, length, Machine())
     whole = Machine()
     whole.restore(certain.pack())
@@ -75,7 +75,7 @@ def test_of_a_state_whose_last_entries_may_not_have_been_committed(
     check_inside(new)
     for number in range(1, whole._ledger.counters.get("transaction", 0) + 2):
         before, now = decision(certain, number), decision(new, number)
-        forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock went on
+        forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock advanced
         lost = now == "lost" and before in (None, "forgotten", "unknown")
         assert now == before or forgotten or lost
     other = successor_of(whole)
@@ -89,7 +89,7 @@ def test_of_a_state_whose_last_entries_may_not_have_been_committed(
 
 
 def decision(machine: Machine, number: int) -> str | None:
-    """None: it is open."""
+    """Return the decision or the kind of error; None if the transaction is open."""
     try:
         return machine.transactions.get(number).decision
     except OutcomeLost as error:
@@ -99,7 +99,7 @@ def decision(machine: Machine, number: int) -> str | None:
 
 
 def test_of_a_successor() -> None:
-    """Each gap is known under the name of the cluster that may have filled it."""
+    """Each range of lost ids names the cluster that may have issued them."""
     third = successor_of(successor_of(Machine(), "first"), "second")
     names = []
     for number in (1, LEAP, LEAP + 1, 2 * LEAP):
@@ -112,7 +112,7 @@ def test_of_a_successor() -> None:
 
 
 def test_of_a_state_that_was_taken_before() -> None:
-    """Restored once more, it begins above what the cluster of the first time gave out."""
+    """A second restore of one backup starts above all numbers of the first restore."""
     old = ran(Random(7), 100, Machine())
     second = ran(Random(8), 100, successor_of(old, "first"))
     made, third = Successor(), Machine()

@@ -1,4 +1,4 @@
-"""Transactions against a plain model, and guards on what is over and not collected yet."""
+"""Transactions: a reference model, guards on expired leases, and limits."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -57,7 +57,7 @@ class Told:
 
 @dataclass
 class Plain:
-    """A transaction as the document tells it."""
+    """Reference model of a transaction."""
 
     names: tuple[str, ...]
     auto: bool
@@ -70,7 +70,6 @@ class Plain:
     given_up: bool = False
 
     def decide(self, decision: str, now: int) -> None:
-        """For ever."""
         assert self.decision is None
         self.decision = decision
         if decision == "abort":
@@ -78,7 +77,7 @@ class Plain:
 
 
 class Transactions(RuleBasedStateMachine):
-    """The table of transactions beside a plain model; one lock, on which guards are."""
+    """Transactions compared with the model. All guards refer to one lock."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -88,12 +87,10 @@ class Transactions(RuleBasedStateMachine):
 
     @initialize()
     def lock(self) -> None:
-        """Somebody holds it for long."""
         self.token = self.told.tell(AcquireLock("l", "w", ttl=86_400_000)).token
 
     @rule(milliseconds=st.sampled_from((1, 900, 1_000, 5_000)))
     def time_passes(self, milliseconds: int) -> None:
-        """An entry carries it."""
         self.told.time += milliseconds
         self.told.tell(None)
         now = self.told.time
@@ -105,7 +102,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule()
     def lock_changes_hands(self) -> None:
-        """So that guards on the token before it fail."""
+        """Reacquire the lock, so that guards on the old token fail."""
         assert self.token is not None
         self.told.tell(ReleaseLock("l", "w", self.token))
         self.token = self.told.tell(AcquireLock("l", "w", ttl=86_400_000)).token
@@ -125,7 +122,6 @@ class Transactions(RuleBasedStateMachine):
         votes: dict[str, Any],
         timeout: int,
     ) -> None:
-        """Begin, with votes or without."""
         guards = (Guard(lock="l", token=self.token),) if guarded else ()
         decide: Any = "auto" if auto else "on_request"
         command = BeginTransaction(
@@ -142,7 +138,6 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3), votes=st.sampled_from(VOTES))
     def vote(self, back: int, votes: dict[str, Any]) -> None:
-        """Vote for one or both."""
         number, plain = self._some(back)
         reply = self.told.tell(VoteTransaction(number, votes))
         if plain is None:
@@ -165,7 +160,6 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def commit(self, back: int) -> None:
-        """Ask for it."""
         number, plain = self._some(back)
         reply = self.told.tell(CommitTransaction(number))
         if plain is None:
@@ -180,7 +174,6 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def rollback(self, back: int) -> None:
-        """Ask for it."""
         number, plain = self._some(back)
         reply = self.told.tell(RollbackTransaction(number))
         if plain is None:
@@ -195,7 +188,6 @@ class Transactions(RuleBasedStateMachine):
         back=st.integers(0, 3), name=st.sampled_from(NAMES), said=st.sampled_from((None, "commit"))
     )
     def acknowledge(self, back: int, name: str, said: Any) -> None:
-        """Say that it was carried out."""
         number, plain = self._some(back)
         reply = self.told.tell(AcknowledgeTransaction(number, name, said))
         if plain is None:
@@ -216,7 +208,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def give_up(self, back: int) -> None:
-        """An operator forgets it."""
+        """Forget a transaction, as an operator would."""
         number, plain = self._some(back)
         reply = self.told.tell(ForgetTransaction(number))
         if plain is None:
@@ -229,7 +221,7 @@ class Transactions(RuleBasedStateMachine):
 
     @invariant()
     def the_tables_say_the_same(self) -> None:
-        """Decisions and votes, and what is there at all."""
+        """Compare the set of transactions, their decisions and their votes."""
         machine = self.told.machine
         assert set(machine.transactions.table.rows) == set(self.known)
         for number, plain in self.known.items():
@@ -320,7 +312,7 @@ def test_as_many_commits_are_given_up_as_marks_are_kept(monkeypatch: pytest.Monk
 
 
 def test_a_page_ends_after_many_participants() -> None:
-    """A thousand transactions with 64 of them, each with a URL, would be an answer of 64 MB."""
+    """A thousand transactions with 64 callback URLs each would make a 64 MB response."""
     told = Told()
     names = tuple([f"p{number}" for number in range(bounds.PARTICIPANTS)])
     for _ in range(100):
@@ -335,7 +327,8 @@ def test_a_page_ends_after_many_participants() -> None:
 
 
 def test_keys_of_few_rings_are_guarded() -> None:
-    """The points of 64 large rings, made in one entry, would stop every node for ten seconds."""
+    """Computing the points of 64 large rings in one entry would block every node for ten
+    seconds."""
     told = Told()
     for number in range(bounds.GUARDED_RINGS + 1):
         told.tell(JoinRing(f"r{number}", "a"))

@@ -1,4 +1,4 @@
-"""Errors and commands as bytes and back, and the published table of slugs."""
+"""Encoding of errors and commands, and the table of error slugs."""
 
 import copy
 from typing import Any, get_args

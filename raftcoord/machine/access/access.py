@@ -1,11 +1,9 @@
-"""Who may do what: roles, identities, and the credentials that stand for them.
+"""Roles, identities, credentials, and the permission check.
 
-The rules:
-
-- Before the first credential is there, everybody may do everything.
-- Then a command is refused where no rule of its identity's roles allows it. That is looked at when
-  the command is applied, so a right ends with the entry that takes it.
-- A session is used by the identity that opened it; others end it if they are admins of sessions.
+- Until the first credential exists, every command is allowed.
+- After that, a command needs a rule in one of its identity's roles. The check runs when the command
+  is applied, so a revocation takes effect with its log entry.
+- Only the identity that opened a session may use it. Session admins may also end it.
 """
 
 from collections.abc import Iterator
@@ -28,26 +26,26 @@ _ALL = Rule("admin", "*")
 
 
 class Role(Record, frozen=True):
-    """What a role may do."""
+    """Rules of a role."""
 
     rules: tuple[Rule, ...]
 
 
 class Identity(Record, frozen=True):
-    """Which roles an identity has."""
+    """Roles of an identity."""
 
     roles: tuple[str, ...]
 
 
 class Credential(Record, frozen=True):
-    """Whom a credential stands for; digest: SHA-256 of all of it."""
+    """Identity that a credential authenticates, and the SHA-256 of the whole credential."""
 
     identity: str
     digest: bytes
 
 
 class IdentityView(Struct, frozen=True, gc=False):
-    """An identity as operators see it; credentials: the public parts."""
+    """Identity as shown to operators, with the public parts of its credentials."""
 
     name: str
     roles: tuple[str, ...]
@@ -55,18 +53,21 @@ class IdentityView(Struct, frozen=True, gc=False):
 
 
 class RoleView(Struct, frozen=True, gc=False):
-    """A role as operators see it."""
+    """Role as shown to operators."""
 
     name: str
     rules: tuple[Rule, ...]
 
 
 class Reach(NamedTuple):
-    """What a role covers, found by the beginnings of a name: it may have hundreds of rules, and an
-    entry ask about 64 names.
+    """Rules of a role, indexed by prefix.
+
+    A role may have hundreds of rules, and one entry may check 64 names.
 
     Args:
-        of: the role. ranks: (kind, prefix) → the highest verb. lengths: of the prefixes, ascending.
+        of: the indexed role.
+        ranks: (kind, prefix) → rank of the highest verb.
+        lengths: prefix lengths in ascending order.
     """
 
     of: Role
@@ -74,7 +75,7 @@ class Reach(NamedTuple):
     lengths: tuple[int, ...]
 
     def covers(self, need: Need) -> bool:
-        """Whether one of its rules does."""
+        """Return whether one of the rules grants the permission."""
         verb, kind, name = need
         wanted = VERBS.index(verb)
         for length in self.lengths:
@@ -88,7 +89,6 @@ class Reach(NamedTuple):
 
 
 def reach_of(role: Role) -> Reach:
-    """The same rules."""
     ranks: dict[tuple[str, str], int] = {}
     for rule in role.rules:
         key = rule.kind, rule.prefix
@@ -110,11 +110,11 @@ class Access:
 
     @property
     def begun(self) -> bool:
-        """Whether anybody is asked."""
+        """Whether access control is on."""
         return bool(self.credentials.rows)
 
     def allows(self, identity: str, need: Need) -> bool:
-        """Whether a rule of the identity's roles covers it."""
+        """Return whether the identity has the permission."""
         if identity == OPERATOR:
             return True
         record = self.identities.get(identity)
@@ -126,14 +126,14 @@ class Access:
 
     def _reach(self, name: str, role: Role) -> Reach:
         found = self._reaches.get(name)
-        if found is None or found.of is not role:  # also where a change was undone
+        if found is None or found.of is not role:  # also true after a rollback
             if len(self._reaches) >= bounds.ROLES:
                 self._reaches.clear()
             found = self._reaches[name] = reach_of(role)
         return found
 
     def rules_of(self, identity: str) -> list[Rule]:
-        """What the identity's roles allow."""
+        """Return the rules of all the identity's roles."""
         if identity == OPERATOR:
             return [_ALL]
         record = self.identities.get(identity)
@@ -146,20 +146,21 @@ class Access:
         ]
 
     def require(self, identity: str, need: Need) -> None:
-        """Raise Forbidden where it is not allowed."""
+        """Raise Forbidden unless the identity has the permission."""
         if not self.allows(identity, need):
             raise refuse(Forbidden, reason="no-rule", identity=identity, **need._asdict())
 
     def check(self, command: Command, identity: str, credential: str = "") -> None:
-        """Raise where this identity may not send the command, or by this credential nothing.
+        """Check that the caller may send the command.
 
         Raises:
-            Unauthenticated: it is nobody's, and somebody's is needed. Forbidden.
+            Unauthenticated: the identity is missing or the credential is unknown.
+            Forbidden: the identity lacks a permission.
         """
         if not self.begun or isinstance(command, OF_NODES):
             return
         if isinstance(command, KeepAlive) and not identity:
-            return  # one entry for many, each of whom a door has asked
+            return  # merged keepalives: the receiving nodes have checked each caller
         if not identity:
             raise refuse(Unauthenticated, reason="missing")
         if credential and credential not in self.credentials.rows:
@@ -169,13 +170,15 @@ class Access:
         for session in _sessions_of(command):
             self._check_session(session, identity, "admin")
         if isinstance(command, BeginTransaction):
-            for guard in command.guards:  # whether it holds is told
+            for guard in command.guards:  # the reply reveals whether a guard holds
                 if guard.session is not None:
                     self._check_session(guard.session, identity, "read")
 
     def _check_session(self, number: int, identity: str, verb: Verb) -> None:
-        """Raise Forbidden where the session is another's, and nothing allows that on all of them.
-        One from before is everybody's."""
+        """Raise Forbidden for another identity's session, unless a rule covers all sessions.
+
+        Any caller may use a session that was opened before access control was turned on.
+        """
         session = self._sessions.live(number)
         if session is None or session.identity in ("", identity):
             return
@@ -183,8 +186,7 @@ class Access:
             raise refuse(Forbidden, reason="not-yours", identity=identity, session=number)
 
     def told(self, error: RaftcoordError, identity: str) -> RaftcoordError:
-        """The error, without what this identity may not read: a circle of waits can go through
-        anybody's locks."""
+        """Remove locks that the identity may not read from the cycle of a deadlock error."""
         if not self.begun or not isinstance(error, Deadlock):
             return error
         cycle = error.fields["cycle"]
@@ -192,15 +194,15 @@ class Access:
         return error if len(known) == len(cycle) else circle_of(known, len(cycle) - len(known))
 
     def page_of_roles(self, prefix: str, after: str | None, limit: int) -> list[RoleView]:
-        """Roles by name."""
+        """Return a page of roles, sorted by name."""
         found = _page(self.roles, prefix, after, limit)
         return [RoleView(name, record.rules) for name, record in found]
 
     def page_of_identities(self, prefix: str, after: str | None, limit: int) -> list[IdentityView]:
-        """Identities by name."""
+        """Return a page of identities, sorted by name."""
         found = _page(self.identities, prefix, after, limit)
         credentials: dict[str, list[str]] = {name: [] for name, _ in found}
-        for credential, record in self.credentials.rows.items():  # once for all of them
+        for credential, record in self.credentials.rows.items():  # one pass per page
             if record.identity in credentials:
                 credentials[record.identity].append(credential)
         return [
@@ -209,14 +211,14 @@ class Access:
         ]
 
     def credentials_of(self, identity: str) -> Iterator[str]:
-        """The public parts of its credentials."""
+        """Yield the public parts of the identity's credentials."""
         for name, record in self.credentials.rows.items():
             if record.identity == identity:
                 yield name
 
 
 def _sessions_of(command: Command) -> tuple[Any, ...]:
-    """The sessions that a command is about, or by which its caller wants to hold something."""
+    """Return the sessions that a command acts on or uses."""
     if isinstance(command, KeepAlive):
         return command.ids
     if isinstance(command, CloseSession):
@@ -226,7 +228,7 @@ def _sessions_of(command: Command) -> tuple[Any, ...]:
 
 
 def covers(rule: Rule, need: Need) -> bool:
-    """Whether the rule allows it."""
+    """Return whether the rule grants the permission."""
     return (
         rule.kind in ("*", need.kind)
         and VERBS.index(rule.verb) >= VERBS.index(need.verb)

@@ -1,7 +1,7 @@
-"""Changes of who may do what.
+"""Handlers for the commands that change roles, identities and credentials.
 
-Somebody can always change these tables: what would take that from the last one is refused. An
-identity that shows certificates alone does not count: whether it still can is not known here.
+A change that would remove the last admin is rejected. An admin that has only certificates does not
+count, because the state machine cannot know whether they still work.
 """
 
 from collections.abc import Callable
@@ -37,14 +37,15 @@ from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Iden
 from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
-"""The role that access begins with."""
+"""Role of the first identity."""
 
 
 class Changes:
-    """The commands that change the tables of access.
+    """Handlers of the access commands.
 
     Args:
-        changed: is called after each that changes what an identity may do.
+        changed: called after a command that may change an identity's permissions. Deleting an
+            unused role, and adding or deleting a credential, do not.
     """
 
     def __init__(self, ledger: Store, access: Access, changed: Callable[[], None]) -> None:
@@ -78,7 +79,7 @@ class Changes:
         return carry_out
 
     def begin(self, command: BeginAccess) -> AccessChanged:
-        """Ask everybody from here on."""
+        """Turn access control on."""
         if self._access.begun:
             raise refuse(AccessBegun)
         _check_name(command.identity)
@@ -90,7 +91,7 @@ class Changes:
         return AccessChanged(command.identity)
 
     def put_role(self, command: PutRole) -> AccessChanged:
-        """Make a role, or change it."""
+        """Create or update a role."""
         exists = self.roles.get(command.name) is not None
         if command.if_exists is True and not exists:
             raise _unknown_role(command.name)
@@ -103,7 +104,7 @@ class Changes:
         return AccessChanged(command.name)
 
     def delete_role(self, command: DeleteRole) -> AccessChanged:
-        """Delete a role that nobody has."""
+        """Delete an unused role."""
         if self.roles.get(command.name) is None:
             raise _unknown_role(command.name)
         for name, record in self.identities.rows.items():
@@ -113,7 +114,7 @@ class Changes:
         return AccessChanged(command.name)
 
     def put_identity(self, command: PutIdentity) -> AccessChanged:
-        """Make an identity, or change its roles."""
+        """Create an identity or replace its roles."""
         _check_name(command.name)
         exists = self.identities.get(command.name) is not None
         if command.if_exists is True and not exists:
@@ -141,7 +142,7 @@ class Changes:
         return AccessChanged(command.name)
 
     def put_credential(self, command: PutCredential) -> AccessChanged:
-        """Give an identity one more."""
+        """Add a credential to an identity."""
         if not self._access.begun:
             raise refuse(AccessOpen)
         if self.identities.get(command.identity) is None:
@@ -159,7 +160,7 @@ class Changes:
         return AccessChanged(command.identity)
 
     def delete_credential(self, command: DeleteCredential) -> AccessChanged:
-        """Let it stand for nobody."""
+        """Revoke a credential."""
         record = self.credentials.get(command.credential)
         if record is None:
             raise refuse(UnknownCredential, credential=command.credential)
@@ -167,7 +168,7 @@ class Changes:
         self._ledger.delete(self.credentials, command.credential)
         return AccessChanged(record.identity)
 
-    # The parts.
+    # Helpers.
 
     def _keep_an_admin(
         self,
@@ -175,7 +176,7 @@ class Changes:
         identities: dict[str, Identity] | None = None,
         without: str = "",
     ) -> None:
-        """Refuse a change after which nobody with a credential could change these tables."""
+        """Reject a change that would leave no admin with a credential."""
         if not self._access.begun:
             return
         all_roles = {**self.roles.rows, **(roles or {})}

@@ -1,9 +1,9 @@
-"""Who waits for a lock that he may not have any more.
+"""Removal of waiters that have lost their permission for a lock.
 
-A right is looked at when a command is applied, and a wait goes on after that. So it is looked at
-once more when it is somebody's turn; and whoever lost his right is told in one of the next entries,
-so that nobody waits behind him in vain. Of several locks that are wanted at once, each place looks
-at its own: to look at all of them from each would take sixty times as long.
+A wait outlasts the permission check of its command, so the permission is checked again before the
+grant. Waiters that lose it are also removed within the next few entries, so that they do not block
+the queue. For a multi-lock request, each waiter checks only its own lock: checking all of them from
+each queue would take sixty times as long.
 """
 
 from typing import Final
@@ -19,17 +19,17 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 
 _GONE: Final = refuse(Forbidden, reason="no-rule")
-"""The answer at one place of a request for several locks when another of them is forbidden."""
+"""Error for one waiter of a multi-lock request when another of its locks is forbidden."""
 
 
 PLACES: Final = 2_048
-"""Places in queues that are looked at in one entry, which takes some milliseconds."""
+"""Waiters scanned per entry, which takes a few milliseconds."""
 LOCKS: Final = 16 * PLACES
-"""Locks, most of which nobody waits for."""
+"""Locks scanned per entry. Most have no waiters."""
 
 
 class EndedRights:
-    """Looks at the queues of all locks for the tables of access."""
+    """Permission checks on the waiters of all locks."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class EndedRights:
         self._queues = locks.queues
 
     def refusal(self, waiter: Waiter) -> RaftcoordError | None:
-        """Why a waiter must not have the lock of his place; None where he may."""
+        """Return why a waiter may not get its lock, or None if it may."""
         if not self._access.begun:
             return None
         holder = waiter.holder
@@ -55,12 +55,12 @@ class EndedRights:
         if holder.session is not None:
             session = self._sessions.live(holder.session)
             if session is None or not session.identity:
-                return None  # it is over, or everybody's
+                return None  # the session has ended, or predates access control
             identity = session.identity
         if not identity:
             return refuse(Unauthenticated, reason="missing", waiting=True)
         if not self._queues.names(waiter):
-            # One of its places went first: for want of a right, or just because the time is over.
+            # Another waiter of this request was removed: it was forbidden, or timed out.
             waits = any(asked.ends > self._ledger.clock for asked in waiter.asked)
             return _GONE if waits else None
         try:
@@ -70,12 +70,11 @@ class EndedRights:
         return None
 
     def look(self) -> None:
-        """Rights are others now: let those waits be due that lost theirs."""
+        """Start expiring the waits that have lost their permission."""
         self.go_on("")
 
     def go_on(self, after: str) -> None:
-        """The same for the locks behind this name, as far as one entry may; the next ones do the
-        rest."""
+        """Scan the locks after this name. Later entries continue if there are too many."""
         self._deadlines.disarm(("rights", after))
         assert self._locks.table.order is not None
         places = 0

@@ -1,15 +1,15 @@
-"""Whether a wait would never end, because somebody in front waits for the caller.
+"""Deadlock detection: a search for cycles in the wait-for graph.
 
-Who waits, waits for those who have the lock and for those in front of him who are not let in beside
-him. Looked for when somebody queues, since only then a circle can close: a grant makes a holder of
-who was in front anyway. None is looked for through semaphores: another permit may come free.
+A waiter waits for the lock's holders, and for earlier waiters that cannot share the lock with it.
+The search runs only when a client joins a queue. A grant cannot close a cycle, because the new
+holder was already ahead of the other waiters.
 
-Nor through elections: who leads one and is a candidate in others does not stand still meanwhile.
+Semaphores are skipped, since another permit may become free. So are elections: the leader of one is
+not blocked while it campaigns in others.
 
-Who has nothing and waits for nothing keeps nobody waiting, so most need no search.
-
-Those who share wait for the same ones in front, for whom only the first of them looks: else each of
-thousands who share a queue would look at all the others.
+A client that neither holds nor awaits a lock blocks no other, so most requests need no search.
+Shared waiters have the same blockers, which are scanned once; otherwise thousands of shared waiters
+would each scan all the others.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,27 +22,27 @@ from raftcoord.machine.locks.queue import FIRST, Holder, Lock
 from raftcoord.machine.locks.scheduler import LockScheduler
 
 EDGES: Final = 10_000
-"""Looked at for one wait at most; it takes some ten milliseconds."""
+"""Edges followed per search, which takes some ten milliseconds."""
 PASSED_OVER: Final = 50_000
-"""Places and holders that keep nobody waiting, looked at for one wait at most."""
+"""Non-blocking waiters and holders examined per search."""
 TOLD: Final = 64
-"""Waits of a circle that a refusal names at most: the machine keeps the answer."""
+"""Waits listed in a deadlock error. Limited because the state machine stores the reply."""
 
 _Step = tuple[Holder, str]
-"""Who waits, and for which lock."""
+"""A waiting holder and the name of the lock."""
 
 
 class Deadlocks:
-    """Looks for circles in who waits for whom."""
+    """Deadlock detector."""
 
     def __init__(self, turns: LockScheduler) -> None:
         self._turns = turns
 
     def check(self, holder: Holder, names: Iterable[str], permits: int) -> None:
-        """Raise Deadlock where the holder would wait for himself at the end of these queues.
+        """Raise Deadlock if appending the holder to these queues would close a cycle.
 
         Raises:
-            LimitReached: there is too much to look at.
+            LimitReached: the graph is too large to search.
         """
         turns = self._turns
         if turns.grants.held.get(holder) or turns.queues.waits.get(holder):
@@ -50,10 +50,11 @@ class Deadlocks:
 
 
 class _Search:
-    """One search: for whom somebody waits, and for whom those do.
+    """One traversal of the wait-for graph.
 
-    came: whom it found, and through which wait. shared: places from which on to the front somebody
-    who shares has looked.
+    Attributes:
+        _parents: each holder found → the wait that led to it.
+        _shared: waiters from which the queue was already scanned on behalf of a shared waiter.
     """
 
     def __init__(self, turns: LockScheduler, holder: Holder) -> None:
@@ -68,7 +69,7 @@ class _Search:
         self._passed_over = 0
 
     def run(self, names: Iterable[str], permits: int) -> None:
-        """As `Deadlocks.check`."""
+        """Run the search; see `Deadlocks.check`."""
         for name in names:
             lock = self._turns.table.get(name)
             if lock is not None:
@@ -82,7 +83,7 @@ class _Search:
                     self._follow(waiter.name, lock, waiting, permits, waiter.previous)
 
     def _follow(self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int) -> None:
-        """Note for whom a holder waits at the place behind this one."""
+        """Record the blockers of a holder that waits directly behind waiter `sequence`."""
         step = holder, name
         for blocker in self._in_front(name, lock, holder, permits, sequence):
             self._edges += 1
@@ -111,7 +112,7 @@ class _Search:
             if not self._queues.lives(waiter):
                 self._pass_over()
                 continue
-            if self._turns.has_one_of(holder, waiter):  # others may have to wait for this one
+            if self._turns.has_one_of(holder, waiter):  # this waiter may still block others
                 self._shared.difference_update(seen)
                 seen.clear()
                 self._pass_over()
@@ -121,7 +122,7 @@ class _Search:
                 yield waiter.holder
             else:
                 self._pass_over()
-            if alone:  # he waits for all in front of him
+            if alone:  # an exclusive waiter already waits for all that are ahead of it
                 return
         for token, grant in self._grants.all_of(name, lock):
             beside = WHOLE not in (permits, grant.terms.permits)
@@ -141,7 +142,7 @@ def _too_much(limit: int) -> LimitReached:
 
 
 def _circle(holder: Holder, step: _Step, came: dict[Holder, _Step]) -> list[_Step]:
-    """The waits from the holder's own to the one for him."""
+    """Return the waits of the cycle, starting with the holder's own."""
     steps = [step]
     while steps[-1][0] != holder:
         steps.append(came[steps[-1][0]])
@@ -156,6 +157,6 @@ def _deadlock(steps: list[_Step]) -> Deadlock:
 
 
 def circle_of(cycle: list[dict[str, Any]], others: int) -> Deadlock:
-    """The refusal of a wait that would close a circle. others: waits in it that are not told."""
+    """Return the error for a cycle. `others` counts the waits that are not listed."""
     more = {"others": others} if others else {}
     return refuse(Deadlock, cycle=cycle, **more)

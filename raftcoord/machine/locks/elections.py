@@ -1,15 +1,13 @@
-"""Elections: who leads, who led last, and what was proclaimed.
+"""Elections: the current or last leader, and the proclaimed value.
 
-The rules:
-
-- Who holds the election's lock leads, and the grant's token is the token of the term. So this
-  table decides nothing: after every command and every expiry it `follow`s the locks that changed
-  hands, within the same unit.
-- A value stays until another takes its place, through any number of leaders, so that the next one
-  knows how far the last one came. A campaign may bring one, which is set as it is elected.
-- Where a leader follows another in one entry, nobody is told that there was none.
-- An election without a leader is remembered for `bounds.ELECTION_MEMORY`; of more than
-  `bounds.ELECTIONS` such, those go first that have been without one for the longest.
+- The holder of the election's lock is the leader, and the grant's token identifies the term. This
+  table only mirrors the locks: `follow` updates it after every command and expiry, under the same
+  savepoint.
+- A value survives changes of leader until it is replaced, so a new leader can see the progress of
+  the previous one. A campaign may carry a value, which is set on election.
+- If a successor is elected in the same entry, no vacancy is reported.
+- A leaderless election is kept for `bounds.ELECTION_MEMORY`. Beyond `bounds.ELECTIONS` of them, the
+  one that has been vacant longest is evicted.
 """
 
 from itertools import islice
@@ -26,12 +24,11 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 FORGOTTEN = "forgotten"
-"""The counter of the last vacancy that had to make room."""
+"""Counter that holds the number of the last evicted vacancy."""
 
 
 class Term(Record, frozen=True):
-    """Somebody's time as the leader; `began` and `ended` in cluster time, `ended` is None while
-    it goes on."""
+    """Term of one leader, in cluster time. `ended` is None for the current term."""
 
     token: int
     session: int | None
@@ -42,7 +39,7 @@ class Term(Record, frozen=True):
 
 
 class Value(Record, frozen=True):
-    """What was proclaimed, in the term of which token, and when by cluster time."""
+    """Proclaimed value, with the token of its term and its cluster time."""
 
     value: Any
     token: int
@@ -50,8 +47,7 @@ class Value(Record, frozen=True):
 
 
 class Election(Record, frozen=True):
-    """An election with its latest term. vacancy: its number among those without a leader; 0 while
-    somebody leads."""
+    """Election with its latest term. `vacancy` is its key in `vacancies`; 0 if it has a leader."""
 
     term: Term
     value: Value | None
@@ -59,7 +55,7 @@ class Election(Record, frozen=True):
 
 
 class TermView(Struct, frozen=True, gc=False):
-    """A term as callers see it; durations in ms. expires_in: None where it is over."""
+    """Term as shown to callers, with durations in ms. `expires_in` is None once it has ended."""
 
     owner: str
     session: int | None
@@ -71,10 +67,14 @@ class TermView(Struct, frozen=True, gc=False):
 
 
 class ElectionView(Struct, frozen=True, gc=False):
-    """An election as callers see it.
+    """Election as shown to callers.
 
-    leader: None while nobody leads. last: who led last, while nobody leads. value_token: the term
-    in which the value was proclaimed; value_ago: how many ms ago. queue: how many campaign.
+    Args:
+        leader: the current term; None while the election is vacant.
+        last: the previous term, while the election is vacant.
+        value_token: token of the term in which the value was proclaimed.
+        value_ago: age of the value in ms.
+        queue: number of waiting candidates.
     """
 
     name: str
@@ -87,7 +87,7 @@ class ElectionView(Struct, frozen=True, gc=False):
 
 
 class Elections:
-    """The table of elections that somebody leads or led not long ago."""
+    """Table of elections that have a leader, or recently had one."""
 
     def __init__(self, ledger: Store, deadlines: Deadlines, locks: Locks) -> None:
         self._ledger = ledger
@@ -99,13 +99,13 @@ class Elections:
     # Reads.
 
     def get(self, name: str) -> ElectionView:
-        """The election; one that was never held has no leader, no last one and no value."""
+        """Return an election. An unknown name gives an empty view."""
         lock = self._locks.get(LOCK + name)
         record = self.table.get(name)
         if record is None:
             return ElectionView(name, None, None, None, None, None, lock.queue)
         now, term, said = self._ledger.time, record.term, record.value
-        # A lease that is over counts as gone, also where it was not collected yet.
+        # An expired lease counts as ended even before it is collected.
         holder = next((item for item in lock.holders if item.token == term.token), None)
         over = None if holder is not None else now - (now if term.ended is None else term.ended)
         view = TermView(
@@ -130,13 +130,13 @@ class Elections:
     def page(
         self, prefix: str = "", after: str | None = None, limit: int = 100
     ) -> list[ElectionView]:
-        """Elections by name: of this prefix, behind `after`."""
+        """Return a page of elections with this prefix, sorted by name."""
         return [self.get(name) for name in islice(self.table.named(prefix, after), limit)]
 
     # Commands.
 
     def proclaim(self, command: ProclaimValue, envelope: Envelope) -> Proclaimed:
-        """Set the value, as the leader."""
+        """Set the value, if the caller is the leader."""
         name, token = command.name, command.token
         grant = ReleaseLock(LOCK + name, command.owner, token, command.session)
         self._locks.require_holder(grant, envelope)
@@ -146,11 +146,10 @@ class Elections:
         self._ledger.emit("election.proclaimed", name, ValueProclaimed(token, command.value))
         return Proclaimed(name, token)
 
-    # What follows from the locks, and what becomes due.
+    # Lock changes and expiry.
 
     def follow(self, before: int) -> None:
-        """See who leads now, where the lock of an election changed hands; before: how many events
-        the entry had then."""
+        """Update the elections affected by the entry's lock events, from index `before` on."""
         events = self._ledger.events
         if len(events) == before:
             return
@@ -162,18 +161,18 @@ class Elections:
             self._settle(lock[1:], reason)
 
     def forget(self, name: str) -> None:
-        """Nobody has led for so long that the election is forgotten."""
+        """Delete a vacant election."""
         record = self.table.rows[name]
         self._ledger.delete(self.table, name)
         self._fill(name, record)
 
     def end_all(self, reason: str) -> None:
-        """Nobody leads any more; what the leaders proclaimed stays."""
+        """End all current terms, keeping the values."""
         for name, record in list(self.table.rows.items()):
             if record.term.ended is None:
                 self._vacate(name, record, reason)
 
-    # The parts.
+    # Helpers.
 
     def _settle(self, name: str, reason: str) -> None:
         holders = self._locks.get(LOCK + name).holders
@@ -209,13 +208,13 @@ class Elections:
         ledger.emit("election.vacant", name, Vacant(term.token, reason))
 
     def _fill(self, name: str, record: Election) -> None:
-        """The election is none without a leader any more."""
+        """Remove the election from the vacancies."""
         self._ledger.delete(self.vacancies, record.vacancy)
         self._deadlines.disarm(("election", name))
 
     def _forget_oldest(self) -> None:
-        # All numbers up to the last one forgotten are gone. A session can end a thousand terms in
-        # one entry, and what that deletes is in the order until it is sealed.
+        # Start after the last evicted number. A session can end a thousand terms in one entry, and
+        # deleted keys stay in the sorted order until the entry is committed.
         ledger, order = self._ledger, self.vacancies.order
         assert order is not None
         for number in order.after(ledger.counters.get(FORGOTTEN)):

@@ -1,4 +1,4 @@
-"""How a lock says no: the errors of `locks`, with what a caller needs to go on."""
+"""Constructors for lock errors, with the details that a caller needs to proceed."""
 
 from typing import Any
 
@@ -17,19 +17,19 @@ from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.options import WHOLE, mode
 
 RETRY_AFTER = 1_000
-"""Milliseconds after which it is worth asking again, at most: most locks are released long
-before their lease is over."""
+"""Longest suggested retry delay in ms. Most locks are released long before their lease expires."""
 
 
 def held(
     name: str, holders: list[HolderView], waiting: int, *, queued: bool, opens_in: int | None = None
 ) -> LockHeld:
-    """Somebody has the lock, or others wait before the caller (`queued`).
+    """Return the error for a lock that is unavailable.
 
     Args:
-        holders: some of those who have it.
-        waiting: the others who wait.
-        opens_in: milliseconds it stays closed where nobody has it; None where it does not.
+        holders: some of the current holders.
+        waiting: number of other waiters.
+        queued: other waiters are ahead of the caller.
+        opens_in: milliseconds until a closed lock without holders reopens; otherwise None.
     """
     left = min([RETRY_AFTER, *[holder.expires_in for holder in holders]])
     reason, closed = "held", {}
@@ -47,7 +47,7 @@ def held(
 
 
 def _shown(holder: HolderView) -> dict[str, Any]:
-    """Without its token: that is for the holder, and for who asks for the lock itself."""
+    """Describe a holder. The token is left out: only the grant and reads of the lock show it."""
     shown = {
         "session": holder.session,
         "owner": holder.owner,
@@ -62,7 +62,7 @@ def _shown(holder: HolderView) -> dict[str, Any]:
 
 
 def other_mode(name: str, owner: str, permits: int, limit: int) -> ModeConflict:
-    """The holder has the lock, or waits for it, in another way than it asks for now."""
+    """Return the error for a holder that already holds or awaits the lock in another mode."""
     return refuse(
         ModeConflict,
         name=name,
@@ -74,7 +74,7 @@ def other_mode(name: str, owner: str, permits: int, limit: int) -> ModeConflict:
 
 
 def other_kind(name: str, limit: int, wanted: int) -> ModeConflict | LimitMismatch:
-    """The lock is no semaphore, or another one, as long as it is held or waited for."""
+    """Return the error for a lock that is in use with a different semaphore limit, or none."""
     if limit == WHOLE:
         return refuse(ModeConflict, name=name, mode=None, limit=None)
     if wanted == WHOLE:
@@ -83,7 +83,6 @@ def other_kind(name: str, limit: int, wanted: int) -> ModeConflict | LimitMismat
 
 
 def already_held(name: str, holder: HolderView) -> AlreadyHeld:
-    """The caller has it."""
     return refuse(
         AlreadyHeld,
         name=name,
@@ -97,33 +96,29 @@ def already_held(name: str, holder: HolderView) -> AlreadyHeld:
 
 
 def not_holder(name: str, owner: str, token: int) -> NotHolder:
-    """The grant is over, or was another's."""
     return refuse(NotHolder, name=name, token=token, owner=owner)
 
 
 def forced(name: str, owner: str, token: int, by: str) -> NotHolder:
-    """The grant was released by force; by: the identity that did it, if it has one."""
+    """Return the error for a grant that identity `by` (possibly empty) released by force."""
     more = {"by": by} if by else {}
     return refuse(NotHolder, name=name, token=token, owner=owner, reason="forced", **more)
 
 
 def session_gone(session: int) -> SessionGone:
-    """The waiter's session has ended."""
     return refuse(SessionGone, session=session)
 
 
 def queue_full(name: str) -> LimitReached:
-    """As many wait as may wait."""
     return refuse(LimitReached, field="queue", limit=bounds.QUEUE, reason="queue", name=name)
 
 
 def too_many_joined(name: str) -> LimitReached:
-    """As many requests of one holder wait as may wait."""
+    """Return the error for too many waiting requests of one holder."""
     limit = bounds.JOINED_REQUESTS
     return refuse(LimitReached, field="requests", limit=limit, reason="joined", name=name)
 
 
 def too_often(name: str) -> LimitReached:
-    """A reentrant holder has it as often as it may."""
     limit = bounds.REENTRIES
     return refuse(LimitReached, field="reentrant", limit=limit, reason="reentrant", name=name)

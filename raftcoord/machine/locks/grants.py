@@ -1,15 +1,14 @@
-"""Who holds what: one record for each grant, by its token.
+"""Grants of locks: one record per fencing token.
 
-A grant lives while its own lease (`expires`, where it has one) and its session (where it has one)
-live. Tokens come from one counter of the whole cluster.
+A grant is live until its own lease or its session ends; it has at least one of the two. Tokens come
+from one cluster-wide counter.
 
-What a grant took can stay taken when its holder has it no more: because the holder was lost
-(`delay`), or gave it back early (`at_least`). Such a grant is closed: it belongs to nobody, and
-its record goes when its time is over.
+A grant can keep its permits after the holder has failed (`delay`) or released early (`at_least`).
+Such a grant is closed: it has no holder, and its record is deleted when that time is up.
 
-An exclusive grant is found by the token in its lock's record. For the others there are two
-indexes: lock → its tokens, those of closed grants apart, and (lock, holder) → token. `held` counts
-the grants of each holder.
+An exclusive grant is found through the token in its lock's record. Other grants have two indexes:
+lock → (open tokens, closed tokens), and (lock, holder) → token. `held` counts the grants per
+holder.
 """
 
 from collections.abc import Iterator
@@ -27,21 +26,20 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Store
 
 AT_ONCE = ("cancelled", "forced")
-"""Why a grant ends that leaves nothing taken: nobody heard of it, or it was taken away."""
+"""Reasons for ending a grant that free its permits immediately, ignoring `delay` and `at_least`."""
 
 
 class Grant(Record, frozen=True):
-    """A grant of lock `name`.
+    """Grant of lock `name`.
 
     Args:
-        ttl, expires: the length of its own lease in ms and its end in cluster time; None where
-            it lives with its session alone.
-        requests: whom it was answered to; a cancel must name one of them.
-        simple: taken by the simple protocol, with the owner as its value.
+        ttl: length of the lease in ms; None if the grant depends only on its session.
+        expires: end of the lease in cluster time, or None.
+        requests: the requests that received the grant. A cancel must name one of them.
+        simple: acquired through the simple protocol; the owner is its value.
         since: cluster time of the grant.
-        again: for each time that a reentrant holder took it once more and did not release: the
-            requests that were answered so.
-        closed: nobody holds it, and what it took is free at `expires`.
+        again: for each reentrant acquire that is not released yet, the requests that received it.
+        closed: the grant has no holder, and its permits become free at `expires`.
     """
 
     name: str
@@ -57,12 +55,12 @@ class Grant(Record, frozen=True):
     closed: bool = False
 
     def is_of(self, request: RequestId) -> bool:
-        """Whether the request was answered with it."""
+        """Return whether the request received this grant."""
         return request in self.requests or any(request in one for one in self.again)
 
 
 class HolderView(Struct, frozen=True, gc=False):
-    """A holder as callers see it; `expires_in` and `held_for` in ms."""
+    """A holder as shown to callers; `expires_in` and `held_for` in ms."""
 
     session: int | None
     owner: str
@@ -87,7 +85,7 @@ class Grants:
         self.held: dict[Holder, int] = {}
 
     def live(self, token: int) -> Grant | None:
-        """The grant; None when it is over, collected or not."""
+        """Return the grant, or None if it has ended, even if it is not collected yet."""
         grant = self.table.get(token)
         if grant is None or grant.closed:
             return None
@@ -99,7 +97,7 @@ class Grants:
         return grant
 
     def of(self, name: str, lock: Lock, holder: Holder | None) -> tuple[int, Grant] | None:
-        """The living grant by which this holder has the lock."""
+        """Return the token and live grant of this holder, or None."""
         if holder is None:
             return None
         token = lock.token or self.token(name, holder)
@@ -107,11 +105,11 @@ class Grants:
         return None if grant is None or grant.holder != holder else (token, grant)
 
     def token(self, name: str, holder: Holder) -> int:
-        """Of the grant by which the holder has, or had, the lock beside others; else 0."""
+        """Return the token of the holder's non-exclusive grant, live or not; 0 if it has none."""
         return self._tokens.get((name, holder)) or 0
 
     def all_of(self, name: str, lock: Lock) -> Iterator[tuple[int, Grant]]:
-        """All grants that take something of the lock now, the closed ones last."""
+        """Yield all grants that occupy permits of the lock, closed ones last."""
         if lock.token:
             yield lock.token, self.table[lock.token]
             return
@@ -121,14 +119,13 @@ class Grants:
                     yield token, self.table[token]
 
     def why_over(self, token: int) -> str:
-        """Why a grant that is not collected yet does not live."""
+        """Return why an uncollected grant has ended."""
         session = self.table[token].holder.session
         gone = session is not None and self._sessions.live(session) is None
         return "session-gone" if gone else "expired"
 
     def closed_until(self, grant: Grant, reason: str) -> int:
-        """Until when what it took stays taken if it ends now for this reason; 0 where it does
-        not."""
+        """Return until when the grant stays closed if it ends now; 0 if it does not."""
         terms = grant.terms
         if grant.closed or reason in AT_ONCE or not (terms.delay or terms.at_least):
             return 0
@@ -139,7 +136,7 @@ class Grants:
         return until if until > now else 0
 
     def is_over(self, token: int) -> bool:
-        """Whether nothing but the record is left of an exclusive grant."""
+        """Return whether an exclusive grant has ended and does not keep the lock closed."""
         grant = self.table[token]
         if grant.closed:
             assert grant.expires is not None
@@ -147,15 +144,17 @@ class Grants:
         return self.live(token) is None and not self.closed_until(grant, "expired")
 
     def expires_in(self, grant: Grant) -> int:
-        """Milliseconds a living grant has left if nothing is refreshed or kept alive."""
+        """Return the milliseconds left on a live grant, barring refreshes and keepalives."""
         ends = [] if grant.expires is None else [grant.expires]
         if grant.holder.session is not None:
             ends.append(self._sessions.get(grant.holder.session).expires)
         return max(min(ends) - self._ledger.time, 0)
 
     def view(self, token: int, grant: Grant, limit: int) -> HolderView:
-        """The holder of a lock with so many permits as callers see it. A value of the simple
-        protocol frees the lock, so it is shown to nobody."""
+        """Return the holder as shown to callers, for a lock with `limit` permits.
+
+        A value of the simple protocol is hidden, because it suffices to release the lock.
+        """
         holder, permits = grant.holder, grant.terms.permits
         return HolderView(
             holder.session,
@@ -180,10 +179,10 @@ class Grants:
         simple: bool = False,
         together: bool = False,
     ) -> Granted:
-        """Make a grant; the lock's record is the caller's business.
+        """Create a grant. The caller must update the lock's record.
 
         Args:
-            together: with others, and one answer is given for all.
+            together: the grant is part of a multi-lock request, which gets one reply for all.
         """
         ledger = self._ledger
         token = ledger.next("token")
@@ -207,10 +206,10 @@ class Grants:
         return reply
 
     def end(self, token: int, grant: Grant, reason: str, *, last: bool) -> None:
-        """End a grant; the lock's record is the caller's business.
+        """Delete a grant. The caller must update the lock's record.
 
         Args:
-            last: nothing of the lock is taken any more.
+            last: the lock has no other grants.
         """
         ledger = self._ledger
         ledger.delete(self.table, token)
@@ -225,7 +224,7 @@ class Grants:
             self._lose(token, grant, reason)
 
     def close(self, token: int, grant: Grant, until: int, reason: str) -> None:
-        """Let nobody hold the grant any more, and what it took stay taken until then."""
+        """Take the grant from its holder, but keep its permits occupied until `until`."""
         closed = replace(
             grant, ttl=None, expires=until, meta=None, requests=(), again=(), closed=True
         )
@@ -252,7 +251,7 @@ class Grants:
         self._ledger.emit("lock.released", grant.name, released)
 
     def extend(self, token: int, grant: Grant, ttl: int) -> Grant:
-        """Let the grant's own lease start anew, with this length."""
+        """Restart the grant's lease with this TTL."""
         expires = _end(self._ledger.time, grant.since, ttl, grant.terms)
         assert expires is not None
         extended = replace(grant, ttl=ttl, expires=expires)
@@ -267,11 +266,11 @@ class Grants:
         requests: tuple[RequestId, ...],
         again: tuple[tuple[RequestId, ...], ...],
     ) -> None:
-        """The grant belongs to these requests from now on."""
+        """Replace the requests that the grant belongs to."""
         self._ledger.put(self.table, token, replace(grant, requests=requests, again=again))
 
     def rebuild(self) -> Iterator[None]:
-        """Make the indexes, and what the sessions hold, from the table; by steps."""
+        """Rebuild the indexes and the sessions' holdings from the table, in steps."""
         self._several, self._tokens, self.held = {}, {}, {}
         held, holdings = self.held, self._sessions.holdings
         for tokens, grants in self.table.scan():
@@ -289,7 +288,7 @@ class Grants:
 
 
 def _end(now: int, since: int, ttl: int | None, terms: LockOptions) -> int | None:
-    """When a lease ends that starts now, of a grant of then."""
+    """Return the end of a lease that starts at `now`, for a grant made at `since`."""
     end = None if ttl is None else now + ttl
     if terms.at_most:
         last = since + terms.at_most

@@ -1,10 +1,9 @@
-"""Locks: who may have them, first come first served, a token for every grant.
+"""Lock commands and reads. `options` defines a lock's capacity, `scheduler` the order of grants.
 
-What a lock has room for stands in `terms`, whose turn it is in `turns`. Here are the commands:
-
-- The same holder again is refused with its grant, joins its own wait, or, where it asks for that,
-  has the lock once more: then it is to release it as often.
-- As long as a name is held or waited for, it stays a semaphore of that limit, or none.
+- A second acquire by the current holder is rejected, and the error includes its grant. If the
+  acquire is reentrant it succeeds, and needs its own release.
+- A second acquire by a waiter joins the existing wait.
+- While a lock is held or awaited, its semaphore limit (or lack of one) cannot change.
 """
 
 from itertools import islice
@@ -42,20 +41,21 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 
 HOLDERS = 1_000
-"""Holders that one look at a lock shows at most."""
+"""Holders returned by one read of a lock."""
 
 FORCED = 1_000
-"""Grants that one forced release ends at most."""
+"""Grants ended by one forced release."""
 
 
 class LockView(Struct, frozen=True, gc=False):
-    """A lock as callers see it.
+    """Lock as shown to callers.
 
     Args:
-        holders: the first of them. queue: how many holders wait.
-        taken: permits of a semaphore in use, or how many share it; None where one has it alone.
-        limit: of a semaphore, else None.
-        opens_in: milliseconds it stays closed where it is and nobody has it, else None.
+        holders: the first holders.
+        queue: number of waiters.
+        taken: permits in use, or the number of shared holders; None for an exclusive lock.
+        limit: total permits of a semaphore; otherwise None.
+        opens_in: milliseconds until a closed lock without holders reopens; otherwise None.
     """
 
     name: str
@@ -88,7 +88,7 @@ class Locks:
     # Reads.
 
     def get(self, name: str, most: int = HOLDERS) -> LockView:
-        """The lock with so many of its holders at most; a free one has none."""
+        """Return the lock with at most `most` of its holders."""
         lock = self.table.get(name)
         if lock is None:
             return LockView(name, (), 0, None, None, None)
@@ -99,19 +99,19 @@ class Locks:
         return LockView(name, tuple(holders), lock.waiting, taken, limit, opens_in)
 
     def check(self, name: str, token: int) -> HolderView | None:
-        """The holder of that grant of the lock; None when it is over or was never given."""
+        """Return the holder of this token, or None if the grant has ended or never existed."""
         grant = self.grants.live(token)
         if grant is None or grant.name != name:
             return None
         return self.grants.view(token, grant, self.table.rows[name].limit)
 
     def held_by(self, name: str, holder: Holder) -> tuple[int, Grant] | None:
-        """The living grant by which this holder has the lock."""
+        """Return the token and live grant of this holder, or None."""
         lock = self.table.get(name)
         return None if lock is None else self.grants.of(name, lock, holder)
 
     def page(self, prefix: str = "", after: str | None = None, limit: int = 100) -> list[LockView]:
-        """Locks that are held or waited for, by name: of this prefix, behind `after`."""
+        """Return a page of held or awaited locks with this prefix, sorted by name."""
         found: list[LockView] = []
         assert self.table.order is not None
         if prefix and (after is None or after < prefix):
@@ -125,13 +125,13 @@ class Locks:
         return found
 
     def require_holder(self, command: ReleaseLock, envelope: Envelope) -> None:
-        """Raise what the release would be refused with; it is not done."""
+        """Raise the error that this release would fail with, without executing it."""
         self._held(command, envelope)
 
     def refusal(self, command: AcquireLock, identity: str) -> RaftcoordError | None:
-        """What an acquire with wait 0 would be refused with now; None when it may be granted.
+        """Return the error that an acquire without waiting would get now, or None.
 
-        For the leader: behind a read barrier such a refusal needs no log entry.
+        After a read barrier, the leader can send this error without writing a log entry.
         """
         try:
             holder = self.who(command.session, identity, command.owner)
@@ -146,7 +146,7 @@ class Locks:
         return None
 
     def simple_refusal(self, name: str) -> RaftcoordError | None:
-        """The same for the simple protocol, where nobody is the holder."""
+        """Do the same as `refusal` for the simple protocol, which does not identify holders."""
         try:
             self.check_free(name, None, PLAIN, None)
         except RaftcoordError as error:
@@ -156,7 +156,7 @@ class Locks:
     # Commands.
 
     def acquire(self, command: AcquireLock, envelope: Envelope) -> Granted | Queued:
-        """Take the lock, or queue for it."""
+        """Acquire the lock or queue for it."""
         name, session = command.name, command.session
         holder = self.who(session, envelope.identity, command.owner)
         check_ttl(session, command.ttl)
@@ -191,17 +191,17 @@ class Locks:
     def take_simple(
         self, name: str, expire: int, value: str, identity: str, request: RequestId
     ) -> Granted:
-        """Take the lock for the simple protocol: `value` frees it, and is no identity."""
+        """Acquire the lock for the simple protocol. `value` is needed to release it."""
         self.check_free(name, None, PLAIN, None)
         holder = Holder(None, identity, value)
         return self.turns.take(name, holder, expire, None, PLAIN, WHOLE, request, simple=True)
 
     def release(self, command: ReleaseLock, envelope: Envelope) -> Released:
-        """Give the lock back, or once where its holder has it more often."""
+        """Release the lock, or decrement the count of a reentrant holder."""
         name, token = command.name, command.token
         grant = self._held(command, envelope)
         if grant.again:
-            # The first of them: what its caller did not hear of is cancelled, and soon.
+            # Drop the oldest: a recent acquire that its caller missed may still be cancelled.
             again = grant.again[1:]
             self.grants.answer_to(token, grant, grant.requests, again)
             return Released(name, token, len(again) + 1)
@@ -209,7 +209,7 @@ class Locks:
         return Released(name, token)
 
     def release_simple(self, name: str, value: str) -> Released:
-        """Give the lock back that the simple protocol took with this value."""
+        """Release a lock that the simple protocol acquired with this value."""
         lock = self.table.get(name)
         grant = None if lock is None else self.grants.live(lock.token)
         if lock is None or grant is None or not grant.simple or grant.holder.owner != value:
@@ -218,12 +218,12 @@ class Locks:
         return Released(name, lock.token)
 
     def refresh(self, command: RefreshLock, envelope: Envelope) -> Refreshed:
-        """Let the grant's lease start anew."""
+        """Renew the lease of a grant."""
         if command.ttl is not None and not 0 < command.ttl <= bounds.LOCK_TTL:
             raise refuse(Malformed, field="ttl", reason="lock-ttl")
         grant = self._held(command, envelope)
         last = grant.terms.at_most and grant.since + grant.terms.at_most
-        if last and last <= self._ledger.time:  # it came late, and the lease has no more to give
+        if last and last <= self._ledger.time:  # max_hold has passed, although the clock lags
             raise refusals.not_holder(command.name, command.owner, command.token)
         ttl = grant.ttl if command.ttl is None else command.ttl
         if ttl is not None:
@@ -231,7 +231,7 @@ class Locks:
         return Refreshed(command.name, command.token, self.grants.expires_in(grant))
 
     def cancel(self, command: CancelAcquire, envelope: Envelope) -> AcquireCancelled:
-        """Take one acquire back: its wait, its grant, or its coming."""
+        """Cancel one acquire, whether it is waiting, granted or still to arrive."""
         name, identity = command.name, envelope.identity
         holder = holder_of(command.session, identity, command.owner)
         request = RequestId(command.gateway, command.boot, command.seq)
@@ -251,19 +251,19 @@ class Locks:
         return AcquireCancelled(name, "granted")
 
     def _give_up(self, token: int, grant: Grant, request: RequestId) -> None:
-        """The grant is not this request's any more, and ends where it is nobody's."""
+        """Detach a request from the grant, and end the grant if no request is left."""
         times = [
             tuple([other for other in one if other != request])
             for one in (grant.requests, *grant.again)
         ]
         left = [one for one in times if one]
-        if left:  # who took it once more may hold it by that now
+        if left:  # a reentrant acquire may take the place of the first one
             self.grants.answer_to(token, grant, left[0], tuple(left[1:]))
         else:
             self.turns.free(token, "cancelled")
 
     def cancel_wait(self, command: CancelWait, envelope: Envelope) -> AcquireCancelled:
-        """End the holder's wait, for all of his requests that joined it."""
+        """End the holder's wait, for all requests that joined it."""
         name, holder = command.name, self.who(command.session, envelope.identity, command.owner)
         place = self._own_place(name, holder)
         if place is not None:
@@ -277,7 +277,7 @@ class Locks:
         return AcquireCancelled(name, "nothing")
 
     def force_release(self, command: ForceRelease, envelope: Envelope) -> ForceReleased:
-        """Take the lock away from those who hold it now; who waits goes on, and may get it."""
+        """Revoke the current grants. Waiters stay queued and may get the lock."""
         name, lock = command.name, self.table.get(command.name)
         if command.token is not None:
             grant = self.grants.table.get(command.token)
@@ -296,18 +296,18 @@ class Locks:
             self.turns.free(token, "forced")
         return ForceReleased(name, tuple(tokens[:FORCED]), len(tokens) > FORCED)
 
-    # What becomes due, and what ends with a session.
+    # Expiry and the end of sessions.
 
     def lease_over(self, token: int) -> None:
-        """A grant's own lease is over, or the time for which it stayed closed."""
+        """End a grant after its lease, or the time that it stays closed, has expired."""
         self.turns.free(token, "expired")
 
     def session_ended(self, token: int) -> None:
-        """The session of a grant has ended."""
+        """End a grant because its session has ended."""
         self.turns.free(token, "session-gone")
 
     def wait_over(self, sequence: int) -> None:
-        """The wait of some request at this place is over, or it is none that may go on."""
+        """End the waiter's timed-out requests, or all of them if it has lost its permission."""
         waiter, clock = self.queues.waiters.rows[sequence], self._ledger.clock
         forbidden = self.queues.refusal(waiter)
         if forbidden is not None:
@@ -317,17 +317,17 @@ class Locks:
         self.turns.leave(sequence, waiter, over, self.turns.still_held(sequence, waiter))
 
     def waiter_gone(self, sequence: int) -> None:
-        """The session of a waiter has ended."""
+        """Remove a waiter because its session has ended."""
         waiter = self.queues.waiters.get(sequence)
-        if waiter is None:  # another's going brought its turn, and it was found dead
+        if waiter is None:  # already dropped when an earlier waiter left the queue
             return
         error = self.turns.late(waiter, self.table.rows[waiter.name])
         self.turns.leave(sequence, waiter, waiter.requests(), error)
 
-    # The parts.
+    # Helpers.
 
     def who(self, session: int | None, identity: str, owner: str) -> Holder:
-        """Who asks. Raises SessionGone where its session has ended."""
+        """Return the caller as a holder. Raises SessionGone if its session has ended."""
         if session is not None:
             self._sessions.require(session)
         return holder_of(session, identity, owner)
@@ -339,8 +339,12 @@ class Locks:
     def check_free(
         self, name: str, holder: Holder | None, terms: LockOptions, limit: int | None
     ) -> None:
-        """Raise LockHeld where the lock has no room for these terms, and ModeConflict or
-        LimitMismatch where it is of another kind now."""
+        """Check that the lock can be granted now.
+
+        Raises:
+            LockHeld: too few permits are free, or waiters come first.
+            ModeConflict, LimitMismatch: the lock is in use as a different kind.
+        """
         lock = self.table.get(name)
         if lock is None:
             return
@@ -353,7 +357,7 @@ class Locks:
     def check_again(
         self, command: AcquireLock, terms: LockOptions, limit: int, token: int, grant: Grant
     ) -> None:
-        """The holder has the lock: may it take it once more?"""
+        """Raise unless the current holder may acquire the lock again."""
         present = self.table.rows[grant.name].limit
         if terms.permits != grant.terms.permits or limit != present:
             raise refusals.other_mode(grant.name, command.owner, grant.terms.permits, present)
@@ -369,7 +373,7 @@ class Locks:
         return Granted(name, token, holder.owner, holder.session, left, len(again) + 1)
 
     def check_queue(self, name: str) -> None:
-        """Raise LimitReached where as many wait as may wait."""
+        """Raise LimitReached if the queue is full."""
         lock = self.table.get(name)
         if lock is not None and lock.waiting >= bounds.QUEUE:
             raise refusals.queue_full(name)
@@ -408,7 +412,7 @@ class Locks:
 
 
 def check_ttl(session: int | None, ttl: int | None) -> None:
-    """Raise Malformed for a lease that may not be."""
+    """Raise Malformed if the TTL is out of range, or missing without a session."""
     if session is None and ttl is None:
         raise refuse(Malformed, field="ttl", reason="no-lease")
     if ttl is not None and not 0 < ttl <= bounds.LOCK_TTL:
@@ -416,10 +420,9 @@ def check_ttl(session: int | None, ttl: int | None) -> None:
 
 
 def holder_of(session: int | None, identity: str, owner: str) -> Holder:
-    """Who holds by this session, or by this identity where there is none."""
+    """Return the holder for a caller. The identity counts only without a session."""
     return Holder(session, identity if session is None else "", owner)
 
 
 def request_of(envelope: Envelope) -> RequestId:
-    """The id of the request that brought the command."""
     return RequestId(envelope.gateway, envelope.boot, envelope.seq)

@@ -1,6 +1,7 @@
-"""Several locks at once: all of them or none, in one entry, also for who had to wait.
+"""Atomic acquire and release of several locks.
 
-Each of them is a grant with a token of its own. How a bundle waits stands in `turns`.
+All locks are granted in one entry, even after a wait, and each has its own token. `scheduler`
+describes how such a request waits.
 """
 
 from raftcoord.commands import (
@@ -24,7 +25,7 @@ from raftcoord.machine.store.tables import Store
 
 
 class MultiLocks:
-    """The commands for several locks."""
+    """Handlers of the multi-lock commands."""
 
     def __init__(self, ledger: Store, sessions: Sessions, locks: Locks) -> None:
         self._ledger = ledger
@@ -32,7 +33,7 @@ class MultiLocks:
         self._locks = locks
 
     def refusal(self, command: AcquireLocks, identity: str) -> RaftcoordError | None:
-        """As `Locks.refusal`."""
+        """Return the error that an acquire without waiting would get; see `Locks.refusal`."""
         try:
             holder = self._locks.who(command.session, identity, command.owner)
             return self._obstacle(command, holder, *wanted(command.single(command.names[0])))
@@ -40,7 +41,7 @@ class MultiLocks:
             return error
 
     def acquire(self, command: AcquireLocks, envelope: Envelope) -> AllGranted | Queued:
-        """Take all of the locks, or queue for all."""
+        """Acquire all the locks, or queue for all."""
         names, session = command.names, command.session
         if not 0 < len(names) <= bounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
             limit = bounds.LOCKS_AT_ONCE
@@ -67,7 +68,7 @@ class MultiLocks:
         return self._take(command, holder, terms, limit, asked)
 
     def release(self, command: ReleaseLocks, envelope: Envelope) -> AllReleased:
-        """Give all of them back, or none where one is not held."""
+        """Release all the locks, or none if one of them is not held."""
         releases = [
             ReleaseLock(name, command.owner, token, command.session)
             for name, token in command.tokens.items()
@@ -81,7 +82,7 @@ class MultiLocks:
     def _obstacle(
         self, command: AcquireLocks, holder: Holder, terms: LockOptions, limit: int
     ) -> LockHeld | None:
-        """The first lock that has no room now. What can never be is raised."""
+        """Return the error for the first busy lock. Raise errors that waiting cannot resolve."""
         first: LockHeld | None = None
         for name in command.names:
             held = self._locks.held_by(name, holder)
@@ -94,7 +95,7 @@ class MultiLocks:
         return first
 
     def _places(self, names: tuple[str, ...], holder: Holder) -> list[tuple[int, Waiter]]:
-        """The holder's living places in the queues of these locks."""
+        """Return the holder's live waiters in the queues of these locks."""
         queues = self._locks.queues
         places = [queues.place(name, holder) for name in names]
         return [place for place in places if place is not None and queues.lives(place[1])]

@@ -1,10 +1,8 @@
-"""Slots that go to exactly one claimant each: a report that is to be written once.
+"""Run-once slots: each goes to exactly one claimant, for example to write a report once.
 
-The rules:
-
-- The first claimant has the slot until its retention is over; nobody gives it back.
-- Who it is (identity and owner) may ask again and is answered as the first time. Others are told.
-- A slot is never forgotten early: where `bounds.SLOTS` are kept, new ones are refused.
+- The first claimant keeps the slot until its retention expires. There is no release.
+- A repeated claim by the same identity and owner gets the original reply. Other claims fail.
+- Slots are never evicted: at `bounds.SLOTS`, new claims are rejected.
 """
 
 from itertools import islice
@@ -19,7 +17,7 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 BETWEEN = "\t"
-"""Stands between name and slot in a key; neither has control characters."""
+"""Separates name and slot in a key. Neither may contain control characters."""
 
 
 class Slot(Record, frozen=True):
@@ -33,7 +31,7 @@ class Slot(Record, frozen=True):
 
 
 class SlotView(Struct, frozen=True, gc=False):
-    """A slot as callers see it; durations in ms."""
+    """A slot as shown to callers; durations in ms."""
 
     slot: str
     owner: str
@@ -53,23 +51,23 @@ class Once:
     # Reads.
 
     def get(self, name: str, slot: str) -> SlotView | None:
-        """The slot; None while nobody has it."""
+        """Return the slot, or None if it is unclaimed."""
         return self._view(_key(name, slot))
 
     def page(self, name: str, after: str | None = None, limit: int = 100) -> list[SlotView]:
-        """The slots of a name, behind `after`, by their names."""
+        """Return a sorted page of the slots of one name."""
         last = None if after is None else _key(name, after)
         views = map(self._view, self.table.named(name + BETWEEN, last))
         return list(islice((view for view in views if view is not None), limit))
 
     def under(self, prefix: str, limit: int) -> list[tuple[str, SlotView]]:
-        """The first slots of all names that begin so, each with its name."""
+        """Return the first (name, slot) pairs for all names with this prefix."""
         found = ((key, self._view(key)) for key in self.table.named(prefix, None))
         named = ((key.partition(BETWEEN)[0], view) for key, view in found if view is not None)
         return list(islice(named, limit))
 
     def known(self, command: ClaimSlot, identity: str) -> SlotClaimed | SlotTaken | None:
-        """What a claim of a slot that is taken is answered; None where it is free."""
+        """Return the reply to a claim of a slot that is taken, or None if the slot is free."""
         name, slot = command.name, command.slot
         record = self._live(_key(name, slot))
         if record is None:
@@ -81,7 +79,7 @@ class Once:
     # Commands.
 
     def claim(self, command: ClaimSlot, envelope: Envelope) -> SlotClaimed:
-        """Give the slot to whom asks first."""
+        """Grant the slot to the first claimant."""
         known = self.known(command, envelope.identity)
         if isinstance(known, SlotTaken):
             raise known
@@ -100,11 +98,11 @@ class Once:
         return SlotClaimed(name, slot, owner, command.retention)
 
     def expire(self, key: str) -> None:
-        """Forget a slot whose retention is over."""
+        """Delete a slot after its retention."""
         self._ledger.delete(self.table, key)
         self._deadlines.disarm(("slot", key))
 
-    # The parts.
+    # Helpers.
 
     def _live(self, key: str) -> Slot | None:
         record = self.table.get(key)

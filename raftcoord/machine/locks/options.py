@@ -1,8 +1,8 @@
-"""How a lock is wanted and held.
+"""Lock modes and options.
 
-One rule for all kinds: a lock has permits, a grant takes some of them, and there is room for
-another while enough are left. A semaphore has as many as its first holder or waiter said. Any
-other lock has `WHOLE`, of which a shared holder takes one and an exclusive one all.
+All modes follow one rule: a lock has permits, and it can be granted while enough of them are free.
+The first holder or waiter of a semaphore sets its number of permits. Any other lock has `WHOLE`
+permits; a shared holder takes one and an exclusive holder takes all.
 """
 
 from typing import Final
@@ -16,13 +16,13 @@ WHOLE: Final = 1 << 20
 
 
 class LockOptions(Record, frozen=True):
-    """What a grant takes, and for how long beyond its lease; times in ms.
+    """Permits and time limits of a grant, in ms.
 
     Args:
-        permits: how many it takes.
-        delay: how long they stay taken after their holder was lost.
-        at_least: how long they stay taken, counted from the grant, also when given back earlier.
-        at_most: how long it is held, however often it is refreshed; 0 where there is no end.
+        permits: number of permits that the grant takes.
+        delay: time that they stay taken after the holder's lease or session ends.
+        at_least: time from the grant that they stay taken, even after a release.
+        at_most: longest time that the grant lasts, regardless of refreshes; 0 for no limit.
     """
 
     permits: int
@@ -35,17 +35,17 @@ PLAIN: Final = LockOptions(WHOLE, 0, 0, 0)
 
 
 def mode(permits: int, limit: int) -> str:
-    """The word for who takes so many of so many."""
+    """Return the mode of a grant that takes `permits` out of `limit`."""
     if limit != WHOLE:
         return "semaphore"
     return "exclusive" if permits == WHOLE else "shared"
 
 
 def wanted(command: AcquireLock) -> tuple[LockOptions, int]:
-    """The terms of an acquire, and how many permits it says there are.
+    """Return the options of an acquire, and the total permits that it expects.
 
     Raises:
-        Malformed: it contradicts itself, or goes beyond a bound.
+        Malformed: the options are contradictory or out of range.
     """
     permits, limit, shared = command.permits, command.limit, command.mode == "shared"
     if limit is not None:

@@ -1,11 +1,11 @@
-"""Who waits for a lock, in the order of coming.
+"""First-in, first-out queues of lock waiters.
 
-A place in a queue belongs to a holder; requests of the same holder join it, each with an end of
-its own. The places of a lock are linked both ways through their sequence numbers, so that coming,
-going and leaving from the middle cost the same in a queue of two and of ten thousand.
+A holder has at most one waiter per queue. Further requests of that holder join it, each with its
+own timeout. Waiters form a doubly linked list through their sequence numbers, so appending and
+removing take constant time, in a queue of two or of ten thousand.
 
-Who wants several locks at once has a place in the queue of each. All of them end at the same time,
-and one of them says so.
+A multi-lock request (a bundle) has a waiter in each of its queues. They all end together, and one
+of them reports the result.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,11 +21,11 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import STEP, Record, Store, Table
 
 FIRST = "\x1f"
-"""Callers' names lie behind it; locks before it belong to other resources and are in no list."""
+"""Callers' lock names sort after this. Lower names belong to other resources and are not listed."""
 
 
 class Holder(Record, frozen=True):
-    """(session, owner), or (identity, owner) where `session` is None; else `identity` is ""."""
+    """Holder of a lock: (session, "", owner), or (None, identity, owner) without a session."""
 
     session: int | None
     identity: str
@@ -33,14 +33,15 @@ class Holder(Record, frozen=True):
 
 
 class Lock(Record, frozen=True):
-    """A lock that is held or waited for; others have no record.
+    """Lock that is held or awaited. A free lock has no record.
 
     Args:
-        token: of the exclusive grant; 0 where there is none.
-        head, tail: sequence numbers of the first and last place; 0 where nobody waits.
-        waiting: how many places there are.
-        limit: permits there are: `WHOLE`, or those of a semaphore.
-        taken: permits that nobody else can have now.
+        token: token of the exclusive grant, or 0.
+        head: sequence number of the first waiter, or 0.
+        tail: sequence number of the last waiter, or 0.
+        waiting: number of waiters.
+        limit: total permits: `WHOLE`, or the limit of a semaphore.
+        taken: permits in use.
     """
 
     token: int
@@ -52,18 +53,19 @@ class Lock(Record, frozen=True):
 
 
 class Asked(Record, frozen=True):
-    """A request that waits, until `ends` (cluster time)."""
+    """Request that waits until cluster time `ends`."""
 
     request: RequestId
     ends: int
 
 
 class Waiter(Record, frozen=True):
-    """A place in the queue of lock `name`; `previous` and `next` are 0 at the ends.
+    """Position in the queue of lock `name`. `previous` and `next` are 0 at the ends.
 
     Args:
-        bundle: the number of the bundle of locks that are wanted at once; 0 where it is one.
-        silent: another place of the bundle says how the wait ended.
+        asked: the requests that share this position.
+        bundle: number of the multi-lock request; 0 for a single lock.
+        silent: another waiter of the bundle reports how the wait ended.
     """
 
     name: str
@@ -78,21 +80,25 @@ class Waiter(Record, frozen=True):
     silent: bool = False
 
     def requests(self) -> tuple[RequestId, ...]:
-        """Everybody who waits here."""
+        """Return the ids of the waiting requests."""
         return tuple([asked.request for asked in self.asked])
 
     def with_asked(self, asked: tuple[Asked, ...]) -> "Waiter":
-        """The same place, waited at by these."""
+        """Return a copy with these requests."""
         return replace(self, asked=asked)
 
     def linked(self, previous: int, following: int) -> "Waiter":
-        """The same place between others."""
+        """Return a copy with these neighbours."""
         return replace(self, previous=previous, next=following)
 
 
 class Queues:
-    """The table of places, and two indexes: (lock, holder) → sequence number, and holder → those
-    of all his places. refusal: why a waiter must not have the lock; None where he may."""
+    """Table of waiters, indexed by (lock, holder) and by holder.
+
+    Attributes:
+        waits: holder → sequence numbers of its waiters.
+        refusal: returns why a waiter may not get its lock, or None if it may.
+    """
 
     def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
         self._ledger = ledger
@@ -105,27 +111,27 @@ class Queues:
         self.refusal: Callable[[Waiter], RaftcoordError | None] = lambda waiter: None
 
     def place(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:
-        """The holder's place in the queue of a lock, over or not."""
+        """Return the sequence number and record of the holder's waiter, even if it has expired."""
         sequence = self._places.get((name, holder))
         if sequence is None:
             return None
         return sequence, self.waiters.rows[sequence]
 
     def lives(self, waiter: Waiter) -> bool:
-        """Whether somebody still waits there who may hold the lock."""
+        """Return whether the waiter is still waiting and may get the lock."""
         session, clock = waiter.holder.session, self._ledger.clock
         if session is not None and self._sessions.live(session) is None:
             return False
         return any(asked.ends > clock for asked in waiter.asked) and self.refusal(waiter) is None
 
     def names(self, waiter: Waiter) -> tuple[str, ...]:
-        """The locks that are waited for together."""
+        """Return the names of all locks in the waiter's request."""
         if not waiter.bundle:
             return (waiter.name,)
         return self.bundles.get(waiter.bundle) or ()
 
     def append(self, lock: Lock, waiter: Waiter) -> Lock:
-        """Put a holder at the end of the queue. Gives the lock's new record, not yet put."""
+        """Append a waiter. Return the lock's new record, which the caller must store."""
         ledger, waiters, holder = self._ledger, self.waiters, waiter.holder
         (asked,) = waiter.asked
         sequence = ledger.next("sequence")
@@ -143,7 +149,7 @@ class Queues:
         return replace(lock, head=lock.head or sequence, tail=sequence, waiting=lock.waiting + 1)
 
     def remove(self, lock: Lock, sequence: int) -> Lock:
-        """Take a place out of the queue. Gives the lock's new record, not yet put."""
+        """Remove a waiter. Return the lock's new record, which the caller must store."""
         ledger, waiters = self._ledger, self.waiters
         waiter = waiters.rows[sequence]
         ledger.delete(waiters, sequence)
@@ -168,12 +174,12 @@ class Queues:
         return replace(lock, head=head, tail=tail, waiting=lock.waiting - 1)
 
     def set_asked(self, sequence: int, waiter: Waiter, asked: tuple[Asked, ...]) -> None:
-        """Let these requests wait at the place."""
+        """Replace the waiter's requests and update its deadline."""
         self._ledger.put(self.waiters, sequence, waiter.with_asked(asked))
         self._deadlines.arm(("wait", sequence), min(item.ends for item in asked))
 
     def rebuild(self) -> Iterator[None]:
-        """Make the index, and what the sessions hold, from the table; by steps."""
+        """Rebuild the indexes and the sessions' holdings from the table, in steps."""
         self._places, self.waits = {}, {}
         for at, (sequence, waiter) in enumerate(self.waiters.items()):
             if not at % STEP:

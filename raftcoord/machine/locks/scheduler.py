@@ -1,20 +1,18 @@
-"""Whose turn it is: how a lock goes from who has it to who waits.
+"""Scheduling of locks: how they pass from holders to waiters.
 
-The rules:
-
-- Nobody passes the head of the queue: a lock that somebody waits for has no room for others.
-- What a grant took and leaves goes to the living waiters in the same entry, from the head on, as
-  long as there is room for the next: so those who share are let in together, and who wants the
-  lock alone is not passed by them. A lease starts then.
-- One entry lets in `GRANTS` at most from a queue, and one where it made `CHANGES` already; the next
-  entries go on. Ten thousand who share a lock would stop the machine for a third of a second, and
-  a session may leave a thousand such locks.
-- An exclusive grant, or a wait, whose end was not collected yet counts as gone; whoever changes
-  the lock collects it on the way. Permits of other grants are free when these are collected: a
-  semaphore may have a hundred thousand, and is not searched for them.
-- Who waits for several locks at once holds none of them meanwhile. He gets all when it is his turn
-  in every queue and there is room in every lock. Who holds one of them may pass him on another:
-  else each would wait for the other.
+- Waiters are served first in, first out. A new request cannot overtake the queue.
+- Freed permits go to live waiters in the same entry, for as long as the next one fits. Adjacent
+  shared waiters are thus granted together, and never overtake an exclusive waiter. A lease starts
+  at the grant.
+- One entry grants to at most `MAX_GRANTS` waiters per queue, or to one once it has made
+  `MAX_CHANGES` changes; later entries continue. Granting to ten thousand shared waiters would block
+  the node for a third of a second, and one session can release a thousand such locks.
+- An expired exclusive grant or wait counts as ended even before it is collected, and the next
+  change of the lock collects it. Other grants free their permits only when collected: a semaphore
+  can have a hundred thousand, too many to scan.
+- A multi-lock waiter holds none of its locks. It gets all of them when it is first in every queue
+  and every lock has enough free permits. A holder of one of those locks may overtake it in the
+  other queues, since the two would otherwise deadlock.
 """
 
 from collections.abc import Iterator
@@ -39,14 +37,15 @@ from raftcoord.machine.store.tables import Store, Table
 GRANTS: Final = 256
 CHANGES: Final = 4_096
 PASSED: Final = 8
-"""Waiters for several locks that somebody who holds one of them passes at most."""
+"""Multi-lock waiters that a holder of one of their locks may overtake."""
 CLOSED: Final = 256
-"""Closed grants among which the one that opens first is looked for, the oldest; a semaphore that
-limits a rate may have a hundred thousand."""
+"""Closed grants scanned, oldest first, for the one that reopens next. A semaphore used as a rate
+limiter can have a hundred thousand.
+"""
 ELSEWHERE: Final = 64
-"""Waits of a new holder that are looked at, whether he may pass somebody there now."""
+"""Waits of a new holder that are checked for a multi-lock waiter that it may now overtake."""
 SHOWN: Final = 16
-"""Holders that a refusal names at most."""
+"""Holders listed in an error."""
 
 
 class LockTable(Table[str, Lock]):
@@ -55,8 +54,7 @@ class LockTable(Table[str, Lock]):
     __slots__ = ()
 
     def read(self, data: Raw) -> list[tuple[str, Lock]]:
-        """Rows that a snapshot wrote. Those of one holder share their numbers, as `_with` makes
-        them: each would have 64 bytes of its own."""
+        """Decode snapshot rows. Exclusive locks share the integer `WHOLE`, saving 64 bytes each."""
         return [
             (name, Lock(it.token, it.head, it.tail, it.waiting, WHOLE, WHOLE) if it.token else it)
             for name, it in super().read(data)
@@ -78,7 +76,7 @@ class LockScheduler:
         self.queues = Queues(ledger, deadlines, sessions)
 
     def taken(self, lock: Lock) -> int:
-        """The permits that nobody else can have."""
+        """Return the number of permits in use."""
         return 0 if lock.token and self.grants.is_over(lock.token) else lock.taken
 
     def take(
@@ -94,12 +92,12 @@ class LockScheduler:
         simple: bool = False,
         together: bool = False,
     ) -> Granted:
-        """Give the lock to who did not wait; there is room."""
+        """Grant the lock to a caller that did not wait. The lock must be available."""
         lock = self.table.get(name)
-        if lock is not None and lock.token:  # all that is left of it is over
+        if lock is not None and lock.token:  # an expired grant that is not collected yet
             self.free(lock.token, self.grants.why_over(lock.token))
             lock = self.table.get(name)
-        while lock is not None and lock.head:  # of those who waited too, or he passes them
+        while lock is not None and lock.head:  # waiters that expired or are being overtaken
             waiter = self.queues.waiters.rows[lock.head]
             if self.queues.lives(waiter):
                 break
@@ -116,7 +114,7 @@ class LockScheduler:
         return reply
 
     def _without_former(self, name: str, lock: Lock, holder: Holder) -> Lock:
-        """Collect a grant of the holder's beside others that is over: it has a new one now."""
+        """Collect the holder's expired non-exclusive grant before it gets a new one."""
         token = self.grants.token(name, holder)
         if not token:
             return lock
@@ -130,7 +128,7 @@ class LockScheduler:
         return replace(lock, taken=taken)
 
     def free(self, token: int, reason: str, grant: Grant | None = None) -> None:
-        """End a grant, and let in who waits. grant: where the caller has read it."""
+        """End a grant and serve the queue. Pass `grant` if it is already decoded."""
         grant = grant or self.grants.table[token]
         until = self.grants.closed_until(grant, reason)
         if until:
@@ -142,7 +140,7 @@ class LockScheduler:
         self.serve(grant.name, Lock(0, lock.head, lock.tail, lock.waiting, lock.limit, taken))
 
     def serve(self, name: str, lock: Lock) -> None:
-        """Let in from the head of the queue whom there is room for, and put the lock's record."""
+        """Grant the lock to as many waiters as fit, in order, and store its record."""
         served = 0
         while lock.head:
             sequence = lock.head
@@ -169,14 +167,14 @@ class LockScheduler:
             self._ledger.delete(self.table, name)
 
     def go_on(self, name: str) -> None:
-        """More are to be let in than one entry does."""
+        """Continue serving a queue that an earlier entry could not finish."""
         self._deadlines.disarm(("lock", name))
         lock = self.table.get(name)
         if lock is not None:
             self.serve(name, lock)
 
     def _let_in(self, lock: Lock, sequence: int, waiter: Waiter) -> Lock:
-        """End the wait at this place with a grant. Gives the lock's new record, not yet put."""
+        """Grant the lock to a waiter. Return its new record, which the caller must store."""
         if waiter.bundle:
             return self._let_in_to_all(lock, waiter)
         lock = self.queues.remove(lock, sequence)
@@ -193,7 +191,7 @@ class LockScheduler:
         return reply.token
 
     def _pass_elsewhere(self, holder: Holder) -> None:
-        """Who has a lock now may pass those who wait for it and others, where he waits himself."""
+        """Schedule the queues in which a new holder may now overtake a multi-lock waiter."""
         for sequence, there in islice((self.queues.waits.get(holder) or {}).items(), ELSEWHERE):
             if there:
                 name = self.queues.waiters.rows[sequence].name
@@ -202,7 +200,7 @@ class LockScheduler:
                     self._deadlines.arm(("lock", name), self._ledger.clock)
 
     def _heard(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
-        """The requests at the place that wait still; the others are told that they do not."""
+        """Return the waiter's live requests, and fail those that have timed out."""
         clock = self._ledger.clock
         late = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
         if late:
@@ -212,7 +210,7 @@ class LockScheduler:
     # Several locks at once.
 
     def _let_in_to_all(self, here: Lock, waiter: Waiter) -> Lock:
-        """The same for who waits for several; the other locks' records are put."""
+        """Do the same as `_admit` for a multi-lock waiter, and store the other locks' records."""
         names, holder, terms = self.queues.names(waiter), waiter.holder, waiter.terms
         requests = self._heard(waiter, here)
         tokens, left = {}, []
@@ -241,7 +239,7 @@ class LockScheduler:
         return here
 
     def _may_have_all(self, waiter: Waiter, here: Lock) -> bool:
-        """Whether it is this one's turn in every queue, and every lock has room."""
+        """Return whether the waiter is next in every queue, and every lock has enough permits."""
         names = self.queues.names(waiter)
         for name in names:
             lock = here if name == waiter.name else self.table.get(name)
@@ -255,7 +253,7 @@ class LockScheduler:
         return bool(names)
 
     def _who_passes(self, lock: Lock) -> int:
-        """The first place behind the head that it does not keep waiting; 0 where there is none."""
+        """Return the first waiter that may overtake the head of the queue, or 0."""
         sequence = lock.head
         for _ in range(PASSED):
             if not self.queues.waiters.rows[sequence].bundle:
@@ -271,9 +269,9 @@ class LockScheduler:
         return 0
 
     def barred(self, lock: Lock, holder: Holder | None, place: int = 0) -> bool:
-        """Whether a living waiter before the place (0: the end) is not to be passed by the holder.
+        """Return whether a live waiter ahead of `place` (0: the end) blocks the holder.
 
-        Looks at one place, unless more waits are over than an entry may collect.
+        This examines one waiter, unless more waits have expired than an entry may collect.
         """
         sequence, passed = lock.head, 0
         while sequence != place:
@@ -286,28 +284,28 @@ class LockScheduler:
         return False
 
     def has_one_of(self, holder: Holder | None, waiter: Waiter) -> bool:
-        """Whether the holder has one of the locks that the other one waits for together."""
+        """Return whether the holder has one of the locks of a multi-lock waiter."""
         if not waiter.bundle or holder is None or not self.grants.held.get(holder):
-            return False  # most have nothing, which saves a look at all of them
+            return False  # most callers hold nothing, so skip the scan
         for name in self.queues.names(waiter):
             lock = self.table.get(name)
             if lock is not None and self.grants.of(name, lock, holder) is not None:
                 return True
         return False
 
-    # Coming and going.
+    # Joining and leaving queues.
 
     def enqueue(self, waiter: Waiter) -> int:
-        """Put a holder at the end of the queue; how many wait then."""
+        """Append a waiter and return the length of the queue."""
         lock = self.table.get(waiter.name) or Lock(0, 0, 0, 0, WHOLE, 0)
         lock = self.queues.append(lock, waiter)
         self._ledger.put(self.table, waiter.name, lock)
         return lock.waiting
 
     def collect(self, name: str, holder: Holder) -> None:
-        """End what is over and stands in the way of this holder, who is about to queue."""
+        """Collect the holder's expired wait and any expired exclusive grant, before it queues."""
         former = self.queues.place(name, holder)
-        if former is not None:  # it has lost its place
+        if former is not None:  # an expired waiter loses its position
             waiter = former[1]
             self.leave_all(waiter, waiter.requests(), self.late(waiter, self.table.rows[name]))
         lock = self.table.get(name)
@@ -315,7 +313,7 @@ class LockScheduler:
             self.free(lock.token, self.grants.why_over(lock.token))
 
     def has_room(self, name: str, holder: Holder, terms: LockOptions) -> bool:
-        """Whether it can be taken on these terms now."""
+        """Return whether the lock can be granted now with these options."""
         lock = self.table.get(name)
         if lock is None:
             return True
@@ -324,8 +322,8 @@ class LockScheduler:
     def leave_all(
         self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
-        """These requests wait no more, in no queue."""
-        # Of several locks, the place that speaks for all may have been collected before the others.
+        """Remove these requests from all their queues."""
+        # The waiter that reports for a bundle may have been collected before the others.
         for name in self.queues.names(waiter) or (waiter.name,):
             place = self.queues.place(name, waiter.holder)
             if place is not None:
@@ -334,8 +332,7 @@ class LockScheduler:
     def leave(
         self, sequence: int, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
-        """These requests wait no more at the place; without others the place goes too, and there
-        may be room for who stood behind it."""
+        """Remove requests from a waiter. If none is left, remove it and serve the queue."""
         rest = tuple([asked for asked in waiter.asked if asked.request not in requests])
         self.tell(waiter, requests, error)
         if rest:
@@ -348,7 +345,7 @@ class LockScheduler:
             self.serve(waiter.name, lock)
 
     def tell(self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
-        """The wait of these requests is over, as far as this place is to say so."""
+        """Fail these requests, unless another waiter of the bundle does so."""
         if not waiter.silent:
             self._end_wait(waiter.name, requests, error)
 
@@ -357,7 +354,7 @@ class LockScheduler:
         self._ledger.emit("lock.wait-ended", name, WaitEnded(requests, error))
 
     def late(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
-        """What a waiter is told whose session, right or wait is over before this was looked for."""
+        """Return the error for a waiter that has timed out, or lost its session or permission."""
         session = waiter.holder.session
         if session is not None and self._sessions.live(session) is None:
             return refusals.session_gone(session)
@@ -367,8 +364,10 @@ class LockScheduler:
         return self.held_error(waiter.name, lock, lock.waiting, queued=waiter.previous != 0)
 
     def holders(self, name: str, lock: Lock, most: int) -> tuple[list[HolderView], int | None]:
-        """The first holders, and, where nobody has what is taken, in how many milliseconds the
-        first of it opens, as far as `CLOSED` are looked at."""
+        """Return the first holders, and the milliseconds until a closed grant reopens.
+
+        The time is None if there are holders. It covers at most `MAX_CLOSED_SCANNED` grants.
+        """
         found: list[HolderView] = []
         closed: list[int] = []
         for token, grant in self.grants.all_of(name, lock):
@@ -384,7 +383,7 @@ class LockScheduler:
         return found, min(closed, default=None) if not found else None
 
     def still_held(self, sequence: int, waiter: Waiter) -> LockHeld:
-        """What who waited long enough is told: what he waits for, the first of several."""
+        """Return the error for a wait that timed out. For a bundle it names the first busy lock."""
         for name in self.queues.names(waiter):
             place = self.queues.place(name, waiter.holder)
             if place is not None and place[0] != sequence:
@@ -396,18 +395,18 @@ class LockScheduler:
         return self.held_error(waiter.name, lock, lock.waiting - 1, queued=queued)
 
     def held_error(self, name: str, lock: Lock, others: int, *, queued: bool) -> LockHeld:
-        """Why there is no room in the lock."""
+        """Return the error that explains why the lock is unavailable."""
         holders, opens_in = self.holders(name, lock, SHOWN)
         return refusals.held(name, holders, others, queued=queued, opens_in=opens_in)
 
     def rebuild(self) -> Iterator[None]:
-        """Make the indexes from the tables; by steps."""
+        """Rebuild the indexes from the tables, in steps."""
         yield from self.grants.rebuild()
         yield from self.queues.rebuild()
 
 
 def _with(lock: Lock, token: int, terms: LockOptions) -> Lock:
-    """The lock with one more grant."""
+    """Return the lock's record with one more grant."""
     if terms.permits == WHOLE:
         return Lock(token, lock.head, lock.tail, lock.waiting, WHOLE, WHOLE)
     return replace(lock, taken=lock.taken + terms.permits)

@@ -1,0 +1,1 @@
+"""At-most-once execution: `dedup` covers retries by gateways, `idempotency` retries by clients."""

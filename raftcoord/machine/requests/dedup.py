@@ -1,16 +1,14 @@
-"""The first answer to every request of a gateway, so that its retries execute nothing twice.
+"""Request deduplication: stored replies keep a gateway's retries from executing twice.
 
-A request id is (gateway, boot, seq): the node, its incarnation, a growing number. Every request
-carries `low`, the lowest number whose outcome the gateway does not know: answers below it are
-dropped. Numbers lie within a window above `low`, which bounds what is kept; a request beyond the
-window is refused and not executed. Requests of an earlier boot, or below `low`, are late copies
-of something settled: refused too.
+A request id is (gateway, boot, seq): the node, its incarnation and an increasing number. Each
+request carries `low`, the lowest number for which the gateway still awaits the outcome; replies
+below it are dropped. Requests beyond a fixed window above `low` are rejected, which bounds the
+table. Requests below `low` or from an earlier boot are late duplicates, and are rejected too.
 
-An acquire that waits is answered `Queued`; when it is granted or its wait ends, that answer takes
-the place of the stored one.
+A waiting acquire gets `Queued`. When the wait ends, the final reply replaces the stored one.
 
-The answers to a batch are stored as one, under the batch's own number. `Queued` is stored under the
-number of its command as well, where its successor finds it.
+The replies to a batch are stored together under the batch's number. `Queued` is also stored under
+its command's number, so that the final reply can replace it.
 
 Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
@@ -36,12 +34,14 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 CHANGING = (Queued, Replayed)
-"""Answers to commands of a batch that are stored apart, since they change when a wait ends.
-`Replayed` may say that a repeat under a caller's key joined the wait of the first attempt."""
+"""Replies within a batch that are also stored separately, because they change when a wait ends.
+
+`Replayed` can mean that a retry with an idempotency key joined the wait of the first attempt.
+"""
 
 
 class Gateway(Record, frozen=True):
-    """What is known of a gateway; `seen` is the cluster time of its last request."""
+    """State of a gateway. `seen` is the cluster time of its last request."""
 
     boot: int
     low: int
@@ -49,7 +49,7 @@ class Gateway(Record, frozen=True):
 
 
 class RequestDedup:
-    """The tables of gateways and of their answers."""
+    """Tables of gateways and their stored replies."""
 
     def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
         self._ledger = ledger
@@ -60,11 +60,10 @@ class RequestDedup:
         self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _nobody
 
     def begin(self, envelope: Envelope) -> Reply | RaftcoordError | None:
-        """The first answer to this very request, or why it is refused; None when it is to run.
+        """Return the stored reply or a rejection, or None if the request should be executed.
 
-        Takes note of the gateway's boot and `low` when it is new, and drops what lies below, also
-        where the request is then refused: otherwise a gateway with too many answers could never
-        give them up.
+        A new request updates the gateway's boot and `low` and drops the replies below, even if it
+        is then rejected. Otherwise a gateway with too many stored replies could never recover.
         """
         gateway = self.gateways.get(envelope.gateway)
         low = envelope.low
@@ -85,14 +84,14 @@ class RequestDedup:
         return None
 
     def low(self, gateway: str) -> int:
-        """The lowest number of a gateway whose answer is kept."""
+        """Return the lowest request number for which the gateway's replies are kept."""
         return self.gateways.rows[gateway].low
 
     def before(self, envelope: Envelope, low: int) -> Reply | RaftcoordError | None:
-        """Return why a command of a new batch is not carried out; None if it is.
+        """Return the reply that pre-empts a command of a new batch, or None to execute it.
 
         Args:
-            low: as `low` returns it.
+            low: the result of `low` for the batch's gateway.
         """
         if envelope.seq < low:
             return _stale(envelope)
@@ -100,7 +99,7 @@ class RequestDedup:
         return None if stored is None else decode_reply(stored)
 
     def present(self, envelope: Envelope, known: Reply | RaftcoordError) -> Reply | RaftcoordError:
-        """Return the answers to a batch that was carried out before, with what became of waits."""
+        """Return the replies to a duplicate batch, updated with the outcomes of its waits."""
         if not isinstance(known, BatchDone) or not isinstance(envelope.command, Batch):
             return known
         replies: list[Any] = []
@@ -127,18 +126,18 @@ class RequestDedup:
         self._ledger.put(self.gateways, name, Gateway(envelope.boot, low, now))
 
     def remember(self, envelope: Envelope, reply: Reply | RaftcoordError) -> None:
-        """Keep the answer to a request."""
+        """Store the reply to a request."""
         self._store(envelope.gateway, envelope.seq, reply)
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
-        """Put the answer of a wait that is over where `Queued` was stored."""
+        """Replace the stored `Queued` of these requests with their final reply."""
         self.on_settle(requests, reply)
         for request in requests:
             if request.seq and self._stored(request):
                 self._store(request.gateway, request.seq, reply)
 
     def forbid(self, request: RequestId, error: RaftcoordError) -> None:
-        """Let a request that has not come yet be answered with this when it comes."""
+        """Store an error as the reply to a request that has not arrived yet."""
         gateway = self.gateways.get(request.gateway)
         if gateway is None or gateway.boot != request.boot or self._stored(request):
             return
@@ -146,7 +145,7 @@ class RequestDedup:
             self._store(request.gateway, request.seq, error)
 
     def expire(self, name: str) -> None:
-        """Forget a gateway that was not heard of for a day; a member removed for good."""
+        """Drop a gateway that has been silent for a day, such as a removed member."""
         gateway = self.gateways.rows[name]
         forget_at = gateway.seen + bounds.GATEWAY_MEMORY
         if forget_at > self._ledger.clock:
@@ -158,7 +157,7 @@ class RequestDedup:
         self._deadlines.disarm(("gateway", name))
 
     def rebuild(self) -> None:
-        """Make the index from the tables."""
+        """Rebuild the index from the tables."""
         self._sizes = {}
         for (name, _), answer in self.answers.rows.items():
             self._sizes[name] = self._sizes.get(name, 0) + len(answer)
@@ -177,8 +176,8 @@ class RequestDedup:
         self._ledger.set(self._sizes, gateway, (self._sizes.get(gateway) or 0) + grown)
 
     def _drop(self, gateway: str, low: int, end: int) -> None:
-        # All numbers kept lie in the window, so the walk is bounded even where `low` leaps; where
-        # little is kept it ends early, or each restart of a gateway would cost a millisecond.
+        # All stored numbers lie in the window, so the loop is bounded even if `low` jumps. It stops
+        # early once nothing is left; otherwise each gateway restart would cost a millisecond.
         freed, stored = 0, self._sizes.get(gateway) or 0
         rows = self.answers.rows
         for seq in range(low, min(end, low + bounds.STORED_ANSWERS)):
@@ -193,7 +192,7 @@ class RequestDedup:
 
 
 def _nobody(requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
-    """Is told where no keys are kept."""
+    """Do nothing: the default for `on_settle`."""
 
 
 def _stale(envelope: Envelope) -> Stale:

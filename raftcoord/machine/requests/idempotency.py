@@ -1,20 +1,18 @@
-"""Callers' own keys for their writes: what was done under a key is done once.
+"""Idempotency keys: a command sent with a key is executed at most once.
 
-The rules:
+- A key belongs to one identity and one command. A retry gets the original reply; a different
+  command is rejected.
+- A rejected command changed nothing, so its key stays unused. The same goes for a cancelled acquire
+  and for a wait that ended without a grant.
+- While the first attempt waits in a queue, a retry joins that wait and ends with it.
+- A key is kept for ten minutes after its reply and is never evicted. If the table is full, new keys
+  are rejected.
 
-- A key belongs to its caller's identity and to one command. The same command under it again gets
-  the first answer; another one is refused.
-- What was refused changed nothing and is not remembered: the key is as new. The same holds for an
-  acquire that was taken back, and for a wait that ended in vain.
-- While its first attempt waits in a queue, a repeat joins that wait and ends with it.
-- A key is kept for ten minutes from its answer, never less: where there is no room for more, a new
-  one is refused.
+A replayed reply is identical except for its remaining time, and replaying a grant that has ended
+fails. All attempts that received a grant share it: cancellation frees it only when all of them are
+cancelled.
 
-An answer is repeated word for word but for time: how long something lives is said anew, and a
-grant that is over is refused. Who gets a grant again has it as much as who got it first: it is
-given back when all of them have gone away.
-
-The request ids of gateways (`answers`) are another matter: they end with the gateway's own retries.
+Request ids (`dedup`) are separate: they cover only a gateway's own retries.
 """
 
 from collections.abc import Callable
@@ -41,21 +39,21 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 Again = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
-"""Makes the present answer of the first one, for another attempt beside these; raises where it is
-over."""
+"""Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
+ended."""
 
 OVERHEAD = 1_024
-"""Bytes that a key takes beside what it holds; 700 to 920 were measured."""
+"""Bytes of memory per key, excluding its contents; measured at 700 to 920."""
 
 
 class Kept(Record, frozen=True):
-    """What was done under a key.
+    """State of an idempotency key.
 
     Args:
-        command: the digest of its command.
-        answer: the first answer; empty while it waits in a queue.
-        ends: cluster time at which the key is forgotten, or that wait ends.
-        attempts: who waits for the grant, or has it; empty for all but acquires.
+        command: digest of the command.
+        answer: the original reply; empty while the command waits in a queue.
+        ends: cluster time at which the key expires or the wait times out.
+        attempts: for an acquire, the requests that await or received the grant.
     """
 
     identity: str
@@ -66,7 +64,7 @@ class Kept(Record, frozen=True):
     attempts: tuple[RequestId, ...]
 
     def size(self) -> int:
-        """Bytes it takes, about."""
+        """Return the approximate memory use in bytes."""
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
@@ -84,16 +82,15 @@ class IdempotencyKeys:
         self._bytes: dict[str, int] = {}
 
     def find(self, identity: str, name: str) -> Kept | None:
-        """What is known of a key; None where it is as new."""
+        """Return the record of a key, or None if it is unused or expired."""
         number = self._numbers.get((identity, name))
         kept = None if number is None else self.table.rows[number]
         return kept if kept is not None and kept.ends > self._ledger.clock else None
 
     def once(self, envelope: Envelope, carry_out: Callable[[Any, Envelope], Reply]) -> Reply:
-        """Carry the command out, unless its key knows the answer.
+        """Execute the command, or replay the reply stored under its key.
 
-        Raises:
-            KeyReused, LimitReached; GrantOver and others of `again`; what `carry_out` raises.
+        Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
         """
         key = envelope.key
         assert key is not None
@@ -128,7 +125,7 @@ class IdempotencyKeys:
                 size=len(answer),
             )
         former = self._numbers.get((envelope.identity, key.name))
-        if former is not None:  # over, but not collected yet
+        if former is not None:  # expired, but not collected yet
             self._forget(former)
         acquired = isinstance(reply, Granted | AllGranted | Queued)
         attempts = (_request(envelope),) if acquired else ()
@@ -165,7 +162,7 @@ class IdempotencyKeys:
         return Replayed(encode_reply(reply))
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
-        """These requests are not waiting any more, or were taken back."""
+        """Update the keys of requests that finished waiting or were cancelled."""
         for request in requests:
             number = self._attempts.get(request)
             if number is None:
@@ -184,11 +181,11 @@ class IdempotencyKeys:
                 self._deadlines.arm(("key", number), ends)
 
     def expire(self, number: int) -> None:
-        """Its ten minutes are over."""
+        """Delete a key after its ten minutes."""
         self._forget(number)
 
     def rebuild(self) -> None:
-        """Make the indexes from the table."""
+        """Rebuild the indexes from the table."""
         for number, kept in self.table.rows.items():
             self._numbers[kept.identity, kept.name] = number
             self._counts[kept.identity] = self._count(kept.identity) + 1
@@ -236,18 +233,18 @@ class IdempotencyKeys:
 
 
 ANYBODY = RequestId("", 0, 0)
-"""Stands for more attempts than are kept apart: nobody can take their grant back."""
+"""Replaces the attempts when there are too many to track. Their grant cannot be cancelled."""
 
 
 def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[RequestId, ...]:
-    """These and one more."""
+    """Return the attempts with one more request."""
     if ANYBODY in attempts:
         return attempts
     return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (ANYBODY,)
 
 
 def _named(attempts: tuple[RequestId, ...]) -> list[RequestId]:
-    """Those that can be taken back."""
+    """Return the attempts that can be cancelled."""
     return [request for request in attempts if request.seq]
 
 

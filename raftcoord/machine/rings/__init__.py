@@ -1,0 +1,6 @@
+"""Hash rings.
+
+- `rings`, `reads`, `records`: commands, queries and stored records.
+- `history`, `points`: earlier versions, and the cache of computed points.
+- `handoff`, `partitions`: exclusive ownership of keys while members change.
+"""

@@ -1,17 +1,15 @@
-"""Handing over: no key of such a ring ever has two owners who both may serve it.
+"""Handoff: at most one member of a ring may serve a key at a time.
 
-The rules:
-
-- The whole ring is divided into parts. Each says who owns it, since which version without a break,
-  and who may be serving it still: the `former` owner, until it acknowledged a version at or behind
-  the one that took the part from it, or its session ended.
-- Such a part is moving, and its owner may not serve it. Who lost a part before it was settled never
-  served it and has nothing to acknowledge; so there is one former owner at most. Who gets back what
-  it may be serving still has it settled at once.
-- An owner is an incarnation: a member under one session, known by the version in which it first
-  came. Another session under the same id is another owner, and each acknowledges for itself: who
-  was replaced while it stood still must not speak for the other when it wakes.
-- `since` is the fencing token: greater than that of all who owned the part before.
+- The ring is divided into partitions. Each records its owner, the version since which that owner
+  has had it, and a `former` owner that may still be serving it. The former owner is cleared when
+  its session ends, or when it acknowledges the version that took the partition or a later one.
+- A partition with a former owner is moving, and its new owner may not serve it. A member that loses
+  a moving partition never served it and need not acknowledge, so there is at most one former owner.
+  A partition that returns to its former owner is settled immediately.
+- An owner is an incarnation: a member id with one session, identified by the version in which it
+  joined. Each incarnation acknowledges separately, so a process that was replaced during a pause
+  cannot acknowledge for its replacement.
+- `since` is the fencing token. It is greater than that of all earlier owners of the partition.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -28,10 +26,12 @@ from raftcoord.machine.store.tables import Record, Store, Table
 
 
 class Incarnation(Record, frozen=True):
-    """Who came in some version of a ring.
+    """A member id with one session.
 
-    lost: the last version that took from it what it may be serving. released: what it lost up to
-    this version it serves no more; so an acknowledgement changes one record, and not each part.
+    Args:
+        lost: last version that took a partition that the member may be serving.
+        released: the member has stopped serving all partitions lost up to this version. An
+            acknowledgement thus changes one record instead of every partition.
     """
 
     member: str
@@ -41,18 +41,20 @@ class Incarnation(Record, frozen=True):
 
     @property
     def waited_for(self) -> bool:
-        """Whether it has to acknowledge something."""
+        """Whether an acknowledgement is outstanding."""
         return self.lost > self.released
 
 
 class Followed(NamedTuple):
-    """A change of a member that the parts are to follow.
+    """Change of a member that must be applied to the partitions.
 
     Args:
-        id: the member; `was` it before, None where it comes.
-        members: all of them, after the change.
-        before, after: the ring's points.
-        dead: it leaves because its session has ended, and serves nothing any more.
+        id: the member's id.
+        was: its previous record; None if it is joining.
+        members: all members after the change.
+        before: the ring's points before the change.
+        after: the ring's points after the change.
+        dead: the member's session has ended, so it has stopped serving.
     """
 
     version: int
@@ -68,12 +70,12 @@ Incarnations = Mapping[tuple[str, int], Incarnation]
 
 
 class Handoff:
-    """The tables of parts and of incarnations.
+    """Tables of partitions and incarnations.
 
     Attributes:
-        filled: ring → a bit for each bucket that has parts.
-        known: ring → member → session → the incarnation; those that left as long as they are
-            waited for.
+        filled: ring → bitmap of the non-empty buckets.
+        known: ring → member → session → incarnation. Includes departed members until they
+            acknowledge.
     """
 
     def __init__(self, ledger: Store, sessions: Sessions) -> None:
@@ -89,12 +91,12 @@ class Handoff:
     # Reads.
 
     def at(self, name: str, position: bytes) -> Part:
-        """The part that a position lies in."""
+        """Return the partition that contains a position."""
         part = next(self._sheet(name).behind(position))
         return _cleaned(name, self.incarnations.rows, part)
 
     def frozen(self, name: str) -> Callable[[str, bytes], Part]:
-        """`at` as it is now, whatever changes."""
+        """Return a version of `at` that is unaffected by later changes."""
         rows, filled, known = self.parts.rows, self.filled[name], self._known(name)
         kept = {(name, at): rows[name, at] for at in range(BUCKETS) if filled >> at & 1}
         sheet = Sheet(kept, name, filled)
@@ -105,7 +107,7 @@ class Handoff:
         return Sheet(self.parts.rows, name, self.filled[name], clean)
 
     def _known(self, name: str) -> dict[tuple[str, int], Incarnation]:
-        """The incarnations of a ring as they are now, in the order of their coming."""
+        """Return a copy of the ring's incarnations, in the order of joining."""
         numbers = [
             born
             for sessions in self.known[name].values()
@@ -115,15 +117,15 @@ class Handoff:
         return {(name, born): self.incarnations.rows[name, born] for born in sorted(numbers)}
 
     def waited_for(self, name: str) -> list[int]:
-        """The incarnations that something of the ring waits for, in the order of their coming."""
+        """Return the incarnations that owe an acknowledgement, in the order of joining."""
         return [born for (_, born), known in self._known(name).items() if known.waited_for]
 
     def known_as(self, name: str, member: str, session: int) -> int | None:
-        """The incarnation of a member under a session, which is in the ring or waited for."""
+        """Return the incarnation, if it is in the ring or owes an acknowledgement."""
         return (self.known[name].get(member) or {}).get(session)
 
     def parts_of(self, name: str, born: int) -> Iterator[tuple[int, int, int, bool]]:
-        """What an incarnation owns: first and last position, token, whether it is settled."""
+        """Yield (first position, last position, token, settled) for an incarnation's partitions."""
         rows, filled = self.parts.rows, self.filled[name]
         buckets = [rows[name, number] for number in range(BUCKETS) if filled >> number & 1]
         return _owned_by(buckets, born, partial(_cleaned, name, self._known(name)))
@@ -131,14 +133,14 @@ class Handoff:
     # Changes.
 
     def begin(self, name: str, width: int, version: int) -> None:
-        """A ring without members begins to hand over."""
+        """Enable handoff for an empty ring."""
         self._ledger.set(self.filled, name, 1 << (BUCKETS - 1))
         self._ledger.set(self.known, name, {})
         whole = Part(b"\xff" * width, NOBODY, version, NOBODY, 0)
         self._ledger.put(self.parts, (name, BUCKETS - 1), (whole,))
 
     def end(self, name: str) -> None:
-        """It does so no more; nobody is in it, and nobody waited for."""
+        """Disable handoff for an empty ring without outstanding acknowledgements."""
         for number in range(BUCKETS):
             if self.filled[name] >> number & 1:
                 self._ledger.delete(self.parts, (name, number))
@@ -146,7 +148,7 @@ class Handoff:
         self._ledger.unset(self.known, name)
 
     def follow(self, name: str, change: "Followed") -> None:
-        """Let the parts follow a change of a member."""
+        """Apply a change of a member to the partitions."""
         was, now = change.was, change.members.get(change.id)
         left, came = _born(was), _born(now)
         if left == came:
@@ -157,7 +159,7 @@ class Handoff:
             (first, last, NOBODY if owner is None else _born(change.members[owner]))
             for first, last, _, owner in moved(change.before, change.after)
         ]
-        if left and came:  # another session: what the member keeps has another owner, too
+        if left and came:  # new session: the ranges that the member keeps change owner too
             moves += [(*span, came) for span in owned(change.after, change.id)]
         self._take(name, change.version, moves, left if change.dead else NOBODY)
         if left and was is not None and was.session is not None:
@@ -167,7 +169,7 @@ class Handoff:
                 self._sessions.hold(was.session, ("former", name, left))
 
     def _come(self, name: str, member: str, session: int, born: int) -> None:
-        if self.known_as(name, member, session) == born:  # it left, and is still waited for
+        if self.known_as(name, member, session) == born:  # it rejoins before acknowledging
             self._sessions.let_go(session, ("former", name, born))
             return
         self._ledger.put(self.incarnations, (name, born), Incarnation(member, session))
@@ -178,7 +180,7 @@ class Handoff:
         self._ledger.set(sessions, session, born)
 
     def _forget(self, name: str, born: int) -> None:
-        """An incarnation has left, and nothing waits for it any more."""
+        """Delete an incarnation that has left and owes no acknowledgement."""
         gone = self.incarnations.rows[name, born]
         self._ledger.delete(self.incarnations, (name, born))
         self._ledger.unset(self.known[name][gone.member], gone.session)
@@ -186,10 +188,10 @@ class Handoff:
             self._ledger.unset(self.known[name], gone.member)
 
     def acknowledge(self, name: str, born: int, version: int, *, present: bool) -> bool:
-        """An incarnation serves nothing any more that it lost in a version or before.
+        """Record that an incarnation has stopped serving the partitions lost up to `version`.
 
-        Gives whether something may have waited for that: what it lost and got back is not told
-        apart.
+        Returns whether that may have settled a partition. The result can be a false positive if the
+        member lost a partition and got it back.
         """
         known = self.incarnations.rows[name, born]
         if not known.waited_for or version <= known.released:
@@ -202,7 +204,7 @@ class Handoff:
         return True
 
     def former_ended(self, name: str, born: int) -> bool:
-        """The session of one who has left has ended; whether something had waited for that."""
+        """Drop a departed member when its session ends. Return whether it blocked a handoff."""
         waited_for = self.incarnations.rows[name, born].waited_for
         self._forget(name, born)
         return waited_for
@@ -210,11 +212,11 @@ class Handoff:
     def _take(
         self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int
     ) -> None:
-        """Give ranges to others.
+        """Assign ranges to new owners.
 
         Args:
-            moves: first and last position, and the incarnation that owns them from now on.
-            dead: an incarnation whose session has ended; it serves nothing any more.
+            moves: (first position, last position, new owner).
+            dead: an incarnation that has stopped serving because its session ended.
         """
         sheet, losers = self._sheet(name), set()
 
@@ -236,17 +238,17 @@ class Handoff:
         self._ledger.set(self.filled, name, sheet.filled)
         for born in sorted(losers):
             known = self.incarnations.rows[name, born]
-            # Where nothing is waited for, all that it lost before is released.
+            # With no acknowledgement outstanding, all earlier losses count as released.
             released = known.released if known.waited_for else version - 1
             known = replace(known, lost=version, released=released)
             self._ledger.put(self.incarnations, (name, born), known)
 
     def rebuild(self, inside: Mapping[str, Mapping[str, Member | None]], names: list[str]) -> None:
-        """Make the indexes from the tables.
+        """Rebuild the indexes from the tables.
 
         Args:
             inside: ring → its members.
-            names: the rings that hand over.
+            names: the rings that use handoff.
         """
         self.filled = dict.fromkeys(names, 0)
         for name, bucket in self.parts.rows:
@@ -263,7 +265,7 @@ def _born(member: Member | None) -> int:
 
 
 def _cleaned(name: str, incarnations: Incarnations, part: Part) -> Part:
-    """The part without a former owner that has acknowledged its loss, or whose session ended."""
+    """Return the partition, clearing a former owner that has acknowledged or lost its session."""
     if part.former == NOBODY:
         return part
     former = incarnations.get((name, part.former))
@@ -285,12 +287,12 @@ def _owned_by(
 
 
 def _taken(owner: int, version: int, dead: int, part: Part) -> Part:
-    """The part after it went to another owner."""
+    """Return the partition with a new owner."""
     before, former, lost = part.owner, part.former, part.lost
     if before == owner:
         return part
     if former == NOBODY and before not in (NOBODY, dead):
-        former, lost = before, version  # it was settled, so it may be served
+        former, lost = before, version  # it was settled, so the old owner may be serving it
     if former in (owner, dead):
         former, lost = NOBODY, 0
     return Part(part.last, owner, version, former, lost)

@@ -1,7 +1,7 @@
-"""A ring as it was in one of the versions that are kept.
+"""Reconstruction of earlier versions of a ring.
 
-Each change says what stood before it: an older version is the present one with the changes taken
-back, newest first.
+Each change records the previous value, so an older version is the current one with the changes
+reverted, newest first.
 """
 
 from collections.abc import Mapping
@@ -14,7 +14,7 @@ from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, Ri
 
 
 class Past(NamedTuple):
-    """What a version of a ring held."""
+    """Contents of one version of a ring."""
 
     version: int
     settings: Settings
@@ -28,13 +28,14 @@ def past(
     changes: Mapping[tuple[str, int], Change],
     version: int | None,
 ) -> Past:
-    """The ring in a version; None for the present one.
+    """Return the ring at a version; None means the current one.
 
     Args:
-        members: the present ones; they are changed.
+        members: the current members; modified in place.
 
     Raises:
-        UnknownVersion: the ring never had it. VersionForgotten: it is no longer kept.
+        UnknownVersion: the ring has not reached this version.
+        VersionForgotten: the version has been compacted.
     """
     if version is None:
         version = ring.version
@@ -59,12 +60,11 @@ def past(
 
 
 def unknown_version(name: str, ring: Ring, version: int) -> UnknownVersion:
-    """The ring has not had this version yet."""
     return refuse(UnknownVersion, ring=name, version=version, current=ring.version)
 
 
 def view(name: str, then: Past) -> RingView:
-    """It as callers see it."""
+    """Return a ring version as shown to callers."""
     settings = then.settings
     members = [
         MemberView(
@@ -90,7 +90,7 @@ def view(name: str, then: Past) -> RingView:
 
 
 def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
-    """Who can be chosen for a key: the weights of the active members, and their zones."""
+    """Return the weights and zones of the active members."""
     active = {
         member_id: member
         for member_id, member in members.items()
@@ -102,10 +102,10 @@ def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict
 
 
 def points_then(name: str, then: Past, points: HashRing) -> HashRing:
-    """The points of a version, made from those of another one.
+    """Derive the points of one version from those of another.
 
     Raises:
-        HashChanged: they are of another algorithm, and have no common order.
+        HashChanged: the versions use different algorithms, so positions are not comparable.
     """
     settings = then.settings
     if settings.hash != points.algorithm.id:

@@ -1,7 +1,7 @@
-"""A ring divided into parts, and how they change.
+"""Partitions of a handoff ring.
 
-The parts lie in buckets by the first 12 bits of their last position. A change rewrites the buckets
-that it touches and no others: of a ring with 1,000 members and 131,072 points one in thirty.
+Partitions are grouped into buckets by the first 12 bits of their last position. A change rewrites
+only the buckets that it touches: one in thirty for a ring with 1,000 members and 131,072 points.
 """
 
 from bisect import bisect_left
@@ -12,17 +12,20 @@ from msgspec.structs import replace
 
 BUCKETS = 1 << 12
 CROWDED = 512
-"""Parts of a bucket above which neighbours of one owner are joined under the later token."""
+"""Bucket size above which adjacent partitions of one owner are merged under the later token."""
 NOBODY = 0
 
 
 class Part(Struct, frozen=True, array_like=True, order=True, gc=False):
-    """The positions up to `last`, from behind the part before it.
+    """Positions after the previous partition, up to and including `last`.
 
-    There are as many as points: no tuple, or each collection would look at all of them, for half
-    a second in which a node does nothing else.
+    There is one partition per point. As tuples they would be scanned by every garbage collection,
+    blocking the node for half a second.
 
-    owner, former: incarnations, or `NOBODY`. lost: the version that took it from `former`.
+    Args:
+        owner: an incarnation, or `NO_OWNER`.
+        former: the incarnation that may still be serving, or `NO_OWNER`.
+        lost: the version that took the partition from `former`.
     """
 
     last: bytes
@@ -36,16 +39,16 @@ Parts = tuple[Part, ...]
 
 
 def place(parts: Sequence[Part], position: bytes) -> int:
-    """Where the part of a position stands, or would stand."""
+    """Return the index at which a position's partition is, or would be inserted."""
     return bisect_left(parts, Part(position, -1, 0, 0, 0))
 
 
 class Sheet:
-    """The parts of a ring, to be changed: copies of the buckets that are touched.
+    """Copy-on-write view of the partitions of a ring.
 
     Args:
-        filled: a bit for each bucket that has parts.
-        clean: what becomes of a part in a bucket that is touched, before anything else.
+        filled: bitmap of the non-empty buckets.
+        clean: applied to the partitions of a bucket when it is copied.
     """
 
     def __init__(
@@ -62,7 +65,7 @@ class Sheet:
         self.filled = filled
 
     def bucket(self, number: int) -> list[Part]:
-        """A bucket to write into."""
+        """Return a writable copy of a bucket."""
         touched = self._touched.get(number)
         if touched is None:
             row = self._rows.get((self._name, number)) or ()
@@ -71,7 +74,7 @@ class Sheet:
         return touched
 
     def behind(self, position: bytes) -> Iterator[Part]:
-        """The part of a position, and all that follow."""
+        """Yield the partition that contains a position, and all later ones."""
         number = bucket_of(position)
         parts = self._seen(number)
         yield from parts[place(parts, position) :]
@@ -82,14 +85,14 @@ class Sheet:
         return (self._rows.get((self._name, number)) or ()) if touched is None else touched
 
     def following(self, number: int) -> Iterator[Part]:
-        """The parts of a bucket and of all behind it."""
+        """Yield the partitions of this bucket and all later ones."""
         while rest := self.filled >> number:
             number += (rest & -rest).bit_length() - 1
             yield from self._seen(number)
             number += 1
 
     def change(self, first: int, last: int, change: Callable[[Part], Part]) -> None:
-        """Change all parts within a range, whose ends become ends of parts."""
+        """Split the partitions at both ends of a range, and apply `change` to those inside."""
         width = len(next(self.following(0)).last)
         if first > 0:
             self._cut((first - 1).to_bytes(width))
@@ -106,7 +109,7 @@ class Sheet:
             parts[at] = change(parts[at])
 
     def _cut(self, position: bytes) -> None:
-        """Let a part end at a position."""
+        """Split a partition so that one ends at this position."""
         part = self._clean(next(self.behind(position)))
         if part.last != position:
             number = bucket_of(position)
@@ -115,7 +118,7 @@ class Sheet:
             self.filled |= 1 << number
 
     def tidied(self) -> Iterator[tuple[int, Parts]]:
-        """The touched buckets, with neighbours that say the same as one part."""
+        """Yield the modified buckets, with equal neighbours merged."""
         for number in sorted(self._touched, reverse=True):
             following = next(self.following(number + 1), None)
             kept: list[Part] = []
@@ -131,7 +134,7 @@ class Sheet:
 
 
 def _alike(part: Part, other: Part) -> bool:
-    """Whether two parts say the same."""
+    """Return whether two partitions differ only in their position."""
     return (
         part.owner == other.owner
         and part.since == other.since
@@ -141,7 +144,7 @@ def _alike(part: Part, other: Part) -> bool:
 
 
 def _thinned(parts: list[Part]) -> list[Part]:
-    """Neighbours of one owner as one part, under the later token, where nobody is waited for."""
+    """Merge adjacent settled partitions of one owner under the later token."""
     kept = parts[:1]
     for part in parts[1:]:
         before = kept[-1]

@@ -1,7 +1,7 @@
-"""The points of the rings that are looked up, kept from lookup to lookup.
+"""Cache of the points of recently used rings.
 
-They follow from the tables and are no part of the state. A change of a member brings them up to
-date without hashing the others anew: 128,000 points take 0.2 s to make and 0.0015 s to change.
+Points are derived from the tables and are not replicated. When a member changes, the others are not
+rehashed: 128,000 points take 0.2 s to compute and 0.0015 s to update.
 """
 
 from collections.abc import Mapping
@@ -12,25 +12,25 @@ from raftcoord.machine.rings.history import chosen
 from raftcoord.machine.rings.records import Member, Ring
 
 KEPT_POINTS = 4 * bounds.RING_POINTS
-"""Of all rings that are kept; one takes some 50 bytes, and those of its member's id."""
+"""Capacity of the cache in points. A point takes about 50 bytes plus its member's id."""
 RING_SIZE = 16
-"""What a ring counts as, in points, beside those it has: there may be many without any."""
+"""Overhead per ring, in points. It bounds the number of empty rings in the cache."""
 
 
-position("", "xxh64")  # A node without the package must not start: it could not apply the log.
+position("", "xxh64")  # Fail at start-up without xxhash: the node could not apply the log.
 
 
 class RingPoints:
-    """The points of the rings looked up last. size: how many there are of all rings."""
+    """LRU cache of ring points. `size` is their total number."""
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Ring, HashRing]] = {}
         self.size = 0
 
     def of(self, name: str, ring: Ring, members: Mapping[str, Member | None]) -> HashRing:
-        """The points of a ring that has these members."""
+        """Return the points of a ring with these members."""
         kept = self._kept.get(name)
-        # The record, not its version: an entry that is undone leaves a version to the next one.
+        # Compare records, not versions: a version number is reused after a rollback.
         if kept is not None and kept[0] is ring:
             self._kept[name] = self._kept.pop(name)
             return kept[1]
@@ -48,13 +48,13 @@ class RingPoints:
         return points
 
     def drop(self, name: str) -> None:
-        """Forget a ring's points."""
+        """Evict a ring."""
         kept = self._kept.pop(name, None)
         if kept is not None:
             self.size -= kept[1].size + RING_SIZE
 
 
 def _alike(before: Ring, ring: Ring) -> bool:
-    """Whether a member's points are the same in both."""
+    """Return whether a member has the same points in both rings."""
     was, now = before.settings, ring.settings
     return (was.virtual_nodes, was.hash) == (now.virtual_nodes, now.hash)

@@ -1,4 +1,4 @@
-"""What rings say: as they are, as they were, who is responsible for a key, and what moves."""
+"""Ring queries: current and past versions, key lookups, and the ranges that move."""
 
 from collections.abc import Callable, Iterator
 
@@ -35,7 +35,7 @@ from raftcoord.machine.store.tables import Store, Table
 
 
 class RingReads:
-    """The tables of rings, members and changes, and what they say. `Rings` changes them."""
+    """Tables of rings, members and changes, with their queries. `Rings` adds the commands."""
 
     def __init__(self, ledger: Store, sessions: Sessions) -> None:
         self._ledger = ledger
@@ -50,11 +50,9 @@ class RingReads:
     # Reads.
 
     def get(self, name: str, version: int | None = None) -> RingView:
-        """A ring as it is, or as it was in a version.
+        """Return a ring at a version, by default the current one.
 
-        Raises:
-            UnknownRing, UnknownVersion: no such ring; it never had this version.
-            VersionForgotten: the version is no longer kept.
+        Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
         return view(name, self._past(name, version))
 
@@ -63,11 +61,7 @@ class RingReads:
         return past(name, ring, dict(self._present(name)), self.changes.rows, version)
 
     def owned(self, name: str, member_id: str) -> Owned:
-        """What belongs to a member.
-
-        Raises:
-            UnknownRing, UnknownMember.
-        """
+        """Return the ranges that a member owns. Raises UnknownRing or UnknownMember."""
         ring = self._require(name)
         member = self._require_member(name, member_id)
         digits = 2 * ALGORITHMS[ring.settings.hash].width
@@ -77,10 +71,9 @@ class RingReads:
         return Owned(ring.version, digits, owned(points, member_id))
 
     def plan(self, name: str, before: int, after: int | None = None) -> Plan:
-        """What moves from a version to another one, by default the present one.
+        """Return the ranges that move between two versions; `after` defaults to the current one.
 
-        Raises:
-            UnknownRing, UnknownVersion, VersionForgotten. HashChanged: they cannot be compared.
+        Raises UnknownRing, UnknownVersion, VersionForgotten or HashChanged.
         """
         ring = self._require(name)
         then, now = self._past(name, before), self._past(name, after)
@@ -92,10 +85,9 @@ class RingReads:
         return Plan(then.version, now.version, 2 * later.algorithm.width, moves)
 
     def whole(self, name: str, version: int | None = None) -> Plan:
-        """All that belongs to somebody in a version: what moves from nobody to its members.
+        """Return all owned ranges of a version, as the moves from an empty ring.
 
-        Raises:
-            UnknownRing, UnknownVersion, VersionForgotten.
+        Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
         then = self._past(name, version)
         settings = then.settings
@@ -106,16 +98,16 @@ class RingReads:
         return Plan(then.version, then.version, 2 * nobody.algorithm.width, moves)
 
     def lookup(self, name: str, keys: tuple[str, ...], count: int | None = None) -> list[Found]:
-        """The first `count` (default: the ring's replicas) different members for each key.
+        """Return `count` distinct members per key, by default the ring's number of replicas.
 
         Raises:
-            UnknownRing: there is no such ring. Malformed: so many keys times members are not
-                looked up at once.
+            UnknownRing: the ring does not exist.
+            Malformed: keys times members exceeds the limit for one lookup.
         """
         return list(self._find(name, keys, count, self.handoff.at))
 
     def find(self, name: str, keys: tuple[str, ...], count: int | None = None) -> Iterator[Found]:
-        """The same one by one, as it is now, also where the ring changes meanwhile."""
+        """Do a lazy `lookup` in the current version, unaffected by later changes to the ring."""
         ring = self._require(name)
         at = self.handoff.frozen(name) if ring.settings.handoff else self.handoff.at
         return self._find(name, keys, count, at)
@@ -153,7 +145,7 @@ class RingReads:
         return map(one, keys)
 
     def _server(self, name: str, part: Part) -> Incarnation | None:
-        """Who may serve a part now."""
+        """Return the incarnation that may serve a partition now, or None."""
         owner = self.handoff.incarnations.get((name, part.owner))
         if owner is None or part.former != NOBODY or self._sessions.live(owner.session) is None:
             return None
@@ -162,10 +154,9 @@ class RingReads:
     def spread(
         self, name: str, loads: dict[str, int], balance: float = DEFAULT_BALANCE
     ) -> tuple[Spread, int]:
-        """Places keys where there is room, by what the caller says of the loads; and the version.
+        """Return a bounded-load placement for the caller's loads, and the ring's version.
 
-        Raises:
-            UnknownRing.
+        Raises UnknownRing.
         """
         ring = self._require(name)
         if ring.settings.handoff:
@@ -178,8 +169,7 @@ class RingReads:
         return Spread(points, loads, balance), ring.version
 
     def settled(self, name: str, key: str) -> str | None:
-        """The member that owns a key and may serve it now; None while it moves, and where there is
-        none."""
+        """Return the member that may serve a key now; None if the key is moving or unowned."""
         ring = self.table.get(name)
         if ring is None:
             return None
@@ -190,7 +180,7 @@ class RingReads:
         return None if server is None else server.member
 
     def page(self, after: str | None = None, limit: int = 100) -> list[tuple[str, int]]:
-        """Names behind `after`, ascending, each with its version."""
+        """Return a page of (name, version), sorted by name."""
         found: list[tuple[str, int]] = []
         assert self.table.order is not None
         for name in self.table.order.after(after):
@@ -212,7 +202,7 @@ class RingReads:
         return member
 
     def _present(self, name: str) -> list[tuple[str, Member]]:
-        # Members that left in this entry keep their place in the index until it is sealed.
+        # Members that left in this entry stay in the index as None until it is committed.
         inside = self._inside[name]
         return sorted(
             (member_id, member) for member_id, member in inside.items() if member is not None

@@ -1,4 +1,4 @@
-"""What stands in the tables of rings, and what callers see of it."""
+"""Stored records of rings, and the views shown to callers."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -11,7 +11,7 @@ from raftcoord.machine.store.tables import Record
 
 
 class Settings(Record, frozen=True):
-    """What `ring.put` says."""
+    """Settings of a ring; see `PutRing`."""
 
     virtual_nodes: int
     replicas: int
@@ -20,9 +20,11 @@ class Settings(Record, frozen=True):
 
 
 class Member(Record, frozen=True):
-    """A member; `session` is the one it leaves with.
+    """Member of a ring.
 
-    born: the version in which it came with this session, where the ring hands over.
+    Args:
+        session: the member leaves when this session ends.
+        born: in a handoff ring, the version in which the member joined with this session.
     """
 
     weight: float
@@ -35,7 +37,7 @@ class Member(Record, frozen=True):
 
 
 class Change(Record, frozen=True):
-    """What one version changed: a member, or the settings. Both as they stood before it."""
+    """Undo record of one version: the changed member and the settings, as they were before."""
 
     id: str | None
     before: Member | None
@@ -43,7 +45,7 @@ class Change(Record, frozen=True):
 
 
 class Ring(Record, frozen=True):
-    """A ring. `first` is the oldest version kept; `points` of all members together."""
+    """A ring. `first` is the oldest retained version, `points` the total over all members."""
 
     settings: Settings
     version: int
@@ -52,7 +54,7 @@ class Ring(Record, frozen=True):
 
 
 class MemberView(Struct, frozen=True, gc=False):
-    """A member as callers see it."""
+    """A member as shown to callers."""
 
     id: str
     weight: float
@@ -64,7 +66,7 @@ class MemberView(Struct, frozen=True, gc=False):
 
 
 class RingView(Struct, frozen=True, gc=False):
-    """One version of a ring as callers see it, members in the order of their ids."""
+    """One version of a ring as shown to callers, members in the order of their ids."""
 
     name: str
     version: int
@@ -76,11 +78,14 @@ class RingView(Struct, frozen=True, gc=False):
 
 
 class Found(Struct, frozen=True, gc=False):
-    """The members for a key, and the version that says so.
+    """Result of looking up one key.
 
-    Where the ring hands over, the first of them owns the key. `moving` says that it may not serve
-    it yet; else `token` says since which version it owns it, and `session` which incarnation it is:
-    one that has the same id under another session may not.
+    In a handoff ring the first member owns the key, and the following fields apply.
+
+    Args:
+        moving: the owner may not serve the key yet.
+        token: the version since which it owns the key.
+        session: the owner's session. The same member id with another session may not serve the key.
     """
 
     members: tuple[str, ...]
@@ -91,9 +96,11 @@ class Found(Struct, frozen=True, gc=False):
 
 
 class Owned(NamedTuple):
-    """What belongs to a member in a version; positions have `digits` hexadecimal digits.
+    """Ranges that a member owns in one version.
 
-    spans: first and last position; where the ring hands over, also token and whether it is settled.
+    Args:
+        digits: hexadecimal digits per position.
+        spans: (first, last); in a handoff ring, (first, last, token, settled).
     """
 
     version: int
@@ -102,7 +109,7 @@ class Owned(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What moves between two versions."""
+    """Ranges that move between two versions."""
 
     before: int
     after: int

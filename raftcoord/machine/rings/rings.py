@@ -1,14 +1,10 @@
-"""Rings: who is responsible for which key, and how that came to be.
+"""Ring commands.
 
-The rules:
-
-- Every change is a new version, +1; a command that changes nothing keeps it.
-- 128 versions are kept, as changes: each says what stood before it. An older view is the present
-  one with the changes taken back, newest first.
-- A ring that is deleted and made again goes on above every version a deleted ring ever had, so a
-  version never names two contents.
-- A member with a session leaves when that session is collected. Until then it is in the ring, as
-  the version says: one version has one content.
+- Every change increments the version. A command that changes nothing does not.
+- The last 128 versions are kept as undo records; see `history`.
+- A new ring starts above the versions of all deleted rings, so a version is never reused.
+- A member with a session leaves only when that session is collected, not at the moment it expires,
+  so the contents of a version never change.
 """
 
 from msgspec.msgpack import Encoder
@@ -56,7 +52,7 @@ _encode = Encoder().encode
 
 
 class Rings(RingReads):
-    """Rings, and their changes."""
+    """Handlers of the ring commands."""
 
     def __init__(self, ledger: Store, sessions: Sessions) -> None:
         super().__init__(ledger, sessions)
@@ -66,7 +62,7 @@ class Rings(RingReads):
     # Commands.
 
     def put(self, command: PutRing, envelope: Envelope) -> RingChanged:
-        """Make a ring, or change its settings."""
+        """Create a ring or change its settings."""
         name = command.name
         self._check_settings(command)
         virtual_nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
@@ -94,7 +90,7 @@ class Rings(RingReads):
         return RingChanged(name, changed.version, True)
 
     def join(self, command: JoinRing, envelope: Envelope) -> RingChanged:
-        """Put a member in, or change it."""
+        """Add or update a member."""
         name, member_id, session = command.ring, command.member, command.session
         if not bounds.WEIGHT_MIN <= command.weight <= bounds.WEIGHT:
             raise refuse(Malformed, field="weight", reason="weight")
@@ -148,13 +144,13 @@ class Rings(RingReads):
     def _born(
         self, name: str, ring: Ring | None, member_id: str, session: int | None
     ) -> int | None:
-        """Which incarnation joins, where the ring hands over."""
+        """Return the joining incarnation, or None if the ring does not use handoff."""
         if ring is None or session is None or not ring.settings.handoff:
             return None
         return self.handoff.known_as(name, member_id, session) or ring.version + 1
 
     def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
-        """Take a member out."""
+        """Remove a member."""
         ring = self._require(command.ring)
         self._guard(command.ring, ring, command.if_version)
         if self._inside[command.ring].get(command.member) is None:
@@ -162,7 +158,7 @@ class Rings(RingReads):
         return RingChanged(command.ring, self._remove(command.ring, command.member), True)
 
     def acknowledge(self, command: AcknowledgeRing, envelope: Envelope) -> RingChanged:
-        """Wait no more for a member in what it lost up to a version."""
+        """Record that a member has stopped serving the keys that it lost up to a version."""
         name = command.ring
         ring = self._require(name)
         if command.version > ring.version:
@@ -171,7 +167,7 @@ class Rings(RingReads):
         if not ring.settings.handoff:
             return RingChanged(name, ring.version, False)
         born = self.handoff.known_as(name, command.member, command.session)
-        if born is None:  # it is not in the ring, and nothing waits for it
+        if born is None:  # not in the ring, and no acknowledgement is outstanding
             return RingChanged(name, ring.version, False)
         member = self._inside[name].get(command.member)
         present = member is not None and member.born == born
@@ -201,17 +197,19 @@ class Rings(RingReads):
         return RingDeleted(name, ring.version)
 
     def session_ended(self, name: str, member_id: str) -> None:
-        """The session of a member has ended."""
+        """Remove a member because its session has ended."""
         self._remove(name, member_id, dead=True)
 
     def former_ended(self, name: str, born: int) -> None:
-        """The session of one who had left, and was still waited for, has ended."""
+        """Stop waiting for a departed member because its session has ended."""
         if self.handoff.former_ended(name, born):
             self._ledger.emit("ring.settled", name, self.table.rows[name].version)
 
     def fork_cluster(self, leap: int) -> None:
-        """All sessions are over, and clients may have seen versions that are not known here: keep
-        the members without a session, under a version that is higher by `leap`."""
+        """Drop the members that have a session, and raise each version by `leap`.
+
+        A fork ends all sessions, and clients may have seen versions that the backup lacks.
+        """
         ledger = self._ledger
         for name, ring in list(self.table.rows.items()):
             settings, version, points = ring.settings, ring.version + leap, 0
@@ -229,10 +227,10 @@ class Rings(RingReads):
         for incarnation in list(self.handoff.incarnations.rows):
             ledger.delete(self.handoff.incarnations, incarnation)
 
-    # The parts.
+    # Helpers.
 
     def _guard(self, name: str, ring: Ring | None, version: int | None) -> None:
-        """Hold a change to the version it was meant for."""
+        """Raise unless the ring is at the expected version."""
         if version is None or (ring is not None and ring.version == version):
             return
         if ring is None:
@@ -254,7 +252,7 @@ class Rings(RingReads):
         return ring
 
     def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
-        """Put the ring's next version: what `ring` says, where `before` stood."""
+        """Store `ring` as the version after `before`."""
         ledger, version = self._ledger, before.version + 1
         first = max(before.first, version - bounds.RING_VERSIONS + 1)
         member = None if member_id is None else self._inside[name].get(member_id)
@@ -282,9 +280,11 @@ class Rings(RingReads):
         *,
         dead: bool = False,
     ) -> Ring:
-        """Change one member, which makes the next version.
+        """Change one member, creating the next version.
 
-        points: of the ring after it. dead: it leaves because its session has ended.
+        Args:
+            points: total points of the ring after the change.
+            dead: the member leaves because its session has ended.
         """
         handoff, inside = ring.settings.handoff, self._inside[name]
         before = self._points.of(name, ring, inside) if handoff else None
@@ -332,7 +332,7 @@ class Rings(RingReads):
             )
 
     def _check_unused(self, name: str, ring: Ring) -> None:
-        """A ring that hands over, or is to, changes as a whole only while nobody serves by it."""
+        """Raise RingInUse if the ring has members or outstanding acknowledgements."""
         waiting = self.handoff.waited_for(name) if ring.settings.handoff else []
         members = len(self._present(name))
         if members or waiting:
@@ -347,7 +347,7 @@ class Rings(RingReads):
         if member.session is None:
             raise refuse(SessionNeeded, ring=name, member=member_id)
         if ALGORITHMS[settings.hash].relative and member.weight != 1:
-            # A heavy one among light ones would have nearly all points, to be handed over at once.
+            # One heavy member would own nearly all points, and hand them off in one entry.
             raise refuse(
                 Malformed,
                 field="weight",
@@ -368,7 +368,7 @@ class Rings(RingReads):
             self._check_leaving(member.session)
 
     def _check_leaving(self, session: int) -> None:
-        """What a session has in rings that hand over ends with it in one entry."""
+        """Limit a session's members in handoff rings, because they all leave in one entry."""
         held = self._sessions.held_by(session)
         ending = len(held.get("former", ())) + sum(
             self.table.rows[name].settings.handoff for name, _ in held.get("member", ())
@@ -384,7 +384,7 @@ class Rings(RingReads):
             )
 
     def rebuild(self) -> None:
-        """Make the indexes from the tables."""
+        """Rebuild the indexes from the tables."""
         self._inside = {name: {} for name in self.table.rows}
         for (name, member_id), member in self.members.rows.items():
             self._inside[name][member_id] = member
@@ -396,15 +396,17 @@ class Rings(RingReads):
 
 
 def _placed_anew(before: Settings, settings: Settings) -> bool:
-    """Whether a change of settings moves keys of a ring that hands over, or makes it one."""
+    """Return whether new settings toggle handoff, or move keys of a handoff ring."""
     return (before.handoff or settings.handoff) and before != Settings(
         settings.virtual_nodes, before.replicas, settings.hash, settings.handoff
     )
 
 
 def _point_count(settings: Settings, weight: float) -> int:
-    """A member's points as they count for the bound: ketama's together are `virtual_nodes` for
-    each member, whatever the weights."""
+    """Return the points that a member counts towards the limit.
+
+    A ketama ring has `virtual_nodes` points per member in total, regardless of the weights.
+    """
     if ALGORITHMS[settings.hash].relative:
         return settings.virtual_nodes
     return point_count(settings.virtual_nodes, weight)

@@ -1,4 +1,4 @@
-"""Bugs that were met in applying, undone, and noted."""
+"""Record of the bugs that caused a rollback while an entry was applied."""
 
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -6,12 +6,12 @@ KEPT = 100
 
 
 class Alarm(Record, frozen=True):
-    """A bug met while an entry was applied.
+    """Bug that occurred while an entry was applied.
 
     Args:
-        index: of the entry.
-        what: the command's tag, or what was due.
-        error: the exception's class. Its text is not kept: it may differ from node to node.
+        index: log index of the entry.
+        what: the command's tag, or the deadline that expired.
+        error: class of the exception. Its message is not stored, as it may differ between nodes.
     """
 
     index: int
@@ -27,12 +27,12 @@ class Alarms:
         self.table: Table[int, Alarm] = Table("alarms", int, Alarm)
 
     def raise_alarm(self, alarm: Alarm) -> None:
-        """Note one, and forget the hundredth before it."""
+        """Record an alarm, dropping the oldest if the table is full."""
         number = self._ledger.next("alarm")
         self._ledger.put(self.table, number, alarm)
         if self.table.get(number - KEPT) is not None:
             self._ledger.delete(self.table, number - KEPT)
 
     def all(self) -> list[Alarm]:
-        """The alarms kept, the oldest first."""
+        """Return the alarms, oldest first."""
         return list(self.table.rows.values())

@@ -1,10 +1,10 @@
-"""What becomes due, in one order for everybody: by deadline, then by the order of arming.
+"""Deterministic timers, ordered by deadline and then by the order of arming.
 
-`armed` is the truth: key → (deadline, sequence, key). The heap only finds the first of it, and may
-hold entries that are armed no more; such a one is passed over when it comes up. So that they do
-not pile up (a lock of a day taken and released ten thousand times a second), a heap with more
-dead entries than living is moved into a new one, a few entries at every log entry: the cost stays
-flat, where building it anew would stop a machine of a million records for half a second.
+`armed` is authoritative: key → (deadline, sequence, key). The heap only finds the earliest entry,
+and stale entries are skipped when they reach its top. They could pile up, for example if a lock
+with a one-day TTL is acquired and released ten thousand times a second. A heap with more stale than
+live entries is therefore migrated to a new one, a few entries per log entry. Rebuilding it at once
+would block a node with a million records for half a second.
 """
 
 from collections.abc import Iterator
@@ -39,17 +39,18 @@ class Deadlines:
         self.pushed += 1
 
     def disarm(self, key: Key) -> None:
-        """The key has no deadline any more."""
+        """Cancel the deadline of a key."""
         self._ledger.unset(self.armed, key)
 
     def is_armed(self, entry: Entry) -> bool:
-        """Whether this very entry still stands."""
+        """Return whether this heap entry is still current."""
         return self.armed.get(entry[2]) is entry
 
     def first(self) -> Entry | None:
-        """The entry that is due first.
+        """Return the earliest entry.
 
-        Not to be called within a unit: an undo could not bring back what is dropped here.
+        Do not call this under a savepoint: a rollback cannot restore the heap entries that it
+        drops.
         """
         heap = self.heap
         if heap and not self._former and self.armed.get(heap[0][2]) is heap[0]:
@@ -71,7 +72,7 @@ class Deadlines:
         return None
 
     def tidy(self) -> None:
-        """Do a share of the moving that keeps the heap small. After an entry was sealed."""
+        """Do one step of heap compaction. Call this after each committed entry."""
         pushed, self.pushed = self.pushed, 0
         if self._incomplete:
             self.rebuild()
@@ -81,7 +82,7 @@ class Deadlines:
             self._former, self.heap = self.heap, []
 
     def _move(self, count: int) -> None:
-        # The last leaf can be taken away and what remains is still a heap.
+        # Removing the last leaf preserves the heap property.
         former, armed = self._former, self.armed
         for _ in range(min(count, len(former))):
             entry = former.pop()
@@ -89,7 +90,7 @@ class Deadlines:
                 heappush(self.heap, entry)
 
     def take(self, armed: dict[Key, Entry]) -> Iterator[None]:
-        """Take these as the whole content, by steps."""
+        """Replace all deadlines, in steps."""
         self.armed, self.heap, self._former = armed, [], []
         for at, entry in enumerate(armed.values()):
             heappush(self.heap, entry)
@@ -97,7 +98,7 @@ class Deadlines:
                 yield
 
     def empty(self) -> Iterator[None]:
-        """Give back the memory, by steps; this is not used any more."""
+        """Free the memory in steps. The object must not be used afterwards."""
         yield from emptied(self.armed)
         for heap in (self.heap, self._former):
             while heap:
@@ -105,16 +106,16 @@ class Deadlines:
                 yield
 
     def rebuild(self) -> None:
-        """Build the heap anew, after an entry was sealed; O(all)."""
+        """Rebuild the heap in O(n). Call this only after a commit."""
         self.heap = list(self.armed.values())
         self._former = []
         self._incomplete = False
         heapify(self.heap)
 
     def rebuild_soon(self) -> None:
-        """Build the heap anew when the entry is sealed: `first` was called before an undo."""
+        """Rebuild the heap after the commit, because `first` was called before a rollback."""
         self._incomplete = True
 
     def heap_size(self) -> int:
-        """Entries held, the dead ones too."""
+        """Return the number of heap entries, including stale ones."""
         return len(self.heap) + len(self._former)

@@ -1,11 +1,11 @@
-"""The change feed: the last events, each with the revision it happened at.
+"""The change feed: recent events with their revisions.
 
-The rule: whoever has seen everything up to a revision finds here all that came after it, in order,
-or is told that some of it is forgotten. The feed is the same on every node and travels in
-snapshots, so a watch goes on anywhere.
+A watcher at some revision either gets all later events in order, or learns that some were
+compacted. The feed is identical on all nodes and is included in snapshots, so a watch can resume on
+any node.
 
-An event is kept as MessagePack of what it was made with; its words for watchers are found when one
-reads it. So an entry pays for its bytes alone, and the garbage collector has nothing to look at.
+Events are stored as MessagePack and converted to their API form when read. Applying an entry thus
+costs only the encoding, and the garbage collector has nothing to scan.
 """
 
 from bisect import bisect_right
@@ -26,18 +26,17 @@ Happened = tuple[int, tuple[Event, ...]]
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[str, str, msgspec.Raw]).decode
-_data = {  # of the kinds that watchers are shown
+_data = {  # decoders for the kinds that watchers see
     kind: msgspec.msgpack.Decoder(shown.type) for kind, shown in SHOWN.items() if shown is not None
 }
 _collections = {kind: shown.collection for kind, shown in SHOWN.items() if shown is not None}
 
 
 class Feed:
-    """The last `bounds.FEED` events that watchers are shown, where they fit into
-    `bounds.FEED_BYTES`.
+    """Buffer of the last `bounds.FEED` visible events, limited to `bounds.FEED_BYTES`.
 
     Attributes:
-        forgotten: the revision of the newest event that is not kept any more; 0 where all are.
+        forgotten: revision of the newest compacted event, or 0.
     """
 
     def __init__(self) -> None:
@@ -51,10 +50,11 @@ class Feed:
         return len(self._events) - self._first
 
     def add(self, revision: int, events: tuple[Event, ...], ends: tuple[int, ...] = ()) -> None:
-        """Add what happened at the next revision, or at the next revisions.
+        """Append the events of one entry.
 
         Args:
-            ends: for each of several revisions, how many events there were after it.
+            revision: the entry's first revision.
+            ends: for a batch, the cumulative event count after each command.
         """
         # The condition is that of `path`, without a call for each event.
         shown = [_encode(event) for event in events if event[0] in _data and event[1] >= " "]
@@ -88,12 +88,14 @@ class Feed:
         self._first = first
 
     def knows(self, revision: int) -> bool:
-        """Whether everything that came after this revision is here."""
+        """Return whether all events after this revision are still available."""
         return revision >= self.forgotten
 
     def after(self, revision: int, prefix: str = "") -> list[Happened]:
-        """What came next after a revision that `knows` agrees to: some revisions with all their
-        events under the prefix, which may be none; empty where nothing came."""
+        """Return the next few revisions, each with all its events under the prefix (maybe none).
+
+        `knows(revision)` must be true. The result is empty if there are no later events.
+        """
         revisions, found = self._revisions, 0
         at = bisect_right(revisions, revision, self._first)
         stop = min(len(revisions), at + LOOKED_AT_ONCE)
@@ -108,13 +110,13 @@ class Feed:
         return groups
 
     def batches(self, size: int) -> Iterator[list[tuple[int, bytes]]]:
-        """Everything, for a snapshot."""
+        """Yield all events in batches, for a snapshot."""
         for at in range(self._first, len(self._events), size):
             end = at + size
             yield list(zip(self._revisions[at:end], self._events[at:end], strict=True))
 
     def take(self, forgotten: int, rows: list[tuple[int, bytes]]) -> Iterator[None]:
-        """Take these as the whole content, by steps; where there was none."""
+        """Fill an empty feed from a snapshot, in steps."""
         self.forgotten = forgotten
         for at in range(0, len(rows), LOOKED_AT_ONCE):
             for revision, data in rows[at : at + LOOKED_AT_ONCE]:
@@ -125,7 +127,7 @@ class Feed:
 
 
 def shown(event: Event) -> dict[str, Any] | None:
-    """What watchers see of an event; None where it is not for them."""
+    """Return the API form of an event, or None if it is hidden from watchers."""
     row, at = SHOWN.get(event.kind), path(event)
     return None if row is None or at is None else _change(event, at, row.data(event.data))
 
@@ -135,14 +137,14 @@ def _change(event: Event, at: str, data: dict[str, Any]) -> dict[str, Any]:
 
 
 def path(event: Event) -> str | None:
-    """By which watchers find an event; None where it is not for them."""
+    """Return the path that watchers filter by, or None if the event is hidden."""
     row = SHOWN.get(event.kind)
-    # A key that begins with a control character is no name that a caller gave.
+    # Keys that begin with a control character are internal.
     return None if row is None or event.key < " " else f"{row.collection}/{event.key}"
 
 
 def _read(data: bytes, prefix: str) -> Event | None:
     kind, key, raw = _decode(data)
     if prefix and not f"{_collections[kind]}/{key}".startswith(prefix):
-        return None  # most of what a watcher of few things passes: its data is not looked at
+        return None  # the common case for a narrow watch: skip decoding the data
     return Event(kind, key, _data[kind].decode(raw))

@@ -1,14 +1,14 @@
-"""The whole state as bytes, and back.
+"""Snapshot format of the state machine.
 
-A stream of frames, cut into chunks without regard to them. A frame is its length and the CRC-32
-of its body (4 bytes each, big-endian) and the body, MessagePack:
+A snapshot is a stream of frames, split into chunks regardless of frame boundaries. A frame is the
+length and CRC-32 of its body (4 bytes each, big-endian), followed by the body in MessagePack:
 
     first   ["raftcoord-machine", format, clock, applied index, digest, {counter: value},
              the feed's `forgotten`]
     rows    [table, [[key, record], …]]      tables in a fixed order, rows in the table's order
     armed   ["deadlines", [[kind, id, deadline, sequence], …]]
     feed    ["feed", [[revision, event], …]]
-    last    ["end", how many rows, deadlines and events there were]
+    last    ["end", total number of rows, deadlines and events]
 
 The same state gives the same bytes.
 """
@@ -40,7 +40,7 @@ _anything = msgspec.msgpack.Decoder(list[Any])
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What stands first."""
+    """First frame of a snapshot."""
 
     magic: str
     format: int
@@ -52,7 +52,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
     @property
     def revision(self) -> int:
-        """How many commands had been applied, as `Machine.revision` counts them."""
+        """The value of `Machine.revision` in this snapshot."""
         return self.applied + self.counters.get(AHEAD, 0)
 
 
@@ -68,7 +68,7 @@ def pack(
     armed: dict[Key, Entry],
     feed: Feed,
 ) -> Iterator[bytes]:
-    """The state in chunks of at most 64 KiB."""
+    """Yield the state in chunks of at most 64 KiB."""
     buffer = bytearray()
     for body in _bodies(clock, applied, digest, counters, tables, armed, feed):
         buffer += len(body).to_bytes(4) + crc32(body).to_bytes(4) + body
@@ -105,9 +105,9 @@ def _bodies(
 
 
 def revision_of(chunks: Iterable[bytes]) -> int:
-    """Return the revision of a snapshot, whose chunks are read to the end but not looked at.
+    """Return the revision of a snapshot. All chunks are consumed, but only the head is parsed.
 
-    Raises DataDamaged, UnknownFormat.
+    Raises DataDamaged or UnknownFormat.
     """
     rest = iter(chunks)
     _, body = next(_frames(rest), (0, b""))
@@ -119,10 +119,10 @@ def revision_of(chunks: Iterable[bytes]) -> int:
 
 
 class Contents:
-    """What a snapshot holds, read and checked, not yet anybody's state.
+    """Parsed and verified snapshot, not yet loaded into a machine.
 
     Args:
-        check: is shown the head before anything behind it is read; may refuse it.
+        check: called with the head before the rest is read; may raise to reject the snapshot.
     """
 
     def __init__(self, tables: Sequence[Table[Any, Any]], check: Callable[[Head], None]) -> None:
@@ -136,11 +136,11 @@ class Contents:
         self._complete = False
 
     def read(self, chunks: Iterable[bytes]) -> Iterator[None]:
-        """Read a whole snapshot, a frame at each step.
+        """Read a whole snapshot, one frame per step.
 
         Raises:
-            DataDamaged: bytes are missing, changed, or too many; names the offset.
-            UnknownFormat: it was written by a newer version, or is no snapshot of a machine.
+            DataDamaged: bytes are missing, altered or left over. The error has the offset.
+            UnknownFormat: the data is from a newer version, or is not a state machine snapshot.
         """
         offset = 0
         for number, (at, body) in enumerate(_frames(chunks)):
@@ -192,7 +192,7 @@ class Contents:
 
 
 class _Broken(Exception):
-    """What is wrong with a frame."""
+    """A frame has invalid contents."""
 
 
 def _damaged(what: str, offset: int) -> DataDamaged:
@@ -200,7 +200,7 @@ def _damaged(what: str, offset: int) -> DataDamaged:
 
 
 def _frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Every frame's offset and body, checked against its length and CRC."""
+    """Yield the offset and body of each frame, after checking its length and CRC."""
     buffer, offset = bytearray(), 0
     for chunk in chunks:
         buffer += chunk

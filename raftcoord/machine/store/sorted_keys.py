@@ -1,11 +1,11 @@
-"""Sorted keys, for lists that are read page by page.
+"""Sorted keys for paginated listings.
 
-Sorted chunks of bounded size: a key comes, goes and is found in the time of two bisections and
-the move within one chunk, however many there are. `sorted()` at every listing took 0.8 s for
-1,000,000 names, and the loop would stand still meanwhile.
+Keys are stored in sorted chunks of bounded size, so an insert, delete or search costs two
+bisections and a shift within one chunk. Calling `sorted()` for each listing would block the event
+loop for 0.8 s with 1,000,000 names.
 
-Most names come and go before anybody asks for a list. So changes are noted first, and carried out
-when the order is read, or when there are many.
+Most names are added and removed again between two listings. Changes are therefore buffered until
+the order is read or the buffer is full.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -17,15 +17,15 @@ K = TypeVar("K")
 
 CHUNK = 512
 RUN = 2_048
-"""Keys that are sorted in one step while a list is filled."""
+"""Keys sorted per step of `fill`."""
 SAMPLED = 96
-"""One of so many keys is sampled, and one of so many of the sample is a cut: 9,000 keys a piece."""
+"""Sampling interval, both for keys and for cuts within the sample: about 9,000 keys per piece."""
 NOTED = 1_024
-"""Changes that are carried out at once, in about 2 ms."""
+"""Size of the buffer of changes. Applying them takes about 2 ms."""
 
 
 class SortedKeys(Generic[K]):
-    """A sorted list without repetitions."""
+    """Sorted set of keys."""
 
     __slots__ = ("_chunks", "_lasts", "_noted")
 
@@ -36,11 +36,11 @@ class SortedKeys(Generic[K]):
         self._noted: dict[Any, bool] = {}
 
     def fill(self, keys: Iterable[K]) -> Iterator[None]:
-        """Take these as the whole content, by steps of a millisecond or two.
+        """Fill an empty set, in steps of a millisecond or two.
 
-        Sample sort: each run of keys is sorted, a sample of all runs says where to cut them, and
-        the pieces between two cuts are sorted together. `sort` merges sorted pieces in C: twice as
-        fast as `heapq.merge`, and 9 times where the keys come in order.
+        This is a sample sort: sort each run, choose cuts from a sample of all runs, then sort the
+        pieces between two cuts together. `sort` merges sorted pieces in C, which is twice as fast
+        as `heapq.merge`, and 9 times as fast if the keys arrive in order.
         """
         left: Iterator[Any] = iter(keys)
         runs: list[list[Any]] = []
@@ -63,7 +63,7 @@ class SortedKeys(Generic[K]):
             self._lasts += [chunk[-1] for chunk in chunks]
 
     def empty(self) -> Iterator[None]:
-        """Take all out, by steps."""
+        """Remove all keys, in steps."""
         self._lasts.clear()
         self._noted.clear()
         while self._chunks:
@@ -71,7 +71,7 @@ class SortedKeys(Generic[K]):
             yield
 
     def settle(self, key: Any, present: bool) -> None:
-        """Make the key be there, or not."""
+        """Add or remove a key."""
         self._noted[key] = present
         if len(self._noted) > NOTED:
             self._catch_up()
@@ -98,7 +98,7 @@ class SortedKeys(Generic[K]):
             self._shrink(at)
 
     def after(self, key: K | None) -> Iterator[K]:
-        """The keys greater than `key` (all where it is None), ascending."""
+        """Yield the keys greater than `key` in ascending order; all keys if it is None."""
         self._catch_up()
         at = 0 if key is None else bisect_right(self._lasts, key)
         for number in range(at, len(self._chunks)):
@@ -126,7 +126,7 @@ class SortedKeys(Generic[K]):
             self._lasts[at : at + 1] = [chunk[CHUNK - 1], chunk[-1]]
 
     def _shrink(self, at: int) -> None:
-        """Keep chunks at least a quarter full where a neighbour can take them in."""
+        """Merge a chunk that is under a quarter full into the previous one, if that has space."""
         chunk = self._chunks[at]
         if len(chunk) < CHUNK // 4 and at > 0 and len(self._chunks[at - 1]) < CHUNK:
             self._chunks[at - 1].extend(chunk)

@@ -1,14 +1,12 @@
-"""The tables of the machine, and the one way to change them.
+"""Tables, and the store through which every change goes so that it can be rolled back.
 
-The rule: nothing changes but through the ledger, so that everything that changed can be undone.
+A table is a dict of frozen records. A change replaces a record, and the store logs the old one. A
+deleted row holds None until the entry is committed, so a rollback also restores the order of the
+rows, and with it the bytes of a snapshot.
 
-A table is a dict of frozen records. A change puts a new record in a row, and the ledger notes what
-was there before. A row that is deleted keeps its place, holding None, until the entry is sealed:
-so an undo gives back not only the rows but their order, and with it the bytes of a snapshot.
-
-The digest is a CRC-32 that runs over every changed record's bytes, its table and key before it
-(a deletion is the key alone). Two machines that applied the same log have the same one. The bytes
-of all changes of a unit are made in one call, at its end.
+The digest is a running CRC-32 over the table name, key and record of every change; a deletion has
+no record. Machines that applied the same log have the same digest. The changes of one command or
+expiry are encoded in a single call at its end.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -31,21 +29,21 @@ AHEAD = "ahead"
 """The counter of commands that were not the first of their entry: see `Machine.revision`."""
 
 STEP = 256
-"""Records that are looked at in one step of what must not stop the loop."""
+"""Records per step of an operation that must not block the event loop."""
 
 ARRAY = b"\xdc"
-"""First byte of a MessagePack array whose length follows in 2 bytes."""
+"""First byte of a MessagePack array with a 2-byte length."""
 
 MISSING: Any = object()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """What stands in a row: frozen, and written as an array of its fields."""
+    """Base class of table rows: frozen, and encoded as an array of its fields."""
 
 
 def emptied(rows: dict[Any, Any]) -> Iterator[None]:
-    """Empty a table or an index by steps: at once, a million records stop the loop."""
+    """Empty a dict in steps. Freeing a million records at once would block the event loop."""
     while rows:
         for _ in range(min(len(rows), STEP)):
             rows.popitem()
@@ -53,12 +51,13 @@ def emptied(rows: dict[Any, Any]) -> Iterator[None]:
 
 
 class Table(Generic[K, R]):
-    """One table.
+    """Table of records.
 
     Args:
-        name: its name in snapshots and digests.
-        key, record: types of both, for reading a snapshot.
-        ordered: keep the keys sorted too, for lists that are read page by page.
+        name: name in snapshots and digests.
+        key: type of the keys, for decoding a snapshot.
+        record: type of the records.
+        ordered: also keep the keys sorted, for paginated listings.
     """
 
     __slots__ = ("_decode", "name", "order", "rows")
@@ -73,25 +72,23 @@ class Table(Generic[K, R]):
         ).decode
 
     def get(self, key: K) -> R | None:
-        """The record; None where there is none."""
         return self.rows.get(key)
 
     def __getitem__(self, key: K) -> R:
-        """The record that is there."""
         return self.rows[key]
 
     def items(self) -> Iterable[tuple[K, R]]:
-        """Every key and record, in the table's order."""
+        """Return all keys and records, in insertion order."""
         return self.rows.items()
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
-        """All rows, as a snapshot writes them."""
+        """Yield all rows in batches, for a snapshot."""
         rows = iter(self.rows.items())
         while batch := list(islice(rows, size)):
             yield batch
 
     def read(self, data: msgspec.Raw) -> list[tuple[K, Any]]:
-        """Rows that a snapshot wrote."""
+        """Decode one batch of snapshot rows."""
         rows: list[tuple[K, Any]] = self._decode(data)
         return rows
 
@@ -99,7 +96,7 @@ class Table(Generic[K, R]):
         return len(self.rows)
 
     def named(self, prefix: str, after: str | None) -> Iterator[Any]:
-        """The names in an ordered table that begin with `prefix`, behind `after`, ascending."""
+        """Yield the sorted keys of an ordered table that have the prefix and follow `after`."""
         assert self.order is not None
         start: Any = after
         if prefix and (after is None or after < prefix):
@@ -112,28 +109,28 @@ class Table(Generic[K, R]):
             yield name
 
     def load(self, rows: dict[K, R]) -> None:
-        """Take these rows as the whole content, in their order."""
+        """Replace all rows, keeping their order."""
         self.rows = rows
         if self.order is not None:
             self.order = SortedKeys(rows)
 
     def take(self, rows: dict[K, R]) -> Iterator[None]:
-        """The same by steps."""
+        """Fill an empty table, in steps."""
         self.rows = rows
         if self.order is not None:
             yield from self.order.fill(rows)
 
     def empty(self) -> Iterator[None]:
-        """Give back the memory, by steps; the table is not used any more."""
+        """Free the memory in steps. The table must not be used afterwards."""
         yield from emptied(self.rows)
         if self.order is not None:
             yield from self.order.empty()
 
 
 class PackedTable(Table[K, R]):
-    """A table of many records that are seldom looked at: its rows hold them as MessagePack.
+    """Table that stores its records as MessagePack, for many records that are rarely read.
 
-    A grant takes 100 bytes so, where the record and what it refers to take 270.
+    A grant takes 100 bytes this way, and 270 as Python objects.
     """
 
     __slots__ = ("_unpack", "_unpack_all")
@@ -146,17 +143,14 @@ class PackedTable(Table[K, R]):
         self._unpack_all: Callable[[bytes], list[R]] = msgspec.msgpack.Decoder(list[record]).decode
 
     def get(self, key: K) -> R | None:
-        """The record; None where there is none."""
         data: Any = self.rows.get(key)
         return None if data is None else self._unpack(data)
 
     def __getitem__(self, key: K) -> R:
-        """The record that is there."""
         data: Any = self.rows[key]
         return self._unpack(data)
 
     def items(self) -> Iterable[tuple[K, R]]:
-        """Every key and record, in the table's order."""
         rows: Any = self.rows
         return ((key, self._unpack(data)) for key, data in rows.items())
 
@@ -172,29 +166,26 @@ class PackedTable(Table[K, R]):
             yield batch, self._unpack_all(data)
 
     def batches(self, size: int) -> Iterator[list[tuple[K, Any]]]:
-        """All rows, as a snapshot writes them."""
         rows: Any = self.rows
         pairs = zip(rows, map(msgspec.Raw, rows.values()), strict=True)
         while batch := list(islice(pairs, size)):
             yield batch
 
     def read(self, data: msgspec.Raw) -> list[tuple[K, Any]]:
-        """Rows that a snapshot wrote; whether they hold records is seen when these are read."""
+        """Split a batch of snapshot rows. Each record is validated when it is first decoded."""
         return [(key, bytes(row)) for key, row in self._decode(data)]
 
 
 Mark = tuple[int, int, int, int]
-"""A point to which the ledger can go back: how many changes and events the entry had made, the
-digest, the clock. A plain tuple, for every entry makes three of them."""
+"""Length of the undo log, event count, digest and clock. A plain tuple: each entry makes three."""
 
 
 class Store:
-    """Clock, counters and the notes of what the present entry changed.
+    """Clock, counters, and the undo log of the current entry.
 
     Attributes:
-        clock: cluster time in ms up to which what is due was looked for: what ends at the clock
-            or before is over.
-        time: the present entry's, never below the clock: what begins with it begins then.
+        clock: cluster time in ms for expiry: a deadline at or before it has passed.
+        time: time of the current entry, never below the clock. New leases count from it.
     """
 
     def __init__(self) -> None:
@@ -210,7 +201,7 @@ class Store:
 
     @property
     def level(self) -> int:
-        """The cluster's feature level: what the log may contain, and how it is carried out."""
+        """The cluster's feature level, which determines the allowed commands and their effect."""
         return self.counters.get(LEVEL, 1)
 
     @property
@@ -232,13 +223,13 @@ class Store:
         """
         changes = self.changes
         if changes:
-            # The bytes of a list are its head and then those of its items.
+            # An encoded list is a header followed by its encoded items.
             head = 1 if len(changes) < 16 else 3 if len(changes) < 1 << 16 else 5
             self._digest = crc32(memoryview(_encode(changes))[head:], self._digest)
             changes.clear()
 
     def put(self, table: Table[K, R], key: K, record: R) -> None:
-        """Put a record into a row, new or not."""
+        """Insert or replace a record."""
         rows: dict[K, Any] = table.rows
         old = rows.get(key, MISSING)
         row: Any = record
@@ -253,7 +244,7 @@ class Store:
             self.moved.append((table, key))
 
     def delete(self, table: Table[K, Any], key: K) -> None:
-        """Delete a row that is there."""
+        """Delete an existing row."""
         rows = table.rows
         self.notes.append((rows, key, rows[key]))
         self.emptied.append((rows, key))
@@ -263,13 +254,15 @@ class Store:
             self.moved.append((table, key))
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:
-        """Change an index: a dict that follows from the tables and is in no digest. The value is
-        not None: that stands for what was taken out."""
+        """Set a key in an index: a dict that is derived from the tables and not in the digest.
+
+        The value must not be None, which marks a deletion.
+        """
         self.notes.append((rows, key, rows.get(key, MISSING)))
         rows[key] = value
 
     def unset(self, rows: dict[K, Any], key: K) -> None:
-        """Take a key out of an index; nothing where it is not there."""
+        """Remove a key from an index, if it is present."""
         old = rows.get(key)
         if old is not None:
             self.notes.append((rows, key, old))
@@ -277,7 +270,7 @@ class Store:
             rows[key] = None
 
     def enlist(self, index: Table[K, bool], key: K, present: bool) -> None:
-        """Put a key into an ordered index, or take it out: as `set` and `unset`, and in order."""
+        """Add a key to an ordered index, or remove it."""
         if present:
             self.set(index.rows, key, True)
         else:
@@ -285,21 +278,21 @@ class Store:
         self.moved.append((index, key))
 
     def next(self, counter: str) -> int:
-        """Count on: 1, 2, 3, …"""
+        """Increment a counter and return it, starting at 1."""
         value = self.counters.get(counter, 0) + 1
         self.set(self.counters, counter, value)
         return value
 
     def emit(self, kind: str, key: str, data: Any) -> None:
-        """Tell what happened."""
+        """Add an event to the current entry."""
         self.events.append(Event(kind, key, data))
 
     def mark(self) -> Mark:
-        """Here the machine can come back to until the entry is sealed."""
+        """Return a savepoint that is valid until the next commit."""
         return len(self.notes), len(self.events), self.digest, self.clock
 
     def undo(self, mark: Mark) -> None:
-        """Make everything as it was at the mark, to the byte."""
+        """Restore the exact state at the savepoint."""
         notes = self.notes
         changes, events, self.digest, self.clock = mark
         while len(notes) > changes:
@@ -311,15 +304,15 @@ class Store:
         del self.events[events:]
 
     def changed(self) -> int:
-        """How many changes the entry made so far."""
+        """Return the number of changes that the current entry has made."""
         return len(self.notes)
 
     def seal(self) -> tuple[Event, ...]:
-        """The entry is done: nothing of it can be undone any more. Gives its events."""
+        """Make the entry's changes final and return its events."""
         self.add_to_digest()
         self.notes.clear()
         for rows, key in self.emptied:
-            if rows.get(key, MISSING) is None:  # nothing came there since
+            if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
         self.emptied.clear()
         for table, key in self.moved:

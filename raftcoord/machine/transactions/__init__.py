@@ -1,0 +1,7 @@
+"""Two-phase commit.
+
+- `transactions`, `errors`: commands and reads.
+- `records`, `table`: stored records and their indexes.
+- `guards`: conditions for a commit.
+- `callbacks`: delivery state of decisions.
+"""

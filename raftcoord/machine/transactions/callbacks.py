@@ -1,12 +1,11 @@
-"""Callbacks: who is to be told of a decision at a URL, and how far that has got.
+"""Delivery state of the callbacks that notify participants of a decision.
 
-The rule: a row stands from the beginning of its transaction until the participant acknowledged, or
-the transaction is forgotten. The leader reads here whom to tell, and notes each attempt that
-failed: so another leader goes on where this one stopped, at the same pace, and every node can show
-it. Notes that come together are one command: an entry a second at most, however many receivers are
-down.
+A row exists from the start of its transaction until the participant acknowledges or the transaction
+is deleted. The leader reads pending callbacks here and records each failure, so a new leader
+continues with the same backoff and any node can report the progress. Failures are batched into at
+most one entry per second, however many receivers are down.
 
-A note is no promise: an attempt that was made and not noted is made again.
+Recording is best effort: an attempt that was not recorded is repeated.
 """
 
 from msgspec import Struct
@@ -16,8 +15,12 @@ from raftcoord.machine.store.tables import Record, Store, Table
 
 
 class Callback(Record, frozen=True):
-    """A participant that is to be told. `due`: not before, in cluster time; error: of the last
-    attempt."""
+    """Pending callback.
+
+    Args:
+        due: earliest cluster time for the next attempt.
+        error: error of the last attempt.
+    """
 
     url: str
     attempts: int = 0
@@ -26,7 +29,7 @@ class Callback(Record, frozen=True):
 
 
 class CallbackView(Struct, frozen=True, gc=False):
-    """A callback as callers see it; `next_in` in ms, 0 where it may be under way."""
+    """Callback as shown to callers. `next_in` is in ms; 0 if an attempt may be in progress."""
 
     url: str
     attempts: int
@@ -42,7 +45,7 @@ class Callbacks:
         self.table: Table[tuple[int, str], Callback] = Table("callbacks", tuple[int, str], Callback)
 
     def view(self, number: int, name: str) -> CallbackView | None:
-        """How far it has got; None where nobody is to be told, or was."""
+        """Return the delivery state, or None if no callback is pending."""
         callback = self.table.get((number, name))
         if callback is None:
             return None
@@ -50,18 +53,18 @@ class Callbacks:
         return CallbackView(callback.url, callback.attempts, next_in, callback.error)
 
     def add(self, number: int, urls: dict[str, str]) -> None:
-        """Participants of a new transaction want to be told."""
+        """Register the callbacks of a new transaction."""
         for name, url in urls.items():
             self._ledger.put(self.table, (number, name), Callback(url))
 
     def drop(self, number: int, names: list[str]) -> None:
-        """These need not be told any more."""
+        """Delete the callbacks of these participants."""
         for name in names:
             if self.table.get((number, name)) is not None:
                 self._ledger.delete(self.table, (number, name))
 
     def retry(self, number: int, names: list[str]) -> None:
-        """Those that were not told yet are to be told now."""
+        """Make the pending callbacks of these participants due now."""
         for name in names:
             callback = self.table.get((number, name))
             if callback is not None:
@@ -70,7 +73,7 @@ class Callbacks:
                 self._ledger.emit("transaction.retry", str(number), name)
 
     def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
-        """Attempts have failed."""
+        """Record failed attempts."""
         noted = 0
         for note in command.notes[: bounds.CALLBACK_NOTES]:
             key = (note.id, note.participant)

@@ -1,4 +1,4 @@
-"""How a transaction says no: the errors of `transactions`, with where it stands."""
+"""Constructors for transaction errors."""
 
 from msgspec import to_builtins
 
@@ -20,29 +20,29 @@ from raftcoord.machine.transactions.records import Transaction
 
 
 def forgotten(number: int) -> Forgotten:
-    """It was given out, and its record is gone."""
+    """Return the error for an id that was issued but has no record."""
     return refuse(Forgotten, id=number)
 
 
 def lost(number: int, cluster: str) -> OutcomeLost:
-    """It was open when the backup was made, or begun later."""
+    """Return the error for a transaction that was open at the backup, or begun after it."""
     return refuse(OutcomeLost, id=number, cluster=cluster)
 
 
 def unknown(number: int) -> UnknownTransaction:
-    """It was never given out."""
+    """Return the error for an id that was never issued."""
     return refuse(UnknownTransaction, id=number)
 
 
 def exists(key: str | None, number: int, record: Transaction) -> TransactionExists:
-    """The key names another."""
+    """Return the error for a key that belongs to another transaction."""
     return refuse(
         TransactionExists, key=key, id=number, state=record.state, decision=record.decision
     )
 
 
 def contrary(number: int, record: Transaction) -> TransactionDecided:
-    """It is decided otherwise, or it is too late."""
+    """Return the error for a command that contradicts the decision or comes after it."""
     fields = {} if record.failed is None else {"guard": to_builtins(record.failed)}
     return refuse(
         TransactionDecided,
@@ -60,20 +60,18 @@ def undecided(number: int, reason: str) -> TransactionOpen:
 
 
 def unknown_participant(number: int, name: str) -> UnknownParticipant:
-    """It has none of this name."""
     return refuse(UnknownParticipant, id=number, participant=name)
 
 
 def conflict(number: int, record: Transaction, name: str, given: str | None) -> VoteConflict:
-    """The participant voted the contrary before."""
+    """Return the error for a participant that changes its vote."""
     return refuse(VoteConflict, id=number, state=record.state, participant=name, vote=given)
 
 
 def votes_missing(number: int, missing: list[str]) -> VotesMissing:
-    """Not everybody has voted."""
     return refuse(VotesMissing, id=number, missing=missing)
 
 
 def too_many_marks() -> LimitReached:
-    """As many commits were given up as may be."""
+    """Return the error for reaching the limit on forgotten commits."""
     return refuse(LimitReached, field="marks", limit=bounds.FORGOTTEN_COMMITS, reason="marks")

@@ -1,11 +1,10 @@
-"""Guards: what a transaction's commit rests on, judged in the entry that decides it.
+"""Guards: conditions on locks, rings and sessions that a commit depends on.
 
-The rule: a commit is decided only where every guard holds in that very entry, by what the tables
-say then: between the look and the decision nothing can happen. What is over and was not collected
-yet (a lease, a session) does not hold.
+Guards are evaluated in the entry that decides the commit, so nothing can change between the check
+and the decision. An expired lease or session fails its guard even before it is collected.
 
-A guard that does not hold when the transaction begins is refused there: a token or a version that
-was passed never comes back, and one that never was is a mistake.
+A guard that already fails when the transaction begins is rejected: an outdated token or version
+never returns, and one that never existed is a mistake.
 """
 
 from typing import Any
@@ -21,11 +20,11 @@ from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 
 SHOWN = 10
-"""Holders of a lock that a refusal names at most."""
+"""Holders of a lock listed in an error."""
 
 
 class Guards:
-    """Looks at locks, rings and sessions for the transactions."""
+    """Evaluator of guards."""
 
     def __init__(self, locks: Locks, rings: Rings, sessions: Sessions) -> None:
         self._locks = locks
@@ -33,10 +32,11 @@ class Guards:
         self._sessions = sessions
 
     def require(self, guards: tuple[Guard, ...]) -> None:
-        """Take guards for a new transaction.
+        """Validate the guards of a new transaction.
 
         Raises:
-            Malformed: too many, or one that guards nothing. GuardFailed: one does not hold.
+            Malformed: there are too many guards, or one is incomplete.
+            GuardFailed: a guard does not hold.
         """
         if len(guards) > bounds.GUARDS:
             raise refuse(Malformed, field="guards", limit=bounds.GUARDS, reason="guards")
@@ -57,7 +57,7 @@ class Guards:
             raise refuse(GuardFailed, guard=to_builtins(failed), present=self._present(failed))
 
     def failed(self, guards: tuple[Guard, ...]) -> Guard | None:
-        """The first that does not hold now; None where all do."""
+        """Return the first guard that fails now, or None."""
         return next((guard for guard in guards if not self._holds(guard)), None)
 
     def _holds(self, guard: Guard) -> bool:
@@ -74,7 +74,7 @@ class Guards:
         return None if ring is None else ring.version
 
     def _present(self, guard: Guard) -> dict[str, Any]:
-        """What stands there instead."""
+        """Return the actual state of the guarded resource."""
         if guard.lock is not None:
             holders = self._locks.get(guard.lock).holders[:SHOWN]
             return {

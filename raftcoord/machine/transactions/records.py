@@ -1,4 +1,4 @@
-"""What stands in the table of transactions, and what callers see of it."""
+"""Stored records of transactions, and the views shown to callers."""
 
 from collections.abc import Container
 
@@ -20,7 +20,7 @@ from raftcoord.machine.transactions.callbacks import Callbacks, CallbackView
 
 
 class Participant(Record, frozen=True):
-    """One who votes, and later acknowledges."""
+    """Vote and acknowledgement of one participant."""
 
     name: str
     vote: Vote | None
@@ -28,17 +28,20 @@ class Participant(Record, frozen=True):
 
 
 class Named(Record, frozen=True):
-    """The key and value of the simple protocol that a transaction stands for."""
+    """Key and value of a transaction of the simple protocol."""
 
     key: str
     value: str
 
 
 class Lost(Record, frozen=True):
-    """Ids up to `last` that `cluster` gave out, or may have, without it being known here what
-    became of them. That cluster's state is what this one began with.
+    """Range of transaction ids with unknown outcomes, after a restore from a backup.
 
-    key, named: of one that was open then.
+    Args:
+        last: last id of the range.
+        cluster: the original cluster, which issued these ids or may have.
+        key: the caller's key, for a single transaction that was open at the backup.
+        named: likewise, its key and value in the simple protocol.
     """
 
     last: int
@@ -48,11 +51,12 @@ class Lost(Record, frozen=True):
 
 
 class Transaction(Record, frozen=True):
-    """A transaction. `deadline` and `forget_at` in cluster time; retention in ms.
+    """A transaction. `deadline` and `forget_at` are in cluster time, `retention` in ms.
 
-    mark: of a commit that was given up waiting for; it says what was decided, for ever.
-    failed: the guard that did not hold when commit was to be decided.
-    key: the caller's own name for it.
+    Args:
+        mark: the record is the permanent marker of a commit that an operator has forgotten.
+        failed: the guard that failed at commit.
+        key: caller-defined name.
     """
 
     participants: tuple[Participant, ...]
@@ -80,26 +84,26 @@ class Transaction(Record, frozen=True):
         return "committed" if self.decision == "commit" else "aborted"
 
     def closed(self, names: Container[str]) -> bool:
-        """Whether one of them has rolled back, and said so: nothing of it may begin anew."""
+        """Return whether one of these participants has acknowledged an abort."""
         if self.decision != "abort":
             return False
         return any(item.acked and item.name in names for item in self.participants)
 
     def names(self) -> list[str]:
-        """The participants."""
+        """Return the names of the participants."""
         return [item.name for item in self.participants]
 
     def missing(self) -> list[str]:
-        """Who has not voted."""
+        """Return the participants that have not voted."""
         return [participant.name for participant in self.participants if participant.vote is None]
 
 
 def begun(command: BeginTransaction, time: int) -> Transaction:
-    """The record of a new transaction.
+    """Validate the command and return the record of a new transaction.
 
     Raises:
-        Malformed: something is out of bounds. UnknownParticipant: somebody votes or is to be told
-            who takes no part.
+        Malformed: a field is out of range.
+        UnknownParticipant: a vote or callback names an unlisted participant.
     """
     names = command.participants
     if not 1 <= len(names) <= bounds.PARTICIPANTS or len(set(names)) < len(names):
@@ -129,7 +133,7 @@ def begun(command: BeginTransaction, time: int) -> Transaction:
 
 
 class ParticipantView(Struct, frozen=True, gc=False):
-    """A participant as callers see it; callback: while it is to be told."""
+    """Participant as shown to callers. `callback` is set while its delivery is pending."""
 
     vote: Vote | None
     acked: bool
@@ -137,7 +141,7 @@ class ParticipantView(Struct, frozen=True, gc=False):
 
 
 class TransactionView(Struct, frozen=True, gc=False):
-    """A transaction as callers see it; `expires_in` in ms, while it is open."""
+    """A transaction as shown to callers; `expires_in` in ms, while it is open."""
 
     id: int
     state: TransactionState
@@ -154,7 +158,7 @@ class TransactionView(Struct, frozen=True, gc=False):
 
 
 def view_of(number: int, record: Transaction, time: int, callbacks: Callbacks) -> TransactionView:
-    """The record as callers see it at this time."""
+    """Return the transaction as shown to callers at this time."""
     return TransactionView(
         number,
         record.state,

@@ -1,7 +1,7 @@
-"""The table of transactions, and the ways to find one in it: by id, by state, by its caller's key.
+"""Table of transactions, indexed by id, state and caller-defined key.
 
-Open and committed ones are listed apart: few among many that are finished, and they are whom an
-operator looks for. The lists follow from the table.
+Open and committed transactions have their own indexes, because operators look for them and they are
+few among many finished ones. The indexes are derived from the table.
 """
 
 from collections.abc import Iterator
@@ -14,8 +14,12 @@ LISTED: tuple[TransactionState, ...] = ("open", "committed")
 
 
 class TransactionTable:
-    """The table. keys: a caller's key → the transaction that it names. lost: the first id of each
-    range of which not all is known → the range."""
+    """Transactions and their indexes.
+
+    Attributes:
+        keys: caller-defined key → transaction id.
+        lost: first id → range of ids with unknown outcomes.
+    """
 
     def __init__(self, ledger: Store) -> None:
         self._ledger = ledger
@@ -28,7 +32,7 @@ class TransactionTable:
         self._ranges: list[int] = []
 
     def lost_with(self, number: int) -> str | None:
-        """The cluster that alone knew what became of an id without a record."""
+        """Return the ancestor cluster that knew the outcome of an id without a record, or None."""
         single = self.lost.get(number)
         if single is not None:
             return single.cluster
@@ -39,26 +43,26 @@ class TransactionTable:
 
     @property
     def ancestors(self) -> list[Lost]:
-        """The clusters whose states this one comes from, the oldest first."""
+        """The clusters that this one was restored from, oldest first."""
         return [self.lost.rows[first] for first in self._ranges]
 
     def after(self, state: TransactionState | None, number: int | None) -> Iterator[int]:
-        """Ids above that number, ascending; others than of this state may be among them."""
+        """Yield the sorted ids above `number`. They may include transactions in other states."""
         order = self.lists[state].order if state in self.lists else self.table.order
         assert order is not None
         return order.after(number)
 
     def listed(self, state: TransactionState) -> Iterator[int]:
-        """The open or the committed ones, in the order in which they were begun."""
+        """Yield the ids of the open or committed transactions, oldest first."""
         return self.after(state, None)
 
     def count(self) -> dict[str, int]:
-        """How many there are by state; "over": aborted, or finished, and not forgotten yet."""
+        """Return the counts by state. "over" covers aborted and finished transactions."""
         listed = {str(state): len(self.lists[state]) for state in LISTED}
         return {**listed, "over": len(self.table) - sum(listed.values())}
 
     def put(self, number: int, record: Transaction) -> None:
-        """Put a record, new or not."""
+        """Insert or replace a record."""
         old = self.table.get(number)
         before, now = None if old is None else old.state, record.state
         self._ledger.put(self.table, number, record)
@@ -70,13 +74,13 @@ class TransactionTable:
                     self._ledger.enlist(self.lists[state], number, state == now)
 
     def delete(self, number: int, record: Transaction) -> None:
-        """Take one out that is over; its key may be another's by now."""
+        """Delete a record. Its key may already belong to a newer transaction."""
         self._ledger.delete(self.table, number)
         if record.key is not None and self.keys.get(record.key) == number:
             self._ledger.unset(self.keys, record.key)
 
     def rebuild(self) -> None:
-        """Make the lists from the table."""
+        """Rebuild the indexes from the table."""
         rows = self.table.rows.items()
         for state, index in self.lists.items():
             index.load({number: True for number, record in rows if record.state == state})

@@ -1,25 +1,24 @@
-"""Transactions: one decision for all, taken in one entry, never changed.
+"""Two-phase commit: each transaction is decided in one entry, and the decision is final.
 
-The rules:
+- A transaction commits only if every participant voted commit while it was open and every guard
+  holds. The commit command decides, or with "auto" the last vote.
+- An open transaction aborts on a failed guard, an abort vote, its timeout, a rollback, or the end
+  of its session.
+- Repeating the decision succeeds. Requesting the opposite fails with the current state.
+- Presumed abort: an aborted transaction is deleted `retention` after the decision, a committed one
+  `retention` after the last acknowledgement. An issued id without a record is "forgotten". An id
+  that was never issued is "unknown", which does not mean aborted.
+- An operator may stop waiting for the acknowledgements of a commit. A permanent marker remains, so
+  that the remaining participants do not presume an abort.
+- Acknowledging an abort closes the participant's branch, whether or not it has voted. All its later
+  votes are rejected, even repeated ones, so a prepare that arrives after the rollback cannot hold
+  resources forever. Once the record is deleted, the vote fails as "forgotten".
 
-- Commit exactly when every participant voted commit while it was open, and every guard holds: by
-  the `commit` command, or with "auto" by the last missing vote. A guard that fails then, a vote to
-  abort, the timeout, a rollback, or the end of its session decides abort while it is open.
-- The decision again is answered again; the contrary is refused with the state.
-- Presumed abort: an aborted one is forgotten a `retention` after its decision, a committed one
-  that long after everybody acknowledged, and never before. An id that was given out and has no
-  record was forgotten; one that was never given out is unknown, which is not abort.
-- An operator may give up waiting for acknowledgements of a commit. What stays is a mark, for ever:
-  who did not acknowledge must not take it for an abort.
-- A branch is closed by its participant's acknowledgement of the abort, whether it had voted or not:
-  no vote of it is taken after that, also not the same again. So a prepare that comes late, behind
-  the rollback, is refused and holds nothing for ever; once the record is gone, the id refuses it.
+A transaction counts as aborted as soon as its timeout or session expires, even before it is
+collected: `find` returns each record as of the current clock.
 
-One that is past its timeout, or whose session is over, counts as aborted, also where that was not
-collected yet: `_now` shows every record as it stands at the clock.
-
-Source: Mohan, Lindsay, Obermarck, Transaction Management in the R* Distributed Database
-Management System (TODS 1986) §3.
+Source: Mohan, Lindsay, Obermarck, Transaction Management in the R* Distributed Database Management
+System (TODS 1986) §3.
 """
 
 from collections.abc import Callable
@@ -61,13 +60,13 @@ from raftcoord.machine.transactions.records import (
 from raftcoord.machine.transactions.table import TransactionTable
 
 SCANNED = 2_000
-"""Transactions that one page looks at, at most: a few milliseconds."""
+"""Transactions scanned per page, which takes a few milliseconds."""
 SHOWN = 2_000
-"""Participants and guards after which a page ends: each can have a kilobyte."""
+"""Participants and guards per page. Each can take a kilobyte."""
 
 
 class Transactions:
-    """The table of transactions."""
+    """Transaction commands and reads."""
 
     def __init__(
         self, ledger: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
@@ -87,12 +86,12 @@ class Transactions:
     # Reads.
 
     def get(self, number: int) -> TransactionView:
-        """The transaction as it stands at the clock.
+        """Return the transaction as of the current clock.
 
         Raises:
-            UnknownTransaction: the id was never given out.
-            Forgotten: it was, and its record is gone.
-            OutcomeLost: it was, and what became of it is not known here.
+            UnknownTransaction: the id was never issued.
+            Forgotten: the record has been deleted.
+            OutcomeLost: the outcome is not in the backup that this cluster was restored from.
         """
         record = self.require(number)
         return view_of(number, record, self._ledger.time, self.callbacks)
@@ -100,10 +99,10 @@ class Transactions:
     def page(
         self, state: TransactionState | None = None, after: int | None = None, limit: int = 100
     ) -> tuple[list[TransactionView], int | None]:
-        """Transactions with ids above `after`, ascending, and where to go on (None: at the end).
+        """Return a page of transactions sorted by id, and the next cursor (None at the end).
 
-        At most 2,000 are looked at, and fewer where they have many participants, so a page can
-        have fewer than there are.
+        A page can be short: it scans at most 2,000 transactions, and fewer if they have many
+        participants.
         """
         found: list[TransactionView] = []
         shown = 0
@@ -118,15 +117,12 @@ class Transactions:
         return found, None
 
     def named(self, key: str) -> int | None:
-        """The transaction that a caller's key names; None where none is remembered.
-
-        Raises OutcomeLost.
-        """
+        """Return the id for a caller-defined key, or None. Raises OutcomeLost."""
         number = self._all.keys.get(key)
         return None if number is None or self.known(number) is None else number
 
     def known(self, number: int) -> Transaction | None:
-        """As `find`. Raises OutcomeLost where the cluster's beginning does not say."""
+        """Do the same as `find`, but raise OutcomeLost if a restore lost the outcome."""
         record = self.find(number)
         cluster = self._all.lost_with(number) if record is None else None
         if cluster is not None:
@@ -134,7 +130,7 @@ class Transactions:
         return record
 
     def find(self, number: int) -> Transaction | None:
-        """The record as it stands at the clock; None where there is none."""
+        """Return the record as of the current clock, or None."""
         record = self.table.get(number)
         if record is None:
             return None
@@ -147,7 +143,7 @@ class Transactions:
         return record
 
     def require(self, number: int) -> Transaction:
-        """The record as it stands at the clock; raises like `get`."""
+        """Return the record as of the current clock. Raises the same errors as `get`."""
         record = self.known(number)
         if record is not None:
             return record
@@ -157,12 +153,11 @@ class Transactions:
 
     @property
     def ancestors(self) -> list[Lost]:
-        """The clusters whose states this one comes from, the oldest first; `last`: up to where
-        transactions were theirs."""
+        """The clusters that this one was restored from, oldest first, each with its last id."""
         return self._all.ancestors
 
     def begun_in(self, number: int) -> str | None:
-        """The ancestor that gave out this id; None for this cluster."""
+        """Return the ancestor that issued this id, or None for this cluster."""
         return next((lost.cluster for lost in self._all.ancestors if number <= lost.last), None)
 
     # Commands.
@@ -185,7 +180,7 @@ class Transactions:
         return self._count(number, record, command.votes)
 
     def open(self, record: Transaction) -> int:
-        """Put a new open transaction; gives its id."""
+        """Store a new open transaction and return its id."""
         number = self._ledger.next("transaction")
         self._all.put(number, record)
         self._deadlines.arm(("transaction", number), record.deadline)
@@ -195,7 +190,7 @@ class Transactions:
         return number
 
     def vote(self, command: VoteTransaction, envelope: Envelope) -> TransactionAnswer:
-        """Take votes, all or none."""
+        """Record votes atomically."""
         number, votes = command.id, command.votes
         record = self.require(number)
         if not votes:
@@ -239,7 +234,7 @@ class Transactions:
         return self._decide(number, record, "abort", "rollback")
 
     def acknowledge(self, command: AcknowledgeTransaction, envelope: Envelope) -> TransactionAnswer:
-        """Note that a participant carried the decision out."""
+        """Record that a participant has applied the decision."""
         number, name = command.id, command.participant
         record = self.require(number)
         if record.mark:
@@ -254,13 +249,13 @@ class Transactions:
         if acked[name]:
             return _answer(number, record)
         stored = self.table.rows[number]
-        if stored.decision is None:  # over, not collected yet
+        if stored.decision is None:  # expired, but not collected yet
             assert record.reason is not None
             self._decide(number, stored, "abort", record.reason)
         return self._acked(number, self.table.rows[number], name)
 
     def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
-        """Tell the decision now to those who were not reached."""
+        """Retry the pending callbacks now."""
         number, record = command.id, self.require(command.id)
         if record.decision is None:
             raise refusals.undecided(number, "retry")
@@ -268,8 +263,10 @@ class Transactions:
         return _answer(number, record)
 
     def forget(self, command: ForgetTransaction, envelope: Envelope) -> TransactionAnswer:
-        """Give up waiting for the acknowledgements of a commit, or for news of one that is lost;
-        others go by themselves."""
+        """Stop waiting for the acknowledgements of a commit, or drop a lost transaction.
+
+        Other decided transactions expire by themselves.
+        """
         number = command.id
         lost = self.lost.get(number)
         if lost is not None and lost.last == number:
@@ -289,10 +286,10 @@ class Transactions:
         self._emit("transaction.forgotten", number, mark)
         return _answer(number, mark)
 
-    # What becomes due, and what ends with a session.
+    # Expiry and the end of sessions.
 
     def expire(self, number: int) -> None:
-        """The timeout of an open one, or the retention of a decided one, is over."""
+        """Abort an open transaction at its timeout, or delete a decided one after its retention."""
         record = self.table.rows[number]
         if record.decision is None:
             self._decide(number, record, "abort", "timeout")
@@ -305,7 +302,7 @@ class Transactions:
         self._emit("transaction.forgotten", number, record)
 
     def session_ended(self, number: int) -> None:
-        """The session that opened it has ended while it was undecided."""
+        """Abort an open transaction because its session has ended."""
         self._decide(number, self.table.rows[number], "abort", "session-gone")
 
     def _forget_lost(self, number: int, lost: Lost) -> TransactionAnswer:
@@ -317,8 +314,10 @@ class Transactions:
         return TransactionAnswer(number, "finished", None, "outcome-lost")
 
     def lose(self, cluster: str, last: int) -> None:
-        """This state is another cluster's from now on, and `cluster` went on without it: nobody
-        here can say what became of those that are open, nor of those that it began up to `last`."""
+        """Mark the open transactions, and all later ids up to `last`, as lost.
+
+        The original `cluster` may have decided them after this state was forked from it.
+        """
         for number, record in list(self.table.rows.items()):
             if record.decision is not None:
                 continue
@@ -334,10 +333,10 @@ class Transactions:
         after = self._ledger.counters.get("transaction", 0) + 1
         self._ledger.put(self.lost, after, Lost(last, cluster))
 
-    # The parts.
+    # Helpers.
 
     def _over(self, record: Transaction) -> str | None:
-        """Why an open record counts as aborted; None when it is open indeed."""
+        """Return why an undecided record counts as aborted, or None if it is still open."""
         if record.session is not None and self._sessions.live(record.session) is None:
             return "session-gone"
         return "timeout" if record.deadline <= self._ledger.clock else None
@@ -363,7 +362,7 @@ class Transactions:
         return _answer(number, decided)
 
     def _count(self, number: int, record: Transaction, votes: dict[str, Vote]) -> TransactionAnswer:
-        """Take votes that may be given, and decide where nothing else is needed."""
+        """Record validated votes, and decide if they settle the outcome."""
         record = self._voted(record, votes)
         if "abort" in votes.values():
             return self._decide(number, record, "abort", "vote")
@@ -373,14 +372,14 @@ class Transactions:
         return _answer(number, record)
 
     def _commit(self, number: int, record: Transaction) -> TransactionAnswer:
-        """All voted for it: decide commit, unless a guard fails."""
+        """Commit after a unanimous vote, unless a guard fails."""
         failed = self._guards.failed(record.guards)
         if failed is None:
             return self._decide(number, record, "commit", None)
         return self._decide(number, replace(record, failed=failed), "abort", "guard")
 
     def _of_mark(self, number: int, record: Transaction, *said: Vote) -> TransactionAnswer:
-        """Who the participants were is forgotten; what they say can still contradict."""
+        """Reply from the marker of a forgotten commit: accept any participant, but no abort."""
         if "abort" in said:
             raise refusals.contrary(number, record)
         return _answer(number, record)
@@ -417,7 +416,7 @@ class Transactions:
         self._ledger.emit(kind, str(number), event)
 
     def rebuild(self) -> None:
-        """Make the lists, and note in the index of sessions what they hold."""
+        """Rebuild the indexes and the sessions' holdings."""
         self._all.rebuild()
         for number, record in self.table.rows.items():
             if record.session is not None and record.decision is None:
