@@ -16,8 +16,7 @@ from raftcoord.commands.access import (
     Rule,
 )
 from raftcoord.commands.base import Command, Meta, Reply
-from raftcoord.commands.clock import AdvanceClock, ClockAdvanced
-from raftcoord.commands.elections import Proclaimed, ProclaimValue
+from raftcoord.commands.cluster import AdvanceClock, ClockAdvanced, LevelRaised, RaiseLevel
 from raftcoord.commands.envelope import (
     AnyCommand,
     AnyReply,
@@ -38,7 +37,6 @@ from raftcoord.commands.envelope import (
     keyed,
     level_of,
 )
-from raftcoord.commands.level import LevelRaised, RaiseLevel
 from raftcoord.commands.locks import (
     AcquireCancelled,
     AcquireLock,
@@ -47,17 +45,20 @@ from raftcoord.commands.locks import (
     AllReleased,
     CancelAcquire,
     CancelWait,
+    ClaimSlot,
     ForceRelease,
     ForceReleased,
     Granted,
+    Proclaimed,
+    ProclaimValue,
     Queued,
     Refreshed,
     RefreshLock,
     Released,
     ReleaseLock,
     ReleaseLocks,
+    SlotClaimed,
 )
-from raftcoord.commands.once import ClaimSlot, SlotClaimed
 from raftcoord.commands.rings import (
     AcknowledgeRing,
     DeleteRing,

@@ -26,9 +26,7 @@ from raftcoord.commands.access import (
     PutRole,
 )
 from raftcoord.commands.base import Command, Reply
-from raftcoord.commands.clock import AdvanceClock, ClockAdvanced
-from raftcoord.commands.elections import Proclaimed, ProclaimValue
-from raftcoord.commands.level import LevelRaised, RaiseLevel
+from raftcoord.commands.cluster import AdvanceClock, ClockAdvanced, LevelRaised, RaiseLevel
 from raftcoord.commands.locks import (
     AcquireCancelled,
     AcquireLock,
@@ -37,17 +35,20 @@ from raftcoord.commands.locks import (
     AllReleased,
     CancelAcquire,
     CancelWait,
+    ClaimSlot,
     ForceRelease,
     ForceReleased,
     Granted,
+    Proclaimed,
+    ProclaimValue,
     Queued,
     Refreshed,
     RefreshLock,
     Released,
     ReleaseLock,
     ReleaseLocks,
+    SlotClaimed,
 )
-from raftcoord.commands.once import ClaimSlot, SlotClaimed
 from raftcoord.commands.refusals import sentence
 from raftcoord.commands.rings import (
     AcknowledgeRing,

@@ -11,11 +11,16 @@ Source: Chubby (OSDI 2006) §2.4 for the token (its sequencer), and §2.2, in wh
 its identity into the file that it has locked.
 """
 
-from typing import ClassVar, Literal
+from typing import Any, ClassVar, Final, Literal
 
 from raftcoord.commands.base import Command, Meta, Reply
 
 Mode = Literal["exclusive", "shared"]
+
+ELECTION_PREFIX: Final = "\x01"
+"""Start of the lock name of an election. Callers' names cannot contain this character."""
+DEFAULT_SLOT_RETENTION: Final = 86_400_000
+"""Milliseconds that a slot is retained by default."""
 
 
 class AcquireLock(Command, frozen=True, tag="lock.acquire", omit_defaults=True):
@@ -272,3 +277,64 @@ class ForceReleased(Reply, frozen=True, tag="lock.force-released"):
     name: str
     tokens: tuple[int, ...]
     more: bool
+
+
+def candidacy(value: Any, meta: Meta | None) -> Meta | None:
+    """Return the lock metadata of a campaign, or None if both arguments are None.
+
+    Args:
+        value: the value to set when the candidate is elected.
+        meta: the caller's own metadata.
+    """
+    attached = {"value": value, "meta": meta}
+    return {key: item for key, item in attached.items() if item is not None} or None
+
+
+class ProclaimValue(Command, frozen=True, tag="election.proclaim"):
+    """Command by which the leader of an election sets its value; None clears it.
+
+    `owner`, `session` and `token` identify the leader's grant.
+
+    Errors: session-gone, not-holder.
+    """
+
+    name: str
+    owner: str
+    token: int
+    value: Any
+    session: int | None = None
+
+
+class Proclaimed(Reply, frozen=True, tag="election.proclaimed"):
+    """Confirmation that the value was set in the term with this token."""
+
+    name: str
+    token: int
+
+
+class ClaimSlot(Command, frozen=True, tag="once.claim"):
+    """Command to claim a run-once slot. The first claimant keeps it until it expires.
+
+    Args:
+        name: the job, such as `report`.
+        slot: the occurrence of the job, such as `2026-11-24T08:00`.
+        owner: the claimant. A repeated claim by the same owner gets the original reply.
+        retention: milliseconds until the slot expires.
+
+    Errors: slot-taken, limit-reached, malformed.
+    """
+
+    name: str
+    slot: str
+    owner: str
+    retention: int = DEFAULT_SLOT_RETENTION
+    meta: Meta | None = None
+
+
+class SlotClaimed(Reply, frozen=True, tag="once.claimed"):
+    """Confirmation that the owner has the slot. `retention` is that of the first claim."""
+
+    name: str
+    slot: str
+    owner: str
+    retention: int

@@ -17,8 +17,7 @@ from raftcoord.hashring.algorithms import (
     position,
     position_hex,
 )
-from raftcoord.hashring.loads import DEFAULT_BALANCE, Spread
-from raftcoord.hashring.ring import HashRing
+from raftcoord.hashring.ring import DEFAULT_BALANCE, HashRing, Spread
 from raftcoord.hashring.spans import Move, Span, moved, owned
 from raftcoord.hashring.table import Table
 

@@ -70,7 +70,7 @@ from raftcoord.commands import (
     VoteTransaction,
     decode,
 )
-from raftcoord.commands.level import LevelRaised, RaiseLevel
+from raftcoord.commands.cluster import LevelRaised, RaiseLevel
 from raftcoord.commands.versions import COMPARED, LEVELS, Levels
 from raftcoord.errors import (
     CannotApply,

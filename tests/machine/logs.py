@@ -53,7 +53,7 @@ from raftcoord.commands import (
     encode_batch,
     encode_part,
 )
-from raftcoord.commands.elections import LOCK, candidacy
+from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.machine import Machine
 
 NAMES = ("a", "b", "c/1", "ü")
@@ -270,7 +270,9 @@ class LogMaker:
         session, wait = self._some_session(), random.choice((0, 1_000))
         attached = candidacy(random.choice((None, 1)), random.choice((None, {"k": "v"})))
         ttl = random.choice((700, 3_000))
-        return AcquireLock(LOCK + name, random.choice(OWNERS), session, ttl, wait, attached)
+        return AcquireLock(
+            ELECTION_PREFIX + name, random.choice(OWNERS), session, ttl, wait, attached
+        )
 
     def _handover(self) -> AnyCommand:
         random, member, session = self._random, self._random.choice(MEMBERS), self._some_session()

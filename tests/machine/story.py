@@ -42,7 +42,7 @@ from raftcoord.commands import (
     encode_reply,
     keyed,
 )
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
@@ -259,7 +259,7 @@ def tag_of(kind: Any) -> str:
 
 def _value(text: str) -> Any:
     if text.startswith(SHOWN):
-        return text.replace(SHOWN, LOCK)
+        return text.replace(SHOWN, ELECTION_PREFIX)
     try:
         return json.loads(text)
     except ValueError:

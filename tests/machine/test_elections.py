@@ -21,7 +21,7 @@ from raftcoord.commands import (
     bounds,
     encode,
 )
-from raftcoord.commands.elections import LOCK, candidacy
+from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine
 
@@ -47,7 +47,7 @@ class Told:
 
 def campaign(name: str, owner: str, **fields: Any) -> AcquireLock:
     value, meta = fields.pop("value", None), fields.pop("meta", None)
-    return AcquireLock(LOCK + name, owner, meta=candidacy(value, meta), **fields)
+    return AcquireLock(ELECTION_PREFIX + name, owner, meta=candidacy(value, meta), **fields)
 
 
 @dataclass
@@ -181,7 +181,9 @@ class AgainstAPlainModel(RuleBasedStateMachine):
     def resign(self, name: str) -> None:
         plain, token = self.plain[name], self.heard[name][0]
         if plain.leader is not None and token is not None:
-            self.tell(ReleaseLock(LOCK + name, plain.leader.owner, token, plain.leader.session))
+            self.tell(
+                ReleaseLock(ELECTION_PREFIX + name, plain.leader.owner, token, plain.leader.session)
+            )
             plain.leader = None
             self.follow()
 
@@ -221,7 +223,7 @@ def test_those_without_a_leader_for_the_longest_are_forgotten_first(
         token = told.tell(campaign(name, "w", ttl=60_000, value=name)).reply
         assert isinstance(token, Granted)
         if name != "e1":
-            told.tell(ReleaseLock(LOCK + name, "w", token.token))
+            told.tell(ReleaseLock(ELECTION_PREFIX + name, "w", token.token))
     machine = told.machine
     assert [view.name for view in machine.elections.page()] == ["e1", "e3", "e4", "e5"]
     assert machine.elections.get("e1").leader is not None
@@ -241,7 +243,7 @@ def test_what_is_kept_of_names_once_used_is_bounded() -> None:
             name = f"{number}/{told.machine.applied}"
             reply = told.tell(campaign(name, "w", ttl=60_000)).reply
             assert isinstance(reply, Granted)
-            told.tell(ReleaseLock(LOCK + name, "w", reply.token))
+            told.tell(ReleaseLock(ELECTION_PREFIX + name, "w", reply.token))
     assert len(told.machine.elections.table) == bounds.ELECTIONS
     assert len(told.machine.elections.vacancies) == bounds.ELECTIONS
     assert len(told.machine.locks.table) == 0

@@ -32,8 +32,8 @@ from raftcoord.commands import (
     encode,
     keyed,
     level_of,
-    once,
 )
+from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine, execution
 from raftcoord.machine import machine as state
@@ -211,7 +211,7 @@ def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
     was = json.loads(released.stdout)
     assert len(was) > 50
     assert {name: getattr(bounds, name) for name in was} == was
-    assert (once.RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
+    assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
     assert (deadlocks.EDGES, deadlocks.PASSED_OVER, deadlocks.TOLD) == (10_000, 50_000, 64)
     assert (ended_rights.PLACES, ended_rights.LOCKS) == (2_048, 32_768)
     assert (keys.OVERHEAD, locks.FORCED, refusals.RETRY_AFTER) == (1_024, 1_000, 1_000)

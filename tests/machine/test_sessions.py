@@ -21,7 +21,7 @@ from raftcoord.commands import (
     RollbackTransaction,
     bounds,
 )
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import LimitReached
 from tests.machine.test_elections import Told
 
@@ -29,9 +29,9 @@ MINE, OTHER = 1, 2
 
 THINGS: dict[str, Callable[[int], AnyCommand]] = {
     "lock": lambda n: AcquireLock(f"mine/{n}", "w", MINE),
-    "election": lambda n: AcquireLock(f"{LOCK}mine/{n}", "w", MINE),
+    "election": lambda n: AcquireLock(f"{ELECTION_PREFIX}mine/{n}", "w", MINE),
     "wait": lambda n: AcquireLock("theirs", f"w{n}", MINE, wait=60_000),
-    "campaign": lambda n: AcquireLock(f"{LOCK}theirs", f"w{n}", MINE, wait=60_000),
+    "campaign": lambda n: AcquireLock(f"{ELECTION_PREFIX}theirs", f"w{n}", MINE, wait=60_000),
     "member": lambda n: JoinRing("ring", f"m{n}", session=MINE),
     "transaction": lambda n: BeginTransaction(("p",), 60_000, session=MINE),
 }
@@ -43,7 +43,7 @@ def two_sessions() -> Told:
     told.tell(OpenSession(5_000))
     told.tell(OpenSession(80_000))
     told.tell(AcquireLock("theirs", "o", OTHER))
-    told.tell(AcquireLock(f"{LOCK}theirs", "o", OTHER))
+    told.tell(AcquireLock(f"{ELECTION_PREFIX}theirs", "o", OTHER))
     return told
 
 
@@ -78,7 +78,7 @@ def test_all_that_a_session_holds_ends_in_one_entry(
     for number, thing in enumerate(things):
         told.tell(THINGS[thing](number))
         if others and thing in ("lock", "election"):  # add a waiter that will get it
-            name = f"{LOCK if thing == 'election' else ''}mine/{number}"
+            name = f"{ELECTION_PREFIX if thing == 'election' else ''}mine/{number}"
             told.tell(AcquireLock(name, "next", OTHER, wait=60_000))
     if expires:
         told.time = 5_000

@@ -43,7 +43,7 @@ from raftcoord.commands import (
     VoteTransaction,
 )
 from raftcoord.commands.access import Kind, Verb
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 
 OF_NODES: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, CancelAcquire)
 """What nodes say by themselves; no request of a caller is one of these."""
@@ -65,8 +65,8 @@ def needed(command: Command) -> Iterable[Need]:
 
 def of_lock(verb: Verb, name: str) -> Need:
     """What is needed of a lock; those of elections have a kind of their own."""
-    if name.startswith(LOCK):
-        return Need(verb, "elections", name.removeprefix(LOCK))
+    if name.startswith(ELECTION_PREFIX):
+        return Need(verb, "elections", name.removeprefix(ELECTION_PREFIX))
     return Need(verb, "locks", name)
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from msgspec import Struct
 
 from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclaimed
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import Locks
@@ -100,7 +100,7 @@ class Elections:
 
     def get(self, name: str) -> ElectionView:
         """Return an election. An unknown name gives an empty view."""
-        lock = self._locks.get(LOCK + name)
+        lock = self._locks.get(ELECTION_PREFIX + name)
         record = self.table.get(name)
         if record is None:
             return ElectionView(name, None, None, None, None, None, lock.queue)
@@ -138,7 +138,7 @@ class Elections:
     def proclaim(self, command: ProclaimValue, envelope: Envelope) -> Proclaimed:
         """Set the value, if the caller is the leader."""
         name, token = command.name, command.token
-        grant = ReleaseLock(LOCK + name, command.owner, token, command.session)
+        grant = ReleaseLock(ELECTION_PREFIX + name, command.owner, token, command.session)
         self._locks.require_holder(grant, envelope)
         record = self.table.rows[name]
         value = None if command.value is None else Value(command.value, token, self._ledger.time)
@@ -155,7 +155,7 @@ class Elections:
             return
         why: dict[str, str] = {}
         for kind, key, data in events[before:]:
-            if key[:1] == LOCK and kind in ("lock.granted", "lock.released"):
+            if key[:1] == ELECTION_PREFIX and kind in ("lock.granted", "lock.released"):
                 why[key] = data.reason if isinstance(data, LockReleased) else ""
         for lock, reason in why.items():
             self._settle(lock[1:], reason)
@@ -175,7 +175,7 @@ class Elections:
     # Helpers.
 
     def _settle(self, name: str, reason: str) -> None:
-        holders = self._locks.get(LOCK + name).holders
+        holders = self._locks.get(ELECTION_PREFIX + name).holders
         record = self.table.get(name)
         if not holders:
             if record is not None and record.term.ended is None:

@@ -13,3 +13,19 @@ class ClockAdvanced(Reply, frozen=True, tag="clock.advanced"):
     """Cluster time in milliseconds after the entry."""
 
     clock: int
+
+
+class RaiseLevel(Command, frozen=True, tag="level.raise"):
+    """Command to raise the feature level. A level below the current one has no effect.
+
+    The leader appends it once every member supports `level`. The entry itself requires that level,
+    so an older node stops here.
+    """
+
+    level: int
+
+
+class LevelRaised(Reply, frozen=True, tag="level.raised"):
+    """The cluster's feature level after the entry."""
+
+    level: int
