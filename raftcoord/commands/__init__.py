@@ -1,200 +1,28 @@
-"""The vocabulary of the log and the wire: every command and every reply, by resource.
+"""The commands in the Raft log and their replies, one module per resource.
 
-`encode` and `decode` turn an `Envelope` into a log entry's bytes and back; `encode_reply` and
-`decode_reply` do the same for what the machine answers.
+`envelope` encodes them, `bounds` has their limits, `refusals` their error messages, and `versions`
+their feature levels.
+
+To add a command:
+
+1. Subclass `Command` in the module of its resource. The class declares the tag, fields, priority
+   and permissions; it is exported and decoded automatically, as is a new `Reply`.
+2. Mark its handler in `raftcoord.machine` with `@handles`.
+3. List its tag under the newest level in `versions`, so that it is not sent to older nodes.
 """
 
-from raftcoord.commands.access import (
-    AccessChanged,
-    BeginAccess,
-    DeleteCredential,
-    DeleteIdentity,
-    DeleteRole,
-    PutCredential,
-    PutIdentity,
-    PutRole,
-    Rule,
-)
-from raftcoord.commands.base import Command, Meta, Reply
-from raftcoord.commands.cluster import AdvanceClock, ClockAdvanced, LevelRaised, RaiseLevel
-from raftcoord.commands.envelope import (
-    AnyCommand,
-    AnyReply,
-    Batch,
-    BatchDone,
-    EncodedPart,
-    Envelope,
-    Key,
-    Part,
-    Refused,
-    Replayed,
-    decode,
-    decode_reply,
-    encode,
-    encode_batch,
-    encode_part,
-    encode_reply,
-    keyed,
-    level_of,
-)
-from raftcoord.commands.locks import (
-    AcquireCancelled,
-    AcquireLock,
-    AcquireLocks,
-    AllGranted,
-    AllReleased,
-    CancelAcquire,
-    CancelWait,
-    ClaimSlot,
-    ForceRelease,
-    ForceReleased,
-    Granted,
-    Proclaimed,
-    ProclaimValue,
-    Queued,
-    Refreshed,
-    RefreshLock,
-    Released,
-    ReleaseLock,
-    ReleaseLocks,
-    SlotClaimed,
-)
-from raftcoord.commands.rings import (
-    AcknowledgeRing,
-    DeleteRing,
-    JoinRing,
-    LeaveRing,
-    PutRing,
-    RingChanged,
-    RingDeleted,
-)
-from raftcoord.commands.sessions import (
-    CloseSession,
-    KeepAlive,
-    KeptAlive,
-    OpenSession,
-    SessionClosed,
-    SessionOpened,
-)
-from raftcoord.commands.simple import (
-    SimpleAnswer,
-    SimpleCommit,
-    SimpleLock,
-    SimplePrepare,
-    SimpleRollback,
-    SimpleState,
-    SimpleUnlock,
-)
-from raftcoord.commands.transactions import (
-    AcknowledgeTransaction,
-    BeginTransaction,
-    CallbackNote,
-    CallbacksNoted,
-    CommitTransaction,
-    Decide,
-    ForgetTransaction,
-    Guard,
-    NoteCallbacks,
-    RetryCallbacks,
-    RollbackTransaction,
-    TransactionAnswer,
-    TransactionState,
-    Vote,
-    VoteTransaction,
-)
-from raftcoord.commands.versions import LEVELS, Change, Levels
+# ruff: noqa: F403
 
-__all__ = [
-    "LEVELS",
-    "AccessChanged",
-    "AcknowledgeRing",
-    "AcknowledgeTransaction",
-    "AcquireCancelled",
-    "AcquireLock",
-    "AcquireLocks",
-    "AdvanceClock",
-    "AllGranted",
-    "AllReleased",
-    "AnyCommand",
-    "AnyReply",
-    "Batch",
-    "BatchDone",
-    "BeginAccess",
-    "BeginTransaction",
-    "CallbackNote",
-    "CallbacksNoted",
-    "CancelAcquire",
-    "CancelWait",
-    "Change",
-    "ClaimSlot",
-    "ClockAdvanced",
-    "CloseSession",
-    "Command",
-    "CommitTransaction",
-    "Decide",
-    "DeleteCredential",
-    "DeleteIdentity",
-    "DeleteRing",
-    "DeleteRole",
-    "EncodedPart",
-    "Envelope",
-    "ForceRelease",
-    "ForceReleased",
-    "ForgetTransaction",
-    "Granted",
-    "Guard",
-    "JoinRing",
-    "KeepAlive",
-    "KeptAlive",
-    "Key",
-    "LeaveRing",
-    "LevelRaised",
-    "Levels",
-    "Meta",
-    "NoteCallbacks",
-    "OpenSession",
-    "Part",
-    "ProclaimValue",
-    "Proclaimed",
-    "PutCredential",
-    "PutIdentity",
-    "PutRing",
-    "PutRole",
-    "Queued",
-    "RaiseLevel",
-    "RefreshLock",
-    "Refreshed",
-    "Refused",
-    "ReleaseLock",
-    "ReleaseLocks",
-    "Released",
-    "Replayed",
-    "Reply",
-    "RetryCallbacks",
-    "RingChanged",
-    "RingDeleted",
-    "RollbackTransaction",
-    "Rule",
-    "SessionClosed",
-    "SessionOpened",
-    "SimpleAnswer",
-    "SimpleCommit",
-    "SimpleLock",
-    "SimplePrepare",
-    "SimpleRollback",
-    "SimpleState",
-    "SimpleUnlock",
-    "SlotClaimed",
-    "TransactionAnswer",
-    "TransactionState",
-    "Vote",
-    "VoteTransaction",
-    "decode",
-    "decode_reply",
-    "encode",
-    "encode_batch",
-    "encode_part",
-    "encode_reply",
-    "keyed",
-    "level_of",
-]
+from raftcoord.commands.access import *
+from raftcoord.commands.base import *
+from raftcoord.commands.cluster import *
+from raftcoord.commands.locks import *
+from raftcoord.commands.rings import *
+from raftcoord.commands.sessions import *
+from raftcoord.commands.simple import *
+from raftcoord.commands.transactions import *
+from raftcoord.commands.versions import *
+
+# isort: split
+# Imported last: it builds its decoders from the commands and replies defined above.
+from raftcoord.commands.envelope import *

@@ -5,14 +5,12 @@ rules, and a request is rejected unless a rule allows it. Access control is off 
 credential is created.
 """
 
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-from raftcoord.commands.base import Command, Reply
-
-Verb = Literal["read", "write", "admin"]
-Kind = Literal["locks", "elections", "once", "rings", "transactions", "sessions", "cluster", "*"]
+from raftcoord.commands.base import Command, Reply, Verb
+from raftcoord.commands.base import Kind as Kind  # noqa: PLC0414 - re-exported
 
 VERBS: Final = ("read", "write", "admin")
 """In ascending order: each verb includes the ones before it."""

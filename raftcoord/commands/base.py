@@ -5,12 +5,24 @@ integer milliseconds of cluster time. The state machine assigns session ids, tra
 fencing tokens.
 """
 
-from typing import Any, ClassVar
+from collections.abc import Iterable
+from typing import Any, ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
 Meta = dict[str, Any]
 """Caller-defined metadata: a JSON object of at most `bounds.META_BYTES` as MessagePack."""
+
+Verb = Literal["read", "write", "admin"]
+Kind = Literal["locks", "elections", "once", "rings", "transactions", "sessions", "cluster", "*"]
+
+
+class Need(NamedTuple):
+    """Permission that a request needs. `name` is empty if the kind has no names, or for all."""
+
+    verb: Verb
+    kind: Kind
+    name: str = ""
 
 
 class Command(
@@ -35,6 +47,11 @@ class Command(
 
     priority: ClassVar[bool] = False
     gather: ClassVar[bool] = False
+    internal: ClassVar[bool] = False
+
+    def needs(self) -> Iterable[Need]:
+        """Return the permissions that the caller needs: by default, those of a full admin."""
+        return (Need("admin", "*"),)
 
 
 class Reply(

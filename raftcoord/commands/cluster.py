@@ -1,11 +1,14 @@
 """Commands that the leader issues for the whole cluster: its clock and its feature level."""
 
+from typing import ClassVar
+
 from raftcoord.commands.base import Command, Reply
 
 
 class AdvanceClock(Command, frozen=True, tag="clock.advance"):
     """Command to advance the clock to a deadline. Ignored unless `term` is its entry's term."""
 
+    internal: ClassVar[bool] = True
     term: int
 
 
@@ -22,6 +25,7 @@ class RaiseLevel(Command, frozen=True, tag="level.raise"):
     so an older node stops here.
     """
 
+    internal: ClassVar[bool] = True
     level: int
 
 

@@ -9,129 +9,30 @@ report the level that it lacks. Values from 0x80 on are reserved for another for
 """
 
 from collections.abc import Iterable
+from functools import reduce
 from hashlib import blake2b
-from typing import Any, NamedTuple, cast
+from operator import or_
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
 from raftcoord.commands import level_1
-from raftcoord.commands.access import (
-    AccessChanged,
-    BeginAccess,
-    DeleteCredential,
-    DeleteIdentity,
-    DeleteRole,
-    PutCredential,
-    PutIdentity,
-    PutRole,
-)
 from raftcoord.commands.base import Command, Reply
-from raftcoord.commands.cluster import AdvanceClock, ClockAdvanced, LevelRaised, RaiseLevel
-from raftcoord.commands.locks import (
-    AcquireCancelled,
-    AcquireLock,
-    AcquireLocks,
-    AllGranted,
-    AllReleased,
-    CancelAcquire,
-    CancelWait,
-    ClaimSlot,
-    ForceRelease,
-    ForceReleased,
-    Granted,
-    Proclaimed,
-    ProclaimValue,
-    Queued,
-    Refreshed,
-    RefreshLock,
-    Released,
-    ReleaseLock,
-    ReleaseLocks,
-    SlotClaimed,
-)
+from raftcoord.commands.cluster import RaiseLevel
 from raftcoord.commands.refusals import sentence
-from raftcoord.commands.rings import (
-    AcknowledgeRing,
-    DeleteRing,
-    JoinRing,
-    LeaveRing,
-    PutRing,
-    RingChanged,
-    RingDeleted,
-)
-from raftcoord.commands.sessions import (
-    CloseSession,
-    KeepAlive,
-    KeptAlive,
-    OpenSession,
-    SessionClosed,
-    SessionOpened,
-)
-from raftcoord.commands.simple import (
-    SimpleAnswer,
-    SimpleCommit,
-    SimpleLock,
-    SimplePrepare,
-    SimpleRollback,
-    SimpleUnlock,
-)
-from raftcoord.commands.transactions import (
-    AcknowledgeTransaction,
-    BeginTransaction,
-    CallbacksNoted,
-    CommitTransaction,
-    ForgetTransaction,
-    NoteCallbacks,
-    RetryCallbacks,
-    RollbackTransaction,
-    TransactionAnswer,
-    VoteTransaction,
-)
 from raftcoord.commands.versions import BATCHED, LEVELS, SLUGS_ONLY, Levels
 from raftcoord.errors import CannotApply, Malformed, NodeTooOld, RaftcoordError
 
-AnyCommand = (
-    AdvanceClock
-    | RaiseLevel
-    | OpenSession
-    | KeepAlive
-    | CloseSession
-    | AcquireLock
-    | AcquireLocks
-    | ReleaseLock
-    | ReleaseLocks
-    | RefreshLock
-    | CancelAcquire
-    | CancelWait
-    | ForceRelease
-    | ProclaimValue
-    | ClaimSlot
-    | PutRing
-    | JoinRing
-    | LeaveRing
-    | AcknowledgeRing
-    | DeleteRing
-    | BeginTransaction
-    | VoteTransaction
-    | CommitTransaction
-    | RollbackTransaction
-    | AcknowledgeTransaction
-    | ForgetTransaction
-    | RetryCallbacks
-    | NoteCallbacks
-    | SimpleLock
-    | SimpleUnlock
-    | SimplePrepare
-    | SimpleCommit
-    | SimpleRollback
-    | BeginAccess
-    | PutRole
-    | DeleteRole
-    | PutIdentity
-    | DeleteIdentity
-    | PutCredential
-    | DeleteCredential
-)
+
+def _union_of_subclasses(base: type) -> Any:
+    """Return the tagged union of the subclasses defined so far, for msgspec to decode."""
+    return reduce(or_, base.__subclasses__())
+
+
+if TYPE_CHECKING:
+    AnyCommand = Command
+else:
+    AnyCommand = _union_of_subclasses(Command)  # excludes `Batch`, so batches cannot nest
 
 
 class Key(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -185,32 +86,10 @@ class Replayed(Reply, frozen=True, tag="replayed"):
     answer: bytes
 
 
-OneReply = (
-    ClockAdvanced
-    | LevelRaised
-    | SessionOpened
-    | KeptAlive
-    | SessionClosed
-    | Granted
-    | AllGranted
-    | AllReleased
-    | Queued
-    | Released
-    | Refreshed
-    | AcquireCancelled
-    | ForceReleased
-    | Proclaimed
-    | SlotClaimed
-    | RingChanged
-    | RingDeleted
-    | TransactionAnswer
-    | CallbacksNoted
-    | SimpleAnswer
-    | AccessChanged
-    | Replayed
-    | Refused
-    | Rejected
-)
+if TYPE_CHECKING:
+    OneReply = Reply
+else:
+    OneReply = _union_of_subclasses(Reply)  # excludes `BatchDone`
 
 
 class BatchDone(Reply, frozen=True, tag="batch.done"):

@@ -11,9 +11,10 @@ Source: Chubby (OSDI 2006) §2.4 for the token (its sequencer), and §2.2, in wh
 its identity into the file that it has locked.
 """
 
+from collections.abc import Iterable
 from typing import Any, ClassVar, Final, Literal
 
-from raftcoord.commands.base import Command, Meta, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply, Verb
 
 Mode = Literal["exclusive", "shared"]
 
@@ -21,6 +22,13 @@ ELECTION_PREFIX: Final = "\x01"
 """Start of the lock name of an election. Callers' names cannot contain this character."""
 DEFAULT_SLOT_RETENTION: Final = 86_400_000
 """Milliseconds that a slot is retained by default."""
+
+
+def lock_need(verb: Verb, name: str) -> Need:
+    """Return the permission for a lock. The locks of elections have their own kind."""
+    if name.startswith(ELECTION_PREFIX):
+        return Need(verb, "elections", name.removeprefix(ELECTION_PREFIX))
+    return Need(verb, "locks", name)
 
 
 class AcquireLock(Command, frozen=True, tag="lock.acquire", omit_defaults=True):
@@ -62,6 +70,9 @@ class AcquireLock(Command, frozen=True, tag="lock.acquire", omit_defaults=True):
     max_hold: int | None = None
     reentrant: bool = False
 
+    def needs(self) -> Iterable[Need]:
+        return (lock_need("write", self.name),)
+
 
 class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=True):
     """Command to acquire several locks atomically. A waiting caller holds none of them.
@@ -99,6 +110,9 @@ class AcquireLocks(Command, frozen=True, tag="lock.acquire-all", omit_defaults=T
             max_hold=self.max_hold,
         )
 
+    def needs(self) -> Iterable[Need]:
+        return [lock_need("write", name) for name in self.names]
+
 
 class ReleaseLock(Command, frozen=True, tag="lock.release"):
     """Command to release a lock.
@@ -111,6 +125,9 @@ class ReleaseLock(Command, frozen=True, tag="lock.release"):
     owner: str
     token: int
     session: int | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (lock_need("write", self.name),)
 
 
 class ReleaseLocks(Command, frozen=True, tag="lock.release-all"):
@@ -126,6 +143,9 @@ class ReleaseLocks(Command, frozen=True, tag="lock.release-all"):
     tokens: dict[str, int]
     owner: str
     session: int | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return [lock_need("write", name) for name in self.tokens]
 
 
 class RefreshLock(Command, frozen=True, tag="lock.refresh"):
@@ -145,6 +165,9 @@ class RefreshLock(Command, frozen=True, tag="lock.refresh"):
     session: int | None = None
     ttl: int | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return (lock_need("write", self.name),)
+
 
 class CancelAcquire(Command, frozen=True, tag="lock.cancel"):
     """Command to cancel one acquire request after its caller has gone.
@@ -157,6 +180,7 @@ class CancelAcquire(Command, frozen=True, tag="lock.cancel"):
         others: the remaining lock names, if the request was `AcquireLocks`.
     """
 
+    internal: ClassVar[bool] = True
     priority: ClassVar[bool] = True
     name: str
     owner: str
@@ -179,6 +203,9 @@ class CancelWait(Command, frozen=True, tag="lock.cancel-wait"):
     owner: str
     session: int | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return (lock_need("write", self.name),)
+
 
 class ForceRelease(Command, frozen=True, tag="lock.force-release"):
     """Command to revoke the grants of a lock, and to reopen it if it is closed.
@@ -192,6 +219,9 @@ class ForceRelease(Command, frozen=True, tag="lock.force-release"):
     priority: ClassVar[bool] = True
     name: str
     token: int | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (lock_need("admin", self.name),)
 
 
 class Granted(Reply, frozen=True, tag="lock.granted", omit_defaults=True):
@@ -304,6 +334,9 @@ class ProclaimValue(Command, frozen=True, tag="election.proclaim"):
     value: Any
     session: int | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "elections", self.name),)
+
 
 class Proclaimed(Reply, frozen=True, tag="election.proclaimed"):
     """Confirmation that the value was set in the term with this token."""
@@ -329,6 +362,9 @@ class ClaimSlot(Command, frozen=True, tag="once.claim"):
     owner: str
     retention: int = DEFAULT_SLOT_RETENTION
     meta: Meta | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "once", self.name),)
 
 
 class SlotClaimed(Reply, frozen=True, tag="once.claimed"):

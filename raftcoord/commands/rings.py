@@ -4,9 +4,10 @@ Source: Karger et al., Consistent Hashing and Random Trees (STOC 1997). `raftcoo
 computes the points.
 """
 
+from collections.abc import Iterable
 from typing import ClassVar, Literal
 
-from raftcoord.commands.base import Command, Meta, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply
 
 HashId = Literal["md5", "xxh64", "ketama"]
 """The algorithms of `raftcoord.hashring`."""
@@ -34,6 +35,9 @@ class PutRing(Command, frozen=True, tag="ring.put"):
     handoff: bool = False
     if_version: int | None = None
     if_exists: bool | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "rings", self.name),)
 
 
 class JoinRing(Command, frozen=True, tag="ring.join"):
@@ -63,6 +67,9 @@ class JoinRing(Command, frozen=True, tag="ring.join"):
     if_version: int | None = None
     if_exists: bool | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "rings", self.ring),)
+
 
 class LeaveRing(Command, frozen=True, tag="ring.leave"):
     """Command to remove a member. It has no effect if the member is not in the ring.
@@ -73,6 +80,9 @@ class LeaveRing(Command, frozen=True, tag="ring.leave"):
     ring: str
     member: str
     if_version: int | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "rings", self.ring),)
 
 
 class AcknowledgeRing(Command, frozen=True, tag="ring.acknowledge"):
@@ -91,6 +101,9 @@ class AcknowledgeRing(Command, frozen=True, tag="ring.acknowledge"):
     version: int
     session: int
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "rings", self.ring),)
+
 
 class DeleteRing(Command, frozen=True, tag="ring.delete"):
     """Command to delete a ring and its members.
@@ -100,6 +113,9 @@ class DeleteRing(Command, frozen=True, tag="ring.delete"):
 
     name: str
     if_version: int | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "rings", self.name),)
 
 
 class RingChanged(Reply, frozen=True, tag="ring.changed"):

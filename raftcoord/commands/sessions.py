@@ -1,11 +1,14 @@
 """Commands for sessions: leases that cover all resources of a client.
 
+They need no permission: a session belongs to its identity and grants nothing by itself.
+
 Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 """
 
+from collections.abc import Iterable
 from typing import ClassVar
 
-from raftcoord.commands.base import Command, Meta, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply
 
 
 class OpenSession(Command, frozen=True, tag="session.open"):
@@ -19,6 +22,9 @@ class OpenSession(Command, frozen=True, tag="session.open"):
     ttl: int
     meta: Meta | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return ()
+
 
 class KeepAlive(Command, frozen=True, tag="session.keepalive"):
     """Command to renew many sessions in one entry. The reply marks unknown and expired ids."""
@@ -26,6 +32,9 @@ class KeepAlive(Command, frozen=True, tag="session.keepalive"):
     priority: ClassVar[bool] = True
     gather: ClassVar[bool] = True
     ids: tuple[int | str, ...]
+
+    def needs(self) -> Iterable[Need]:
+        return ()
 
 
 class CloseSession(Command, frozen=True, tag="session.close"):
@@ -36,6 +45,9 @@ class CloseSession(Command, frozen=True, tag="session.close"):
 
     priority: ClassVar[bool] = True
     id: int
+
+    def needs(self) -> Iterable[Need]:
+        return ()
 
 
 class SessionOpened(Reply, frozen=True, tag="session.opened"):

@@ -1,8 +1,9 @@
 """The simple protocol's commands: locks and transactions by key and value alone."""
 
+from collections.abc import Iterable
 from typing import ClassVar, Literal
 
-from raftcoord.commands.base import Command, Reply
+from raftcoord.commands.base import Command, Need, Reply
 
 SimpleState = Literal["prepared", "committed", "aborted"]
 
@@ -19,6 +20,9 @@ class SimpleLock(Command, frozen=True, tag="simple.lock"):
     expire: int
     value: str
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "locks", self.key),)
+
 
 class SimpleUnlock(Command, frozen=True, tag="simple.unlock"):
     """Command to release lock `key` if it was acquired with `value`.
@@ -29,6 +33,9 @@ class SimpleUnlock(Command, frozen=True, tag="simple.unlock"):
     priority: ClassVar[bool] = True
     key: str
     value: str
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "locks", self.key),)
 
 
 class SimplePrepare(Command, frozen=True, tag="simple.prepare"):
@@ -41,6 +48,9 @@ class SimplePrepare(Command, frozen=True, tag="simple.prepare"):
     expire: int
     value: str
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions", self.key),)
+
 
 class SimpleCommit(Command, frozen=True, tag="simple.commit"):
     """Command to commit a prepared value.
@@ -52,6 +62,9 @@ class SimpleCommit(Command, frozen=True, tag="simple.commit"):
     key: str
     value: str
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions", self.key),)
+
 
 class SimpleRollback(Command, frozen=True, tag="simple.rollback"):
     """Command to roll back the key's prepared value. If `prepared` is set, it must match.
@@ -62,6 +75,9 @@ class SimpleRollback(Command, frozen=True, tag="simple.rollback"):
     priority: ClassVar[bool] = True
     key: str
     prepared: str | None = None
+
+    def needs(self) -> Iterable[Need]:
+        return (Need("write", "transactions", self.key),)
 
 
 class SimpleAnswer(Reply, frozen=True, tag="simple.answer"):

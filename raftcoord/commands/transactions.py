@@ -4,12 +4,13 @@ Source: Mohan, Lindsay, Obermarck, Transaction Management in R* (TODS 1986) §3,
 and Lamport, Consensus on Transaction Commit (TODS 2006) §3 for the decision in the log.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
 from msgspec import field
 
-from raftcoord.commands.base import Command, Meta, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply
 
 Vote = Literal["commit", "abort"]
 Decide = Literal["on_request", "auto"]
@@ -17,6 +18,8 @@ TransactionState = Literal["open", "committed", "aborted", "finished"]
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+_WRITE = Need("write", "transactions")
 
 
 class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -89,6 +92,15 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     callbacks: dict[str, str] = field(default_factory=dict)
     key: str | None = None
 
+    def needs(self) -> Iterable[Need]:
+        yield _WRITE
+        # The reply reveals whether each guard holds. `Access.check` covers guards on sessions.
+        for guard in self.guards:
+            if guard.lock is not None:
+                yield Need("read", "locks", guard.lock)
+            if guard.ring is not None:
+                yield Need("read", "rings", guard.ring)
+
 
 class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
     """Command to record the votes of one or more participants atomically.
@@ -101,6 +113,9 @@ class VoteTransaction(Command, frozen=True, tag="transaction.vote"):
     id: int
     votes: dict[str, Vote]
 
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
+
 
 class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
     """Command to commit a transaction.
@@ -111,6 +126,9 @@ class CommitTransaction(Command, frozen=True, tag="transaction.commit"):
     priority: ClassVar[bool] = True
     id: int
 
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
+
 
 class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
     """Command to abort a transaction.
@@ -120,6 +138,9 @@ class RollbackTransaction(Command, frozen=True, tag="transaction.rollback"):
 
     priority: ClassVar[bool] = True
     id: int
+
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
 
 
 class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
@@ -137,6 +158,9 @@ class AcknowledgeTransaction(Command, frozen=True, tag="transaction.ack"):
     participant: str
     decision: Vote | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
+
 
 class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
     """Command to stop waiting for acknowledgements of a commit. The decision stays on record.
@@ -146,6 +170,9 @@ class ForgetTransaction(Command, frozen=True, tag="transaction.forget"):
 
     id: int
 
+    def needs(self) -> Iterable[Need]:
+        return (Need("admin", "transactions"),)
+
 
 class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
     """Command to retry pending callbacks now, skipping their backoff.
@@ -154,6 +181,9 @@ class RetryCallbacks(Command, frozen=True, tag="transaction.retry"):
     """
 
     id: int
+
+    def needs(self) -> Iterable[Need]:
+        return (_WRITE,)
 
 
 class CallbackNote(
@@ -176,6 +206,7 @@ class CallbackNote(
 class NoteCallbacks(Command, frozen=True, tag="transaction.callbacks"):
     """Command by which the leader records failed callbacks. Obsolete notes are ignored."""
 
+    internal: ClassVar[bool] = True
     notes: tuple[CallbackNote, ...]
 
 

@@ -15,6 +15,7 @@ from raftcoord.errors import InternalError, RaftcoordError
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.events import AlarmRaised
 from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.handlers import Handler
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
@@ -25,9 +26,6 @@ from raftcoord.machine.store.tables import Mark, Store
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096
 """Expiries beyond these two limits are deferred to the next entry."""
-
-Handler = Callable[[Any, Envelope], Reply]
-"""Carries out a command."""
 
 
 class LateRefusalError(Exception):

@@ -27,47 +27,16 @@ from typing import Any
 from msgspec import DecodeError, Struct
 
 from raftcoord.commands import (
-    AcknowledgeRing,
-    AcknowledgeTransaction,
-    AcquireLock,
-    AcquireLocks,
     AdvanceClock,
     AllGranted,
     Batch,
     BatchDone,
-    BeginTransaction,
-    CancelAcquire,
-    CancelWait,
-    ClaimSlot,
     ClockAdvanced,
-    CloseSession,
-    CommitTransaction,
-    DeleteRing,
     Envelope,
-    ForceRelease,
-    ForgetTransaction,
     Granted,
-    JoinRing,
-    KeepAlive,
     KeptAlive,
-    LeaveRing,
-    NoteCallbacks,
-    OpenSession,
-    ProclaimValue,
-    PutRing,
     Refreshed,
-    RefreshLock,
-    ReleaseLock,
-    ReleaseLocks,
     Reply,
-    RetryCallbacks,
-    RollbackTransaction,
-    SimpleCommit,
-    SimpleLock,
-    SimplePrepare,
-    SimpleRollback,
-    SimpleUnlock,
-    VoteTransaction,
     decode,
 )
 from raftcoord.commands.cluster import LevelRaised, RaiseLevel
@@ -82,8 +51,9 @@ from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.changes import Changes
 from raftcoord.machine.access.revocation import EndedRights
 from raftcoord.machine.events import Event
-from raftcoord.machine.execution import Execution, Handler
+from raftcoord.machine.execution import Execution
 from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.handlers import bind_handlers, handles
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.multi_locks import MultiLocks
@@ -145,6 +115,28 @@ class Applied(Struct, frozen=True):
             yield Applied(own, events, envelope.single(part), revision)
 
 
+class ClusterCommands:
+    """Handlers for the cluster's clock and feature level."""
+
+    def __init__(self, ledger: Store) -> None:
+        self._ledger = ledger
+
+    @handles(AdvanceClock)
+    def advance_clock(self, command: AdvanceClock, envelope: Envelope) -> ClockAdvanced:
+        """Report the clock, which `Machine.apply` has already advanced."""
+        return ClockAdvanced(self._ledger.clock)
+
+    @handles(RaiseLevel)
+    def raise_level(self, command: RaiseLevel, envelope: Envelope) -> LevelRaised:
+        """Raise the feature level, unless it is already as high."""
+        ledger = self._ledger
+        if command.level > ledger.level:
+            if ledger.level < COMPARED <= command.level:
+                ledger.digest = 0  # at level 1, builds may have stored different messages
+            ledger.set(ledger.counters, LEVEL, command.level)
+        return LevelRaised(ledger.level)
+
+
 class Machine:
     """Sessions, locks, elections, rings and transactions of a cluster.
 
@@ -197,43 +189,19 @@ class Machine:
             "gateway": self.answers.expire,
             "key": self.keys.expire,
         }
-        handlers: dict[type, Handler] = {
-            AdvanceClock: lambda command, envelope: ClockAdvanced(ledger.clock),
-            RaiseLevel: self._raise_level,
-            OpenSession: self.sessions.open,
-            KeepAlive: self.sessions.keep_alive,
-            CloseSession: self.sessions.close,
-            AcquireLock: self.locks.acquire,
-            AcquireLocks: self.bundles.acquire,
-            ReleaseLock: self.locks.release,
-            ReleaseLocks: self.bundles.release,
-            RefreshLock: self.locks.refresh,
-            CancelAcquire: self.locks.cancel,
-            CancelWait: self.locks.cancel_wait,
-            ForceRelease: self.locks.force_release,
-            ProclaimValue: self.elections.proclaim,
-            ClaimSlot: self.once.claim,
-            PutRing: self.rings.put,
-            JoinRing: self.rings.join,
-            LeaveRing: self.rings.leave,
-            AcknowledgeRing: self.rings.acknowledge,
-            DeleteRing: self.rings.delete,
-            BeginTransaction: self.transactions.begin,
-            VoteTransaction: self.transactions.vote,
-            CommitTransaction: self.transactions.commit,
-            RollbackTransaction: self.transactions.rollback,
-            AcknowledgeTransaction: self.transactions.acknowledge,
-            ForgetTransaction: self.transactions.forget,
-            RetryCallbacks: self.transactions.retry,
-            NoteCallbacks: self.transactions.callbacks.note,
-            SimpleLock: self.simple.lock,
-            SimpleUnlock: self.simple.unlock,
-            SimplePrepare: self.simple.prepare,
-            SimpleCommit: self.simple.commit,
-            SimpleRollback: self.simple.rollback,
-            **changes.handlers(),
-        }
-        self._handlers = handlers
+        self._handlers = handlers = bind_handlers(
+            ClusterCommands(ledger),
+            self.sessions,
+            self.locks,
+            self.bundles,
+            self.elections,
+            self.once,
+            self.rings,
+            self.transactions,
+            self.transactions.callbacks,
+            self.simple,
+            changes,
+        )
         self._execution = Execution(
             ledger,
             self._deadlines,
@@ -442,10 +410,3 @@ class Machine:
             self.access.identities,
             self.access.credentials,
         )
-
-    def _raise_level(self, command: RaiseLevel, envelope: Envelope) -> Reply:
-        if command.level > self.level:
-            if self.level < COMPARED <= command.level:
-                self._ledger.digest = 0  # at level 1, builds may have stored different messages
-            self._ledger.set(self._ledger.counters, LEVEL, command.level)
-        return LevelRaised(self.level)

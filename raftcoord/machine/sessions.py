@@ -33,6 +33,7 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
 from raftcoord.machine.events import SessionEvent
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -172,6 +173,7 @@ class Sessions:
 
     # Commands.
 
+    @handles(OpenSession)
     def open(self, command: OpenSession, envelope: Envelope) -> SessionOpened:
         """Open a session."""
         if not bounds.SESSION_TTL_MIN <= command.ttl <= bounds.SESSION_TTL:
@@ -186,6 +188,7 @@ class Sessions:
         ledger.emit("session.opened", str(number), SessionEvent("opened"))
         return SessionOpened(number, command.ttl)
 
+    @handles(KeepAlive)
     def keep_alive(self, command: KeepAlive, envelope: Envelope) -> KeptAlive:
         """Renew the sessions that are still live."""
         left = tuple([self._extend(number) for number in command.ids])
@@ -202,6 +205,7 @@ class Sessions:
             self._deadlines.arm(("session", session.id), expires)
         return session.ttl
 
+    @handles(CloseSession)
     def close(self, command: CloseSession, envelope: Envelope) -> SessionClosed:
         """End a session at its client's request."""
         self._end(self.get(command.id), "closed")

@@ -25,6 +25,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Named, Transaction
@@ -56,6 +57,7 @@ class Simple:
 
     # Commands.
 
+    @handles(SimpleLock)
     def lock(self, command: SimpleLock, envelope: Envelope) -> Granted:
         """Acquire a lock."""
         self._check_expire(command.expire)
@@ -64,10 +66,12 @@ class Simple:
             command.key, command.expire, command.value, envelope.identity, request
         )
 
+    @handles(SimpleUnlock)
     def unlock(self, command: SimpleUnlock, envelope: Envelope) -> Released:
         """Release a lock."""
         return self._locks.release_simple(command.key, command.value)
 
+    @handles(SimplePrepare)
     def prepare(self, command: SimplePrepare, envelope: Envelope) -> SimpleAnswer:
         """Prepare a value."""
         key, value = command.key, command.value
@@ -100,6 +104,7 @@ class Simple:
         self._ledger.put(self.values, (key, value), number)
         return SimpleAnswer(key, number, "prepared")
 
+    @handles(SimpleCommit)
     def commit(self, command: SimpleCommit, envelope: Envelope) -> SimpleAnswer:
         """Commit the prepare of a value."""
         key = command.key
@@ -109,6 +114,7 @@ class Simple:
         self._transactions.commit(CommitTransaction(number), envelope)
         return SimpleAnswer(key, number, "committed")
 
+    @handles(SimpleRollback)
     def rollback(self, command: SimpleRollback, envelope: Envelope) -> SimpleAnswer:
         """Roll back the latest prepare, or that of one value only."""
         key = command.key

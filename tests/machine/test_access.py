@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcoord.commands import AcquireLocks, AdvanceClock, Envelope, encode
+from raftcoord.commands import AcquireLocks, AdvanceClock, Envelope, Need, encode
 from raftcoord.commands.access import (
     OPERATOR,
     VERBS,
@@ -20,7 +20,6 @@ from raftcoord.commands.access import (
 from raftcoord.machine import Machine
 from raftcoord.machine.access import revocation as ended_rights
 from raftcoord.machine.access.access import Role, covers, reach_of
-from raftcoord.machine.access.rights import Need
 
 HOUR = 3_600_000
 

@@ -1,12 +1,11 @@
 """Applying entries: undecodable input, expiry, rollback and limits."""
 
 import sys
-from typing import Any, get_args
+from typing import Any
 
 import msgspec
 import pytest
 
-from raftcoord import commands
 from raftcoord.commands import (
     AcquireLock,
     AcquireLocks,
@@ -92,11 +91,6 @@ def test_an_entry_is_applied_once() -> None:
     log.tick()
     with pytest.raises(CannotApply):
         log.machine.apply(1, 1, 0, b"")
-
-
-def test_every_command_has_a_handler() -> None:
-    machine = Machine()
-    assert set(machine._handlers) == set(get_args(AnyCommand))
 
 
 def test_at_most_256_expiries_an_entry_and_the_rest_counts_as_gone() -> None:
@@ -363,9 +357,3 @@ def test_a_lock_costs_the_same_among_few_and_many() -> None:
         return log
 
     assert calls(filled(3_000)) <= calls(filled(30)) + 10
-
-
-def test_commands_are_exported() -> None:
-    for command in get_args(AnyCommand):
-        assert getattr(commands, command.__name__) is command
-        assert command.__name__ in commands.__all__

@@ -5,13 +5,15 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
 from raftcoord import hashring
 from raftcoord.commands import (
+    LEVELS,
     AcquireLock,
+    AnyCommand,
     BeginAccess,
     BeginTransaction,
     DeleteCredential,
@@ -43,7 +45,7 @@ from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks import scheduler as turns
 from raftcoord.machine.requests import idempotency as keys
 from tests.machine.logs import Entry, make
-from tests.machine.story import Story
+from tests.machine.story import Story, tag_of
 from tests.machine.test_stories import STORIES
 from tests.released import released_build
 
@@ -198,17 +200,33 @@ from raftcoord.commands import bounds
 print(json.dumps({name: value for name, value in vars(bounds).items() if name.isupper()}))
 """
 
+PRINT_TAGS = """
+import json, typing
+from raftcoord.commands import AnyCommand
+print(json.dumps([kind.__struct_config__.tag for kind in typing.get_args(AnyCommand)]))
+"""
 
-def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
-    """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
+
+def run_released(program: str) -> Any:
+    """Run a program under the released build and return its JSON output."""
     released = subprocess.run(
-        [sys.executable, "-c", PRINT_BOUNDS],
+        [sys.executable, "-c", program],
         env={**os.environ, "PYTHONPATH": str(released_build()), "PYTHONSAFEPATH": "1"},
         capture_output=True,
         text=True,
         check=True,
     )
-    was = json.loads(released.stdout)
+    return json.loads(released.stdout)
+
+
+def test_every_new_command_has_a_feature_level() -> None:
+    new = {tag for step in LEVELS.steps for tag, change in step.items() if change.version == 1}
+    assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(PRINT_TAGS), *new}
+
+
+def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
+    """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
+    was = run_released(PRINT_BOUNDS)
     assert len(was) > 50
     assert {name: getattr(bounds, name) for name in was} == was
     assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)

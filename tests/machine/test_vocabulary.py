@@ -7,16 +7,20 @@ import msgspec
 import pytest
 
 import raftcoord
-from raftcoord import errors
+from raftcoord import commands, errors
 from raftcoord.commands import (
     AcquireLock,
     AnyCommand,
     AnyReply,
+    Batch,
+    Command,
     Envelope,
     Granted,
     KeptAlive,
     OpenSession,
     Refused,
+    Reply,
+    access,
     bounds,
     decode,
     decode_reply,
@@ -24,6 +28,7 @@ from raftcoord.commands import (
     encode_reply,
 )
 from raftcoord.errors import ERRORS, LockHeld, Malformed, RaftcoordError
+from raftcoord.machine import Machine
 
 CLASSES = list(ERRORS.values())
 
@@ -176,3 +181,22 @@ def test_the_package_names_its_contents() -> None:
     assert raftcoord.__doc__
     for name in raftcoord.__all__:
         assert hasattr(raftcoord, name)
+
+
+def test_every_command_and_reply_is_decodable_and_exported() -> None:
+    assert {*get_args(AnyCommand), Batch} == set(Command.__subclasses__())
+    assert Batch not in get_args(AnyCommand)
+    assert set(get_args(AnyReply)) == set(Reply.__subclasses__())
+    for kind in get_args(AnyCommand | AnyReply):
+        assert getattr(commands, kind.__name__) is kind
+        assert not kind.__subclasses__(), "only direct subclasses are decoded"
+
+
+def test_every_command_has_a_handler() -> None:
+    assert set(Machine()._handlers) == set(get_args(AnyCommand))
+
+
+def test_every_command_declares_its_permissions() -> None:
+    """Only access commands rely on the default, which requires a full admin."""
+    for kind in get_args(AnyCommand):
+        assert kind.internal or "needs" in vars(kind) or kind.__module__ == access.__name__, kind

@@ -11,12 +11,11 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
-from raftcoord.commands import BeginTransaction, Command, bounds
-from raftcoord.commands.access import OPERATOR, VERBS, Rule, Verb
+from raftcoord.commands import BeginTransaction, Command, Need, Verb, bounds, lock_need
+from raftcoord.commands.access import OPERATOR, VERBS, Rule
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.sessions import CloseSession, KeepAlive
 from raftcoord.errors import Deadlock, Forbidden, RaftcoordError, Unauthenticated
-from raftcoord.machine.access.rights import OF_NODES, Need, needed, of_lock
 from raftcoord.machine.locks.deadlocks import circle_of
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Table
@@ -157,7 +156,7 @@ class Access:
             Unauthenticated: the identity is missing or the credential is unknown.
             Forbidden: the identity lacks a permission.
         """
-        if not self.begun or isinstance(command, OF_NODES):
+        if not self.begun or command.internal:
             return
         if isinstance(command, KeepAlive) and not identity:
             return  # merged keepalives: the receiving nodes have checked each caller
@@ -165,7 +164,7 @@ class Access:
             raise refuse(Unauthenticated, reason="missing")
         if credential and credential not in self.credentials.rows:
             raise refuse(Unauthenticated, reason="unknown")
-        for need in needed(command):
+        for need in command.needs():
             self.require(identity, need)
         for session in _sessions_of(command):
             self._check_session(session, identity, "admin")
@@ -190,7 +189,7 @@ class Access:
         if not self.begun or not isinstance(error, Deadlock):
             return error
         cycle = error.fields["cycle"]
-        known = [wait for wait in cycle if self.allows(identity, of_lock("read", wait["name"]))]
+        known = [wait for wait in cycle if self.allows(identity, lock_need("read", wait["name"]))]
         return error if len(known) == len(cycle) else circle_of(known, len(cycle) - len(known))
 
     def page_of_roles(self, prefix: str, after: str | None, limit: int) -> list[RoleView]:

@@ -34,6 +34,7 @@ from raftcoord.errors import (
     UnknownRole,
 )
 from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Identity, Role, covers
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
@@ -55,30 +56,8 @@ class Changes:
         self.roles, self.identities = access.roles, access.identities
         self.credentials = access.credentials
 
-    def handlers(self) -> dict[type, Callable[[Any, Envelope], AccessChanged]]:
-        """Command → what carries it out."""
-        return {
-            BeginAccess: self._told(self.begin),
-            PutRole: self._told(self.put_role),
-            PutIdentity: self._told(self.put_identity),
-            DeleteIdentity: self._told(self.delete_identity),
-            # What nobody has, or shows, gives and takes no rights.
-            DeleteRole: lambda command, envelope: self.delete_role(command),
-            PutCredential: lambda command, envelope: self.put_credential(command),
-            DeleteCredential: lambda command, envelope: self.delete_credential(command),
-        }
-
-    def _told(
-        self, change: Callable[[Any], AccessChanged]
-    ) -> Callable[[Any, Envelope], AccessChanged]:
-        def carry_out(command: Any, envelope: Envelope) -> AccessChanged:
-            reply = change(command)
-            self._changed()
-            return reply
-
-        return carry_out
-
-    def begin(self, command: BeginAccess) -> AccessChanged:
+    @handles(BeginAccess)
+    def begin(self, command: BeginAccess, envelope: Envelope) -> AccessChanged:
         """Turn access control on."""
         if self._access.begun:
             raise refuse(AccessBegun)
@@ -88,9 +67,11 @@ class Changes:
         put(self.roles, ADMIN, Role((Rule("admin", "*"),)))
         put(self.identities, command.identity, Identity((ADMIN, *others)))
         put(self.credentials, command.credential, Credential(command.identity, command.digest))
+        self._changed()
         return AccessChanged(command.identity)
 
-    def put_role(self, command: PutRole) -> AccessChanged:
+    @handles(PutRole)
+    def put_role(self, command: PutRole, envelope: Envelope) -> AccessChanged:
         """Create or update a role."""
         exists = self.roles.get(command.name) is not None
         if command.if_exists is True and not exists:
@@ -101,9 +82,11 @@ class Changes:
             raise refuse(LimitReached, field="rules", limit=bounds.RULES, reason="rules")
         self._keep_an_admin(roles={command.name: Role(command.rules)})
         self._ledger.put(self.roles, command.name, Role(command.rules))
+        self._changed()
         return AccessChanged(command.name)
 
-    def delete_role(self, command: DeleteRole) -> AccessChanged:
+    @handles(DeleteRole)
+    def delete_role(self, command: DeleteRole, envelope: Envelope) -> AccessChanged:
         """Delete an unused role."""
         if self.roles.get(command.name) is None:
             raise _unknown_role(command.name)
@@ -113,7 +96,8 @@ class Changes:
         self._ledger.delete(self.roles, command.name)
         return AccessChanged(command.name)
 
-    def put_identity(self, command: PutIdentity) -> AccessChanged:
+    @handles(PutIdentity)
+    def put_identity(self, command: PutIdentity, envelope: Envelope) -> AccessChanged:
         """Create an identity or replace its roles."""
         _check_name(command.name)
         exists = self.identities.get(command.name) is not None
@@ -129,9 +113,11 @@ class Changes:
                 raise _unknown_role(role)
         self._keep_an_admin(identities={command.name: Identity(command.roles)})
         self._ledger.put(self.identities, command.name, Identity(command.roles))
+        self._changed()
         return AccessChanged(command.name)
 
-    def delete_identity(self, command: DeleteIdentity) -> AccessChanged:
+    @handles(DeleteIdentity)
+    def delete_identity(self, command: DeleteIdentity, envelope: Envelope) -> AccessChanged:
         """Delete an identity with its credentials."""
         if self.identities.get(command.name) is None:
             raise _unknown_identity(command.name)
@@ -139,9 +125,11 @@ class Changes:
         for credential in list(self._access.credentials_of(command.name)):
             self._ledger.delete(self.credentials, credential)
         self._ledger.delete(self.identities, command.name)
+        self._changed()
         return AccessChanged(command.name)
 
-    def put_credential(self, command: PutCredential) -> AccessChanged:
+    @handles(PutCredential)
+    def put_credential(self, command: PutCredential, envelope: Envelope) -> AccessChanged:
         """Add a credential to an identity."""
         if not self._access.begun:
             raise refuse(AccessOpen)
@@ -159,7 +147,8 @@ class Changes:
         self._ledger.put(self.credentials, command.credential, record)
         return AccessChanged(command.identity)
 
-    def delete_credential(self, command: DeleteCredential) -> AccessChanged:
+    @handles(DeleteCredential)
+    def delete_credential(self, command: DeleteCredential, envelope: Envelope) -> AccessChanged:
         """Revoke a credential."""
         record = self.credentials.get(command.credential)
         if record is None:

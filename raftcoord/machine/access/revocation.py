@@ -8,10 +8,10 @@ each queue would take sixty times as long.
 
 from typing import Final
 
+from raftcoord.commands import lock_need
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.access.rights import of_lock
 from raftcoord.machine.locks.queue import Waiter
 from raftcoord.machine.locks.scheduler import LockScheduler
 from raftcoord.machine.sessions import Sessions
@@ -64,7 +64,7 @@ class EndedRights:
             waits = any(asked.ends > self._ledger.clock for asked in waiter.asked)
             return _GONE if waits else None
         try:
-            self._access.require(identity, of_lock("write", waiter.name))
+            self._access.require(identity, lock_need("write", waiter.name))
         except Forbidden as error:
             return error.with_traceback(None)
         return None

@@ -18,6 +18,7 @@ from msgspec import Struct
 from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclaimed
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.store.deadlines import Deadlines
@@ -135,6 +136,7 @@ class Elections:
 
     # Commands.
 
+    @handles(ProclaimValue)
     def proclaim(self, command: ProclaimValue, envelope: Envelope) -> Proclaimed:
         """Set the value, if the caller is the leader."""
         name, token = command.name, command.token

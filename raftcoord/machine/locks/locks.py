@@ -29,6 +29,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks.deadlocks import Deadlocks
 from raftcoord.machine.locks.grants import Grant, HolderView
@@ -155,6 +156,7 @@ class Locks:
 
     # Commands.
 
+    @handles(AcquireLock)
     def acquire(self, command: AcquireLock, envelope: Envelope) -> Granted | Queued:
         """Acquire the lock or queue for it."""
         name, session = command.name, command.session
@@ -196,6 +198,7 @@ class Locks:
         holder = Holder(None, identity, value)
         return self.turns.take(name, holder, expire, None, PLAIN, WHOLE, request, simple=True)
 
+    @handles(ReleaseLock)
     def release(self, command: ReleaseLock, envelope: Envelope) -> Released:
         """Release the lock, or decrement the count of a reentrant holder."""
         name, token = command.name, command.token
@@ -217,6 +220,7 @@ class Locks:
         self.turns.free(lock.token, "released")
         return Released(name, lock.token)
 
+    @handles(RefreshLock)
     def refresh(self, command: RefreshLock, envelope: Envelope) -> Refreshed:
         """Renew the lease of a grant."""
         if command.ttl is not None and not 0 < command.ttl <= bounds.LOCK_TTL:
@@ -230,6 +234,7 @@ class Locks:
             grant = self.grants.extend(command.token, grant, ttl)
         return Refreshed(command.name, command.token, self.grants.expires_in(grant))
 
+    @handles(CancelAcquire)
     def cancel(self, command: CancelAcquire, envelope: Envelope) -> AcquireCancelled:
         """Cancel one acquire, whether it is waiting, granted or still to arrive."""
         name, identity = command.name, envelope.identity
@@ -262,6 +267,7 @@ class Locks:
         else:
             self.turns.free(token, "cancelled")
 
+    @handles(CancelWait)
     def cancel_wait(self, command: CancelWait, envelope: Envelope) -> AcquireCancelled:
         """End the holder's wait, for all requests that joined it."""
         name, holder = command.name, self.who(command.session, envelope.identity, command.owner)
@@ -276,6 +282,7 @@ class Locks:
             raise refusals.already_held(name, view)
         return AcquireCancelled(name, "nothing")
 
+    @handles(ForceRelease)
     def force_release(self, command: ForceRelease, envelope: Envelope) -> ForceReleased:
         """Revoke the current grants. Waiters stay queued and may get the lock."""
         name, lock = command.name, self.table.get(command.name)

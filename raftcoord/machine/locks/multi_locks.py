@@ -16,6 +16,7 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks import errors as refusals
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
 from raftcoord.machine.locks.options import LockOptions, wanted
@@ -40,6 +41,7 @@ class MultiLocks:
         except RaftcoordError as error:
             return error
 
+    @handles(AcquireLocks)
     def acquire(self, command: AcquireLocks, envelope: Envelope) -> AllGranted | Queued:
         """Acquire all the locks, or queue for all."""
         names, session = command.names, command.session
@@ -67,6 +69,7 @@ class MultiLocks:
             self._sessions.check_room(session, len(names))
         return self._take(command, holder, terms, limit, asked)
 
+    @handles(ReleaseLocks)
     def release(self, command: ReleaseLocks, envelope: Envelope) -> AllReleased:
         """Release all the locks, or none if one of them is not held."""
         releases = [

@@ -13,6 +13,7 @@ from raftcoord.commands import ClaimSlot, Envelope, Meta, SlotClaimed, bounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed, SlotTaken
 from raftcoord.machine.events import Claimed
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
@@ -78,6 +79,7 @@ class Once:
 
     # Commands.
 
+    @handles(ClaimSlot)
     def claim(self, command: ClaimSlot, envelope: Envelope) -> SlotClaimed:
         """Grant the slot to the first claimant."""
         known = self.known(command, envelope.identity)

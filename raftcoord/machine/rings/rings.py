@@ -36,6 +36,7 @@ from raftcoord.hashring import (
     DEFAULT_VIRTUAL_NODES,
     point_count,
 )
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.rings.handoff import Followed
 from raftcoord.machine.rings.history import unknown_version
 from raftcoord.machine.rings.reads import RingReads
@@ -61,6 +62,7 @@ class Rings(RingReads):
 
     # Commands.
 
+    @handles(PutRing)
     def put(self, command: PutRing, envelope: Envelope) -> RingChanged:
         """Create a ring or change its settings."""
         name = command.name
@@ -89,6 +91,7 @@ class Rings(RingReads):
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, changed.version)
         return RingChanged(name, changed.version, True)
 
+    @handles(JoinRing)
     def join(self, command: JoinRing, envelope: Envelope) -> RingChanged:
         """Add or update a member."""
         name, member_id, session = command.ring, command.member, command.session
@@ -149,6 +152,7 @@ class Rings(RingReads):
             return None
         return self.handoff.known_as(name, member_id, session) or ring.version + 1
 
+    @handles(LeaveRing)
     def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
         """Remove a member."""
         ring = self._require(command.ring)
@@ -157,6 +161,7 @@ class Rings(RingReads):
             return RingChanged(command.ring, ring.version, False)
         return RingChanged(command.ring, self._remove(command.ring, command.member), True)
 
+    @handles(AcknowledgeRing)
     def acknowledge(self, command: AcknowledgeRing, envelope: Envelope) -> RingChanged:
         """Record that a member has stopped serving the keys that it lost up to a version."""
         name = command.ring
@@ -176,6 +181,7 @@ class Rings(RingReads):
             self._ledger.emit("ring.settled", name, ring.version)
         return RingChanged(name, ring.version, released)
 
+    @handles(DeleteRing)
     def delete(self, command: DeleteRing, envelope: Envelope) -> RingDeleted:
         """Delete a ring."""
         name, ledger = command.name, self._ledger

@@ -11,6 +11,7 @@ Recording is best effort: an attempt that was not recorded is repeated.
 from msgspec import Struct
 
 from raftcoord.commands import CallbacksNoted, Envelope, NoteCallbacks, bounds
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.tables import Record, Store, Table
 
 
@@ -72,6 +73,7 @@ class Callbacks:
                 self._ledger.put(self.table, (number, name), now)
                 self._ledger.emit("transaction.retry", str(number), name)
 
+    @handles(NoteCallbacks)
     def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
         """Record failed attempts."""
         noted = 0

@@ -42,6 +42,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed
 from raftcoord.machine.events import TransactionEvent
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
@@ -162,6 +163,7 @@ class Transactions:
 
     # Commands.
 
+    @handles(BeginTransaction)
     def begin(self, command: BeginTransaction, envelope: Envelope) -> TransactionAnswer:
         """Open a transaction."""
         record = begun(command, self._ledger.time)
@@ -189,6 +191,7 @@ class Transactions:
         self._emit("transaction.begun", number, record)
         return number
 
+    @handles(VoteTransaction)
     def vote(self, command: VoteTransaction, envelope: Envelope) -> TransactionAnswer:
         """Record votes atomically."""
         number, votes = command.id, command.votes
@@ -212,6 +215,7 @@ class Transactions:
                 raise refusals.conflict(number, record, name, given[name])
         return self._count(number, record, votes)
 
+    @handles(CommitTransaction)
     def commit(self, command: CommitTransaction, envelope: Envelope) -> TransactionAnswer:
         """Decide commit."""
         number, record = command.id, self.require(command.id)
@@ -224,6 +228,7 @@ class Transactions:
             raise refusals.votes_missing(number, missing)
         return self._commit(number, record)
 
+    @handles(RollbackTransaction)
     def rollback(self, command: RollbackTransaction, envelope: Envelope) -> TransactionAnswer:
         """Decide abort."""
         number, record = command.id, self.require(command.id)
@@ -233,6 +238,7 @@ class Transactions:
             raise refusals.contrary(number, record)
         return self._decide(number, record, "abort", "rollback")
 
+    @handles(AcknowledgeTransaction)
     def acknowledge(self, command: AcknowledgeTransaction, envelope: Envelope) -> TransactionAnswer:
         """Record that a participant has applied the decision."""
         number, name = command.id, command.participant
@@ -254,6 +260,7 @@ class Transactions:
             self._decide(number, stored, "abort", record.reason)
         return self._acked(number, self.table.rows[number], name)
 
+    @handles(RetryCallbacks)
     def retry(self, command: RetryCallbacks, envelope: Envelope) -> TransactionAnswer:
         """Retry the pending callbacks now."""
         number, record = command.id, self.require(command.id)
@@ -262,6 +269,7 @@ class Transactions:
         self.callbacks.retry(number, record.names())
         return _answer(number, record)
 
+    @handles(ForgetTransaction)
     def forget(self, command: ForgetTransaction, envelope: Envelope) -> TransactionAnswer:
         """Stop waiting for the acknowledgements of a commit, or drop a lost transaction.
 
