@@ -110,7 +110,7 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
     try:
         size = len(_encoder.encode(meta))
     except (OverflowError, UnicodeEncodeError):
-        return "has a number or a text that MessagePack cannot hold"
+        return "has a number or string that MessagePack cannot represent"
     if size > META_BYTES:
         return f"has {size} bytes as MessagePack, at most {META_BYTES} are allowed"
     return None

@@ -45,32 +45,32 @@ def _lock_held(fields: Fields) -> str:
     elif "opens_in" in fields:
         state = f"closed for {fields['opens_in']} s after its last holder"
     else:
-        state = "free for the first waiter in its queue"
-    return f"lock {name} is {state}; other waiters: {waiting}"
+        state = "reserved for the first waiter in its queue"
+    return f"lock {name} is {state}; other waiters: {waiting}; retry later or wait for it"
 
 
 def _mode_conflict(fields: Fields) -> str:
     name = fields["name"]
     if "owner" in fields:
         return (
-            f"{fields['owner']} already has lock {name}, or waits for it, as {fields['mode']};"
+            f"{fields['owner']} already holds or awaits lock {name} in {fields['mode']} mode;"
             " release or cancel that first"
         )
     if fields["limit"] is None:
-        return f"lock {name} is in use and is no semaphore: leave out permits and limit"
-    return f"lock {name} is in use as a semaphore of {fields['limit']}: pass permits and limit"
+        return f"lock {name} is in use and is not a semaphore; omit permits and limit"
+    return f"lock {name} is in use as a semaphore of {fields['limit']}; pass permits and limit"
 
 
 def _deadlock(fields: Fields) -> str:
     waits = [f"{wait['owner']} waits for {wait['name']}" for wait in fields["cycle"]]
     if fields.get("others"):
-        waits.append(f"and {fields['others']} others in that circle")
-    return f"this wait would never end: {', '.join(waits)}; release what you hold first"
+        waits.append(f"and {fields['others']} others in the cycle")
+    return f"waiting would deadlock: {', '.join(waits)}; release your locks first"
 
 
 def _forbidden(fields: Fields) -> str:
     if "identity" not in fields:
-        return "another of the locks that were requested together is forbidden"
+        return "permission is missing for another lock in this request"
     rule = "{verb} {kind} {name}".format_map(fields).rstrip()  # syntax of `access role --allow`
     return f"{fields['identity']} may not do this: none of its roles allows '{rule}'"
 
@@ -88,162 +88,194 @@ def _guard_failed(fields: Fields) -> str:
         what = "{member} as the owner of {key} in ring {ring}"
     else:
         what = "version {version} of ring {ring}" if "ring" in guard else "session {session}"
-    return f"the guard on {what.format_map(guard)} does not hold; nothing was begun"
+    return f"the guard on {what.format_map(guard)} does not hold; the transaction was not begun"
 
 
 def _transaction_decided(fields: Fields) -> str:
     if "key" in fields:  # of the simple protocol
-        return "{key} is {state} already".format_map(fields)
+        return "{key} is already {state}".format_map(fields)
     why = f" ({fields['reason']})" if fields["reason"] else ""
-    return f"transaction {fields['id']} is decided: {fields['decision']}{why}"
+    return f"transaction {fields['id']} is already decided: {fields['decision']}{why}"
 
 
 def _votes_missing(fields: Fields) -> str:
-    return f"transaction {fields['id']} waits for the votes of {', '.join(fields['missing'])}"
+    missing = ", ".join(fields["missing"])
+    return f"transaction {fields['id']} lacks the votes of {missing}; commit after they have voted"
 
 
 SENTENCES: Final[dict[str, str | Callable[[Fields], str]]] = {
     # Requests and idempotency keys.
     "grant-over": (
-        "this request was granted lock {name} (token {token}), and that grant is over; acquire the"
-        " lock under a new Idempotency-Key"
+        "this request was granted lock {name} (token {token}), but the grant has ended; acquire it"
+        " again with a new Idempotency-Key"
     ),
     "internal-error": (
-        "applying entry {index} failed and was undone: this is a bug, please report it"
+        "applying entry {index} failed and was rolled back; this is a bug, please report it"
     ),
     "key-reused": "Idempotency-Key {key} was used for another request; use a new one",
     "limit-reached:answer-size": (
-        "the response has {size} bytes and cannot be kept under an Idempotency-Key; nothing was"
-        " executed"
+        "the response of {size} bytes exceeds the limit of {limit} for an Idempotency-Key, so the"
+        " request was not executed; retry without a key"
     ),
     "limit-reached:keys": (
-        "{limit} Idempotency-Keys of this caller are kept, and none is forgotten early; retry later"
-        " or without a key"
+        "this caller has reached the limit of {limit} unexpired Idempotency-Keys; retry later or"
+        " without a key"
     ),
     "limit-reached:key-bytes": (
-        "{limit} bytes of Idempotency-Keys are kept, and none is forgotten early; retry later or"
+        "unexpired Idempotency-Keys have reached the limit of {limit} bytes; retry later or"
         " without a key"
     ),
     "overloaded:answers": "this node has too many bytes of unacknowledged responses; retry",
     "overloaded:requests": "this node has too many requests in flight; retry",
-    "stale": "this request was settled before; it was not executed again",
+    "stale": "this is a late duplicate of a completed request; it was not executed",
     # Sessions.
     "limit-reached:holdings": (
-        "session {session} holds {limit} things and may not hold more; open another session"
+        "session {session} would exceed the limit of {limit} locks, waits, ring members and"
+        " transactions; open another session"
     ),
-    "malformed:session-ttl": "the ttl of a session is 2 to 86400 seconds",
+    "malformed:session-ttl": "the ttl of a session must be 2 to 86400 seconds",
     "session-gone": "session {session} has ended; open a new one",
-    "unknown-session": "there is no session {id}, or it has ended",
+    "unknown-session": "session {id} does not exist or has ended",
     # Locks.
-    "already-held": "{grant[owner]} holds lock {name} already (token {grant[token]})",
+    "already-held": (
+        "{grant[owner]} already holds lock {name} (token {grant[token]}); use that grant or"
+        " release it first"
+    ),
     "deadlock": _deadlock,
-    "limit-mismatch": "lock {name} is in use as a semaphore of {limit}, not of {wanted}",
-    "limit-reached:joined": "{limit} requests of this holder wait for lock {name} already",
-    "limit-reached:queue": "{limit} clients wait for lock {name}, and no more may",
-    "limit-reached:reentrant": "this holder has acquired lock {name} {limit} times, the maximum",
-    "limit-reached:search": "more than {limit} waits would have to be searched for a deadlock",
+    "limit-mismatch": (
+        "lock {name} is in use as a semaphore with limit {limit}, not {wanted}; pass the same"
+        " limit or wait until it is unused"
+    ),
+    "limit-reached:joined": (
+        "this holder already has {limit} requests waiting for lock {name}; wait for their result"
+    ),
+    "limit-reached:queue": "the queue of lock {name} is full ({limit} waiters); retry later",
+    "limit-reached:reentrant": (
+        "this holder has acquired lock {name} {limit} times, the maximum; release it first"
+    ),
+    "limit-reached:search": (
+        "deadlock detection would have to examine more than {limit} waits; retry later or release"
+        " your other locks first"
+    ),
     "lock-held": _lock_held,
-    "malformed:lock-names": "names are 1 to {limit} different ones",
-    "malformed:lock-ttl": "the ttl of a lock is 1 ms to 86400 s",
+    "malformed:lock-names": "names must list 1 to {limit} distinct locks",
+    "malformed:lock-ttl": "the ttl of a lock must be 1 ms to 86400 s",
     "malformed:no-lease": "a lock without a session needs a ttl",
-    "malformed:permits": "{field} is 1 to {limit} here",
-    "malformed:permits-alone": "permits are those of a semaphore: pass its limit too",
-    "malformed:shared-semaphore": "a semaphore is not shared: leave out mode, or limit",
+    "malformed:permits": "{field} must be 1 to {limit}",
+    "malformed:permits-alone": "permits applies only to a semaphore; pass limit too",
+    "malformed:shared-semaphore": "a semaphore cannot use shared mode; omit mode or limit",
     "mode-conflict": _mode_conflict,
     "not-holder": "{owner} does not hold lock {name} with token {token}; acquire it again",
     "not-holder:forced": _forced,
-    "not-holder:value": "lock {name} is not held with this value",
+    "not-holder:value": "lock {name} is not held with this value; it may have expired",
     "wait-cancelled:acquire": "the acquire of lock {name} was cancelled",
     "wait-cancelled:wait": "the wait for lock {name} was cancelled",
     # Once.
     "limit-reached:slots": (
-        "{limit} slots are kept; claim others when some have expired, or keep them for less long"
+        "the limit of {limit} slots is reached; retry when some have expired, and consider a"
+        " shorter retention"
     ),
-    "malformed:slot-retention": "a slot is kept for 1 ms to 30 days",
-    "slot-taken": "{owner} has slot {slot} of {name}",
+    "malformed:slot-retention": "the retention of a slot must be 1 ms to 30 days",
+    "slot-taken": "slot {slot} of {name} is already claimed by {owner}",
     # Rings.
     "limit-reached:handoff-members": (
-        "session {session} has {members} members in rings that hand over, and may not have more:"
-        " open another session"
+        "session {session} has {members} members in handoff rings, the maximum; open another"
+        " session"
     ),
     "limit-reached:handoff-points": (
-        "a member of ring {ring}, which hands over, may have {limit} points: use fewer"
-        " virtual_nodes or less weight"
+        "a member of handoff ring {ring} may have at most {limit} points; lower virtual_nodes or"
+        " the weight"
     ),
-    "limit-reached:ring-members": "ring {ring} has {limit} members, and may not have more",
+    "limit-reached:ring-members": "ring {ring} has {limit} members, the maximum; remove one first",
     "limit-reached:ring-points": (
-        "ring {ring} would have {points} points: use fewer virtual_nodes or less weight"
+        "ring {ring} would have {points} points, more than the limit of {limit}; lower"
+        " virtual_nodes or the weights"
     ),
-    "malformed:handoff-weight": (
-        "members of ring {ring}, a {hash} ring that hands over, have weight 1"
-    ),
-    "malformed:replicas": "replicas is 1 to 1000",
-    "malformed:virtual-nodes": "virtual_nodes is 1 to 1024",
-    "malformed:weight": "the weight is 0.01 to 100",
+    "malformed:handoff-weight": "ring {ring} uses {hash} with handoff, so weight must be 1",
+    "malformed:replicas": "replicas must be 1 to 1000",
+    "malformed:virtual-nodes": "virtual_nodes must be 1 to 1024",
+    "malformed:weight": "weight must be 0.01 to 100",
     "precondition-failed:member": "ring {ring} already has a member {name}",
     "precondition-failed:ring": "ring {name} already exists, at version {version}",
     "ring-in-use": lambda fields: (
-        f"ring {fields['ring']} has {fields['members']} members and waits for"
-        f" {len(fields['waiting'])} that left: remove them, and let them acknowledge or end their"
-        " sessions"
+        f"ring {fields['ring']} has {fields['members']} members, and"
+        f" {len(fields['waiting'])} former members have not acknowledged; remove all members, then"
+        " let them acknowledge or end their sessions"
     ),
-    "session-needed": "ring {ring} hands over, so its members need a session: open one",
+    "session-needed": "members of handoff ring {ring} need a session; open one and pass it",
     "unknown-member": "ring {ring} has no member {member}",
-    "unknown-ring": "there is no ring {ring}",
-    "unknown-version": "ring {ring} is at version {current}",
+    "unknown-ring": "ring {ring} does not exist",
+    "unknown-version": "ring {ring} has no version {version}; the latest is {current}",
     "version-conflict": (
-        "ring {ring} is at version {current}, not {version}; read it and decide again"
+        "ring {ring} is at version {current}, not {version}; read it again and retry"
     ),
     # Transactions.
-    "already-prepared": "a value is prepared under {key}; decide it first",
+    "already-prepared": "a value is already prepared under {key}; commit it or roll it back first",
     "forgotten": (
-        "transaction {id} ended and its record is gone; participants that did not finish roll back"
+        "transaction {id} has ended and its record has expired; unfinished participants must roll"
+        " back"
     ),
     "guard-failed": _guard_failed,
-    "limit-reached:marks": "{limit} commits were forgotten, the maximum; each mark stays for ever",
-    "malformed:callback-url": "a URL is longer than {limit} characters",
-    "malformed:expire": "expire is up to 86400 seconds",
-    "malformed:guard": "a guard is on a lock, a ring or a session",
-    "malformed:guarded-rings": "keys of {rings} rings are guarded; allowed: {limit} rings",
+    "limit-reached:marks": (
+        "{limit} commits have been forgotten, the maximum, and their markers are permanent;"
+        " acknowledge this one instead"
+    ),
+    "malformed:callback-url": "a callback URL may have at most {limit} characters",
+    "malformed:expire": "expire must be positive and at most 86400 seconds",
+    "malformed:guard": (
+        "a guard must have (lock, token), (ring, version), (ring, key, member) or (session)"
+    ),
+    "malformed:guarded-rings": (
+        "the guards cover keys of {rings} rings; at most {limit} are allowed"
+    ),
     "malformed:guards": "at most {limit} guards are allowed",
     "malformed:no-votes": "at least one vote is needed",
-    "malformed:participants": "1 to 64 different participants are needed",
-    "malformed:retention": "the retention is 1 ms to 30 days",
+    "malformed:participants": "participants must list 1 to 64 distinct names",
+    "malformed:retention": "retention must be 1 ms to 30 days",
     "malformed:rollback-value": 'the value "0" means rollback and cannot be prepared',
-    "malformed:timeout": "the timeout is 1 ms to 86400 s",
+    "malformed:timeout": "timeout must be 1 ms to 86400 s",
     "not-prepared": "this value is not prepared under {key}",
     "outcome-lost": (
-        "the outcome of transaction {id} of {cluster} is not in the data that this cluster began"
-        " with: compare what its participants did, and finish the others alike"
+        "the outcome of transaction {id} of {cluster} is not in the data that this cluster was"
+        " restored from; check how its participants finished, and finish the rest the same way"
     ),
     "transaction-decided": _transaction_decided,
-    "transaction-exists": "{key} is transaction {id}, which is {state}",
-    "transaction-open:ack": "transaction {id} is not decided; nothing can be acknowledged yet",
+    "transaction-exists": (
+        "key {key} belongs to transaction {id}, which is {state}; use another key"
+    ),
+    "transaction-open:ack": "transaction {id} is not decided; acknowledge it after the decision",
     "transaction-open:forget": "transaction {id} is not decided; roll it back first",
     "transaction-open:retry": "transaction {id} is not decided; there is no decision to send yet",
     "unknown-participant": "transaction {id} has no participant {participant}",
     "unknown-participant:begin": "{participant} is not among the participants",
-    "unknown-transaction": "transaction {id} was never begun here; that does not mean it aborted",
-    "vote-conflict": "{participant} voted {vote} before; a vote cannot be changed",
+    "unknown-transaction": (
+        "transaction {id} was never begun in this cluster; do not treat it as aborted"
+    ),
+    "vote-conflict": "{participant} has already voted {vote}; a vote cannot be changed",
     "votes-missing": _votes_missing,
     # Access.
     "access-begun": "this cluster already requires credentials",
-    "access-open": "this cluster does not require credentials yet: begin with an admin's",
+    "access-open": (
+        "this cluster does not require credentials yet; create the first admin with 'raftcoord"
+        " access begin'"
+    ),
     "forbidden": _forbidden,
     "forbidden:not-yours": "session {session} does not belong to {identity}",
-    "last-admin": "this would leave no admin; make another admin first",
-    "limit-reached:credentials": "{identity} has {limit} credentials; delete one",
-    "limit-reached:entries": "there are {limit} {field}, the maximum",
-    "limit-reached:roles-of-one": "an identity has at most {limit} roles",
-    "limit-reached:rules": "a role has at most {limit} rules",
-    "malformed:identity": "names of identities do not begin with @",
+    "last-admin": "this change would leave no admin; create another admin first",
+    "limit-reached:credentials": (
+        "{identity} has {limit} credentials, the maximum; delete one first"
+    ),
+    "limit-reached:entries": "the cluster has {limit} {field}, the maximum; delete one first",
+    "limit-reached:roles-of-one": "an identity may have at most {limit} roles",
+    "limit-reached:rules": "a role may have at most {limit} rules",
+    "malformed:identity": "the name of an identity must not begin with @",
     "precondition-failed:identity": "identity {name} already exists",
     "precondition-failed:role": "role {name} already exists",
-    "role-in-use": "{identity} has the role {role}",
+    "role-in-use": "role {role} is assigned to {identity}; remove it from that identity first",
     "unauthenticated": "this cluster requires a credential",
-    "unauthenticated:unknown": "this credential is unknown",
-    "unknown-credential": "there is no credential {credential}",
-    "unknown-identity": "there is no identity {identity}",
-    "unknown-role": "there is no role {role}",
+    "unauthenticated:unknown": "this credential is unknown; it may have been revoked",
+    "unknown-credential": "credential {credential} does not exist",
+    "unknown-identity": "identity {identity} does not exist",
+    "unknown-role": "role {role} does not exist",
 }
 """Message templates by slug, or by `slug:reason` if a slug has several."""

@@ -79,7 +79,7 @@ class Execution:
                 self._due[kind](which)
                 self._elections.follow(events)
                 if self._deadlines.is_armed(entry):
-                    raise RuntimeError("it is still due")
+                    raise RuntimeError("the handler left its deadline armed")
                 ledger.add_to_digest()
             except MemoryError:
                 raise

@@ -377,7 +377,7 @@ class Machine:
                 room.rebuild()
                 yield
         except KeyError as error:
-            raise DataDamaged(f"the snapshot contradicts itself: no {error}", offset=0) from error
+            raise DataDamaged(f"the snapshot is inconsistent: no {error}", offset=0) from error
         except DecodeError as error:
             raise DataDamaged(f"the snapshot is damaged: {error}", offset=0) from error
 

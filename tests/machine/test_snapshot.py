@@ -161,5 +161,5 @@ def test_a_source_that_fails_changes_nothing() -> None:
 
 
 def test_a_length_beyond_any_frame_allocates_nothing() -> None:
-    with pytest.raises(DataDamaged, match="longer than any"):
+    with pytest.raises(DataDamaged, match="exceeds the maximum length"):
         Machine().restore([b"\xff\xff\xff\xff" + bytes(4)])

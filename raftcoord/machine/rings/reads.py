@@ -161,7 +161,7 @@ class RingReads:
         ring = self._require(name)
         if ring.settings.handoff:
             raise Malformed(
-                f"ring {name} hands over: a key has one owner, however busy it is",
+                f"ring {name} uses handoff, so a key has one owner regardless of load; omit loads",
                 field="loads",
                 allowed="a ring without handoff",
             )

@@ -160,7 +160,7 @@ class Contents:
             self._take_head(body)
             return
         if self._complete:
-            raise _Broken("something follows its end")
+            raise _Broken("data follows its end")
         name, raw = _named.decode(body)
         if name == "end":
             if msgspec.msgpack.decode(raw, type=int) != self._count:
@@ -184,7 +184,7 @@ class Contents:
     def _take_head(self, body: bytes) -> None:
         start = _anything.decode(body)
         if start[:1] != [MAGIC] or len(start) < 2:
-            raise UnknownFormat("this is no snapshot of a machine", format=None, known=FORMAT)
+            raise UnknownFormat("this is not a state machine snapshot", format=None, known=FORMAT)
         if start[1] != FORMAT:
             raise UnknownFormat.of("the snapshot", start[1], FORMAT)
         self.head = _head.decode(body)
@@ -208,7 +208,7 @@ def _frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
         while len(buffer) - start >= 8:
             length = int.from_bytes(buffer[start : start + 4])
             if length > FRAME_LIMIT:
-                raise _damaged("a frame is longer than any can be", offset)
+                raise _damaged("a frame exceeds the maximum length", offset)
             end = start + 8 + length
             if len(buffer) < end:
                 break
