@@ -116,12 +116,12 @@ def meta_problem(meta: dict[str, Any]) -> str | None:
     return None
 
 
-def _depth(value: Any, room: int) -> int:
+def _depth(value: Any, limit: int) -> int:
     """Return the nesting depth of lists and dicts in `value`, counting up to `limit`."""
-    if room == 0:
+    if limit == 0:
         return 0
     if isinstance(value, dict):
-        return 1 + max((_depth(item, room - 1) for item in value.values()), default=0)
+        return 1 + max((_depth(item, limit - 1) for item in value.values()), default=0)
     if isinstance(value, list | tuple):
-        return 1 + max((_depth(item, room - 1) for item in value), default=0)
+        return 1 + max((_depth(item, limit - 1) for item in value), default=0)
     return 0

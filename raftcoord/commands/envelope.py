@@ -172,13 +172,13 @@ def keyed(name: str, command: AnyCommand) -> Key:
     The digest omits fields at their default, so a retry is recognised even if it arrives through a
     newer node that knows more fields.
     """
-    said = {
+    fields = {
         field.name: value
         for field in msgspec.structs.fields(command)
         if (value := getattr(command, field.name)) != field.default
     }
     try:
-        data = _stable_encoder.encode((command.__struct_config__.tag, said))
+        data = _stable_encoder.encode((command.__struct_config__.tag, fields))
     except _UNENCODABLE as error:
         raise Malformed(f"the request cannot be stored: {error}", field="body") from error
     return Key(name, blake2b(data, digest_size=16).digest())

@@ -35,8 +35,8 @@ except ImportError:  # not every Python has this module
 
 _single = Struct("<f")
 UNENCODABLE = (AttributeError, UnicodeEncodeError)
-"""Raised by `key.encode()` if the key is not a `str` or has lone surrogates. Lookups catch it because
-a check of each key would take longer than the search."""
+"""Raised by `key.encode()` if the key is not a `str` or has lone surrogates. Lookups catch it
+because a check of each key would take longer than the search."""
 
 
 class Algorithm(NamedTuple):

@@ -24,7 +24,7 @@ _ROUNDING = 1e-9
 
 _T = TypeVar("_T")
 _NONE: list[bytes] = []
-_PATIENCE = 8
+_SCAN_POINTS = 8
 """Points to scan per requested member before `HashRing.met` searches member by member."""
 
 
@@ -44,7 +44,15 @@ class HashRing:
         circle: the points, each with its member's id appended so that equal points sort by id.
     """
 
-    __slots__ = ("_kinds", "_own", "_weights", "_zones", "algorithm", "circle", "virtual_nodes")
+    __slots__ = (
+        "_own",
+        "_weights",
+        "_zone_count",
+        "_zones",
+        "algorithm",
+        "circle",
+        "virtual_nodes",
+    )
 
     def __init__(
         self,
@@ -57,9 +65,9 @@ class HashRing:
         self.virtual_nodes = virtual_nodes or self.algorithm.virtual_nodes
         self._weights = _weights(members)
         self._zones = {name: z for name, z in (zones or {}).items() if name in self._weights}
-        self._kinds = _kinds(self._weights, self._zones)
+        self._zone_count = _zone_count(self._weights, self._zones)
         counts = self.algorithm.counts(self._weights, self.virtual_nodes)
-        self._own = {m: self._made(m, 0, count) for m, count in counts.items() if count}
+        self._own = {m: self._make_points(m, 0, count) for m, count in counts.items() if count}
         self.circle = Circle(point for own in self._own.values() for point in own)
 
     @property
@@ -98,14 +106,14 @@ class HashRing:
             if count == 0:
                 gone += own.pop(member)
                 continue
-            new = self._made(member, len(there), count)
-            old = self._made(member, count, len(there))
+            new = self._make_points(member, len(there), count)
+            old = self._make_points(member, count, len(there))
             own[member] = _replaced(there, old, new)
             come += new
             gone += old
         result = HashRing((), self.virtual_nodes, self.algorithm.id)
         result._weights, result._zones = dict(members), dict(zones)
-        result._kinds = _kinds(result._weights, result._zones)
+        result._zone_count = _zone_count(result._weights, result._zones)
         result._own = own
         result.circle = self.circle.changed(gone, come)
         return result
@@ -125,13 +133,13 @@ class HashRing:
         if count == 1:
             return [self._name(self.circle.first(self._position(key)))]
         wanted = min(count, len(self._weights))
-        walk = _Walk(self._zones, self._kinds, wanted)
-        for member in self.met(key, wanted * _PATIENCE):
+        walk = _Walk(self._zones, self._zone_count, wanted)
+        for member in self.met(key, wanted * _SCAN_POINTS):
             if walk.meet(member):
                 break
         return walk.found()
 
-    def met(self, key: str, patience: int = _PATIENCE) -> Iterator[str]:
+    def met(self, key: str, patience: int = _SCAN_POINTS) -> Iterator[str]:
         """Yield all members that have points, clockwise from a key. Members may repeat.
 
         Args:
@@ -165,7 +173,7 @@ class HashRing:
     def _name(self, point: bytes) -> str:
         return point[self.algorithm.width :].decode()
 
-    def _made(self, member: str, first: int, end: int) -> list[bytes]:
+    def _make_points(self, member: str, first: int, end: int) -> list[bytes]:
         name = member.encode()
         return sorted([point + name for point in self.algorithm.points(name, first, end)])
 
@@ -215,7 +223,7 @@ def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list
     return left
 
 
-def _kinds(weights: dict[str, float], zones: dict[str, str]) -> int:
+def _zone_count(weights: dict[str, float], zones: dict[str, str]) -> int:
     """Return the number of zones. A member without a zone counts as one."""
     return len(weights) - len(zones) + len(set(zones.values()))
 
@@ -230,10 +238,10 @@ class _Walk:
 
     __slots__ = ("_chosen", "_different", "_passed", "_taken", "_wanted", "_zones")
 
-    def __init__(self, zones: Mapping[str, str], kinds: int, wanted: int) -> None:
+    def __init__(self, zones: Mapping[str, str], zone_count: int, wanted: int) -> None:
         self._zones = zones
         self._wanted = wanted
-        self._different = min(kinds, wanted)
+        self._different = min(zone_count, wanted)
         self._chosen: dict[str, None] = {}
         self._passed: dict[str, None] = {}
         self._taken: set[str] = set()
@@ -286,13 +294,13 @@ class Spread:
     def place(self, key: str) -> str | None:
         """Return the member for a key and increment its load; None if the ring is empty."""
         self._placed += 1
-        chosen = next((m for m in self._ring.met(key) if self._has_room(m)), None)
+        chosen = next((m for m in self._ring.met(key) if self._has_capacity(m)), None)
         if chosen is None:  # Only ketama members too light to have a point have capacity.
             chosen = self._ring.owner(key)
         if chosen is not None:
             self._loads[chosen] += 1
         return chosen
 
-    def _has_room(self, member: str) -> bool:
-        room = ceil(self._part * self._placed * self._weights[member] - _ROUNDING)
-        return self._loads[member] < room
+    def _has_capacity(self, member: str) -> bool:
+        capacity = ceil(self._part * self._placed * self._weights[member] - _ROUNDING)
+        return self._loads[member] < capacity

@@ -55,22 +55,22 @@ class Run(msgspec.Struct):
     ends: Sequence[int]
 
 
-class Plain:
+class FastPath:
     """Executor of plain lock commands."""
 
     def __init__(
         self,
-        ledger: Store,
+        store: Store,
         deadlines: Deadlines,
         access: Access,
-        answers: RequestDedup,
+        dedup: RequestDedup,
         sessions: Sessions,
         locks: Locks,
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._deadlines = deadlines
         self._access = access
-        self._answers = answers
+        self._dedup = dedup
         self._sessions = sessions
         self._locks = locks
         self._handlers: dict[type, Callable[[Envelope, Iterable[Any]], list[Reply]]] = {
@@ -93,32 +93,32 @@ class Plain:
         handler = self._handlers.get(kind)
         if handler is None:
             return None
-        ledger = self._ledger
-        mark, before = ledger.mark(), len(ledger.events)
+        store = self._store
+        savepoint, before = store.savepoint(), len(store.events)
         try:
             replies = handler(batch, self._admitted(batch.gateway, low, parts))
-            ledger.add_to_digest()
+            store.add_to_digest()
         except MemoryError:
             raise
         except Exception:  # noqa: BLE001 - the general path takes over, and reports its own bugs
-            ledger.undo(mark)
+            store.rollback(savepoint)
             return None
         if not replies:
             return None
         if kind is RefreshLock:  # which has no event; the others have one each
             return Run(replies, [before] * len(replies))
-        return Run(replies, range(before + 1, len(ledger.events) + 1))
+        return Run(replies, range(before + 1, len(store.events) + 1))
 
     def _admitted(self, gateway: str, low: int, parts: Sequence[Part]) -> Iterator[Part]:
         """Yield commands up to the first that is of another type, a retry, or not permitted."""
-        kind, answers = type(parts[0].command), self._answers.answers.rows
+        kind, stored = type(parts[0].command), self._dedup.replies.rows
         access = self._access if self._access.begun else None
         for part in parts:
             if (
                 type(part.command) is not kind
                 or part.key is not None
                 or part.seq < low
-                or (gateway, part.seq) in answers
+                or (gateway, part.seq) in stored
             ):
                 return
             if access is not None:
@@ -129,9 +129,14 @@ class Plain:
             yield part
 
     def _acquire(self, batch: Envelope, parts: Iterable[Any]) -> list[Reply]:  # noqa: PLR0915
-        ledger, grants, table = self._ledger, self._locks.grants, self._locks.table
-        notes, changes, events, moved = ledger.notes, ledger.changes, ledger.events, ledger.moved
-        counters, now, held = ledger.counters, ledger.time, grants.held
+        store, grants, table = self._store, self._locks.grants, self._locks.table
+        undo_log, changes, events, reordered = (
+            store.undo_log,
+            store.changes,
+            store.events,
+            store.reordered,
+        )
+        counters, now, held = store.counters, store.time, grants.held
         locks: dict[str, Any] = table.rows
         by_token: dict[int, Any] = grants.table.rows
         sessions, holdings = self._sessions.table.rows, self._sessions.holdings
@@ -176,7 +181,7 @@ class Plain:
             reply = Granted(name, token, owner, session, left)
             lock = Lock(token, 0, 0, 0, WHOLE, WHOLE)
 
-            notes += (
+            undo_log += (
                 (counters, "token", last_token),
                 (by_token, token, MISSING),
                 (held, holder, others),
@@ -189,15 +194,15 @@ class Plain:
             changes += (("grants", token, Raw(data)), ("locks", name, lock))
             if expires is not None:
                 key, sequence = ("grant", token), counters["sequence"]
-                notes += ((counters, "sequence", sequence), (armed, key, MISSING))
+                undo_log += ((counters, "sequence", sequence), (armed, key, MISSING))
                 sequence = counters["sequence"] = sequence + 1
                 entry = armed[key] = (expires, sequence, key)
                 heappush(heap, entry)
                 deadlines.pushed += 1
             if session is not None:
-                notes.append((holdings[session], token, MISSING))
+                undo_log.append((holdings[session], token, MISSING))
                 holdings[session][token] = True
-            moved.append((table, name))
+            reordered.append((table, name))
             events.append(_new(Event, ("lock.granted", name, LockGranted(requests, reply))))
             replies.append(reply)
         return replies
@@ -205,7 +210,7 @@ class Plain:
     def _held(self, parts: Iterable[Any]) -> Iterator[tuple[Any, Grant]]:
         """Yield commands and their grants for as long as the callers hold plain locks."""
         by_token: dict[int, Any] = self._locks.grants.table.rows
-        sessions, clock = self._sessions.table.rows, self._ledger.clock
+        sessions, clock = self._sessions.table.rows, self._store.clock
         for part in parts:
             command: RefreshLock | ReleaseLock = part.command
             data, session = by_token.get(command.token), command.session
@@ -244,9 +249,14 @@ class Plain:
         return replies
 
     def _release(self, batch: Envelope, parts: Iterable[Any]) -> list[Reply]:
-        ledger, grants, table = self._ledger, self._locks.grants, self._locks.table
-        notes, changes, events, moved = ledger.notes, ledger.changes, ledger.events, ledger.moved
-        emptied = ledger.emptied
+        store, grants, table = self._store, self._locks.grants, self._locks.table
+        undo_log, changes, events, reordered = (
+            store.undo_log,
+            store.changes,
+            store.events,
+            store.reordered,
+        )
+        tombstones = store.tombstones
         # A deleted row holds None until the entry is committed: see `store.tables`.
         locks: dict[str, Any] = table.rows
         by_token: dict[int, Any] = grants.table.rows
@@ -259,23 +269,23 @@ class Plain:
             if lock.head:
                 break
 
-            notes += (
+            undo_log += (
                 (by_token, token, by_token[token]),
                 (held, holder, count),
                 (locks, name, lock),
             )
             by_token[token] = locks[name] = None
             held[holder] = count - 1 or None
-            emptied += ((by_token, token), (locks, name), (held, holder))
+            tombstones += ((by_token, token), (locks, name), (held, holder))
             changes += (("grants", token), ("locks", name))
             if grant.expires is not None:
                 key = ("grant", token)
-                notes.append((armed, key, armed[key]))
-                emptied.append((armed, key))
+                undo_log.append((armed, key, armed[key]))
+                tombstones.append((armed, key))
                 armed[key] = None
             if holder.session is not None:
-                self._sessions.let_go(holder.session, token)
-            moved.append((table, name))
+                self._sessions.remove_holding(holder.session, token)
+            reordered.append((table, name))
             released = LockReleased(token, holder.session, holder.owner, "released")
             events.append(_new(Event, ("lock.released", name, released)))
             replies.append(Released(name, token))

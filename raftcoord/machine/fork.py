@@ -26,7 +26,7 @@ LEAP: Final = 1 << 32
 _COUNTERS: Final = ("session", "token", "transaction", "ring")
 
 
-class Begun(NamedTuple):
+class InitialState(NamedTuple):
     """Snapshot, first log index and cluster time of a new cluster."""
 
     chunks: Iterator[bytes]
@@ -37,7 +37,9 @@ class Begun(NamedTuple):
 class Successor(Machine):
     """State machine that converts a restored backup into the state of a new cluster."""
 
-    def begin_after(self, clusters: Sequence[str], certain: "Successor | None" = None) -> Begun:
+    def fork_after(
+        self, clusters: Sequence[str], certain: "Successor | None" = None
+    ) -> InitialState:
         """Return the initial state of a new cluster, allowing for earlier forks of this state.
 
         Args:
@@ -47,10 +49,10 @@ class Successor(Machine):
         """
         first = self.fork_cluster(clusters[0], certain)
         if len(clusters) == 1:
-            return Begun(first, self.applied, self.clock)
-        heir = Successor()
-        heir.restore(first)
-        return heir.begin_after(clusters[1:])
+            return InitialState(first, self.applied, self.clock)
+        successor = Successor()
+        successor.restore(first)
+        return successor.fork_after(clusters[1:])
 
     def fork_cluster(self, ancestor: str, certain: "Successor | None" = None) -> Iterator[bytes]:
         """Return the new cluster's initial snapshot, for `Machine.restore`.
@@ -62,16 +64,16 @@ class Successor(Machine):
             ancestor: the original cluster.
             certain: its state without the possibly uncommitted entries; None if there are none.
         """
-        ledger = self._ledger
+        store = self._store
         certain = certain or self
         transactions = certain.transactions
-        transactions.lose(ancestor, ledger.counters.get("transaction", 0) + LEAP)
-        certain._ledger.seal()
+        transactions.mark_lost(ancestor, store.counters.get("transaction", 0) + LEAP)
+        certain._store.commit()
         self.rings.fork_cluster(LEAP)
         self.elections.end_all("restored")
         for counter in _COUNTERS:
-            ledger.counters[counter] = ledger.counters.get(counter, 0) + LEAP
-        ledger.seal()
+            store.counters[counter] = store.counters.get(counter, 0) + LEAP
+        store.commit()
         feed = Feed()
         self.applied += LEAP
         feed.forgotten = self.revision
@@ -98,5 +100,5 @@ class Successor(Machine):
             if key[0] == kind
         }
         return snapshot.pack(
-            ledger.clock, self.applied, ledger.digest, ledger.counters, kept, armed, feed
+            store.clock, self.applied, store.digest, store.counters, kept, armed, feed
         )

@@ -48,17 +48,17 @@ from raftcoord.errors import (
     RaftcoordError,
 )
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.access.changes import Changes
-from raftcoord.machine.access.revocation import EndedRights
+from raftcoord.machine.access.changes import AccessChanges
+from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.events import Event
-from raftcoord.machine.execution import Execution
-from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.execution import Executor
+from raftcoord.machine.fast_path import FastPath
 from raftcoord.machine.handlers import bind_handlers, handles
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.multi_locks import MultiLocks
 from raftcoord.machine.locks.once import Once
-from raftcoord.machine.replays import Repeats
+from raftcoord.machine.replays import Replays
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.rings.rings import Rings
@@ -68,11 +68,11 @@ from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.feed import Feed
-from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, emptied
+from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, clear_in_steps
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
 
-LATE = 1_000
+PRIORITY_GRACE = 1_000
 """Milliseconds by which the clock lags behind the time of a priority command."""
 
 
@@ -118,23 +118,23 @@ class Applied(Struct, frozen=True):
 class ClusterCommands:
     """Handlers for the cluster's clock and feature level."""
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
 
     @handles(AdvanceClock)
     def advance_clock(self, command: AdvanceClock, envelope: Envelope) -> ClockAdvanced:
         """Report the clock, which `Machine.apply` has already advanced."""
-        return ClockAdvanced(self._ledger.clock)
+        return ClockAdvanced(self._store.clock)
 
     @handles(RaiseLevel)
     def raise_level(self, command: RaiseLevel, envelope: Envelope) -> LevelRaised:
         """Raise the feature level, unless it is already as high."""
-        ledger = self._ledger
-        if command.level > ledger.level:
-            if ledger.level < COMPARED <= command.level:
-                ledger.digest = 0  # at level 1, builds may have stored different messages
-            ledger.set(ledger.counters, LEVEL, command.level)
-        return LevelRaised(ledger.level)
+        store = self._store
+        if command.level > store.level:
+            if store.level < COMPARED <= command.level:
+                store.digest = 0  # at level 1, builds may have stored different messages
+            store.set(store.counters, LEVEL, command.level)
+        return LevelRaised(store.level)
 
 
 class Machine:
@@ -147,53 +147,55 @@ class Machine:
     def __init__(self, levels: Levels = LEVELS) -> None:
         self.levels = levels
         self.applied = 0
-        self._ledger = ledger = Store()
-        self._deadlines = Deadlines(self._ledger)
-        self._alarms = Alarms(self._ledger)
+        self._store = store = Store()
+        self._deadlines = Deadlines(self._store)
+        self._alarms = Alarms(self._store)
         self.feed = Feed()
-        self.answers = RequestDedup(self._ledger, self._deadlines)
-        self.sessions = Sessions(self._ledger, self._deadlines)
+        self.dedup = RequestDedup(self._store, self._deadlines)
+        self.sessions = Sessions(self._store, self._deadlines)
         self.access = Access(self.sessions)
-        self.locks = Locks(self._ledger, self._deadlines, self.sessions, self.answers)
-        ended = EndedRights(ledger, self._deadlines, self.access, self.sessions, self.locks.turns)
-        self.locks.queues.refusal = ended.refusal
-        changes = Changes(ledger, self.access, ended.look)
-        self.elections = Elections(self._ledger, self._deadlines, self.locks)
-        self.once = Once(self._ledger, self._deadlines)
-        self.bundles = MultiLocks(self._ledger, self.sessions, self.locks)
-        self.rings = Rings(self._ledger, self.sessions)
+        self.locks = Locks(self._store, self._deadlines, self.sessions, self.dedup)
+        revocation = Revocation(
+            store, self._deadlines, self.access, self.sessions, self.locks.scheduler
+        )
+        self.locks.queues.refusal = revocation.refusal
+        changes = AccessChanges(store, self.access, revocation.start_scan)
+        self.elections = Elections(self._store, self._deadlines, self.locks)
+        self.once = Once(self._store, self._deadlines)
+        self.multi_locks = MultiLocks(self._store, self.sessions, self.locks)
+        self.rings = Rings(self._store, self.sessions)
         guards = Guards(self.locks, self.rings, self.sessions)
-        self.transactions = Transactions(self._ledger, self._deadlines, self.sessions, guards)
-        self.simple = Simple(self._ledger, self.locks, self.transactions)
-        repeats = Repeats(self.locks, self.sessions)
+        self.transactions = Transactions(self._store, self._deadlines, self.sessions, guards)
+        self.simple = Simple(self._store, self.locks, self.transactions)
+        replays = Replays(self.locks, self.sessions)
         self.keys = IdempotencyKeys(
-            ledger,
+            store,
             self._deadlines,
             {
-                Granted: repeats.granted,
-                AllGranted: repeats.all_granted,
-                Refreshed: repeats.refreshed,
-                KeptAlive: repeats.kept_alive,
+                Granted: replays.granted,
+                AllGranted: replays.all_granted,
+                Refreshed: replays.refreshed,
+                KeptAlive: replays.kept_alive,
             },
         )
-        self.answers.on_settle = self.keys.settle
+        self.dedup.on_settle = self.keys.settle
         due: dict[str, Callable[[Any], None]] = {
             "session": self.sessions.expire,
-            "grant": self.locks.lease_over,
-            "wait": self.locks.wait_over,
+            "grant": self.locks.expire_grant,
+            "wait": self.locks.expire_wait,
             "election": self.elections.forget,
             "slot": self.once.expire,
-            "lock": self.locks.go_on,
-            "rights": ended.go_on,
+            "lock": self.locks.resume,
+            "rights": revocation.scan,
             "transaction": self.transactions.expire,
-            "gateway": self.answers.expire,
+            "gateway": self.dedup.expire,
             "key": self.keys.expire,
         }
         self._handlers = handlers = bind_handlers(
-            ClusterCommands(ledger),
+            ClusterCommands(store),
             self.sessions,
             self.locks,
-            self.bundles,
+            self.multi_locks,
             self.elections,
             self.once,
             self.rings,
@@ -202,15 +204,15 @@ class Machine:
             self.simple,
             changes,
         )
-        self._execution = Execution(
-            ledger,
+        self._executor = Executor(
+            store,
             self._deadlines,
             self._alarms,
             self.access,
-            self.answers,
+            self.dedup,
             self.keys,
             self.elections,
-            Plain(ledger, self._deadlines, self.access, self.answers, self.sessions, self.locks),
+            FastPath(store, self._deadlines, self.access, self.dedup, self.sessions, self.locks),
             handlers,
             due,
         )
@@ -218,17 +220,17 @@ class Machine:
     @property
     def revision(self) -> int:
         """Number of commands and empty entries applied so far."""
-        return self.applied + self._ledger.counters.get(AHEAD, 0)
+        return self.applied + self._store.counters.get(AHEAD, 0)
 
     @property
     def clock(self) -> int:
         """Cluster time in ms."""
-        return self._ledger.clock
+        return self._store.clock
 
     @property
     def level(self) -> int:
         """The cluster's feature level; see `commands.versions`."""
-        return self._ledger.level
+        return self._store.level
 
     @property
     def alarms(self) -> list[Alarm]:
@@ -251,46 +253,46 @@ class Machine:
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
         envelope = decode(payload, self.levels) if payload else None
-        revision, urgent = self.revision + 1, False
+        revision, priority = self.revision + 1, False
         if envelope is not None:
             command = envelope.command
             if isinstance(command, Batch):
-                urgent = command.parts[0].command.priority
+                priority = command.parts[0].command.priority
             elif type(command) not in self._handlers:
                 raise CannotApply("this node does not know the command", index=index)
             elif type(command) is AdvanceClock and command.term != term:
                 self.applied = index
                 return Applied(ClockAdvanced(self.clock), (), envelope, revision)
             else:
-                urgent = command.priority
-        ledger, execution = self._ledger, self._execution
+                priority = command.priority
+        store, executor = self._store, self._executor
         reply: Reply | RaftcoordError | None = None
         ends: tuple[int, ...] = ()
-        start = ledger.mark()
+        start = store.savepoint()
         try:
-            ledger.time = max(ledger.clock, time)
-            ledger.clock = max(ledger.clock, ledger.time - (LATE if urgent else 0))
-            execution.run_due(index)
+            store.time = max(store.clock, time)
+            store.clock = max(store.clock, store.time - (PRIORITY_GRACE if priority else 0))
+            executor.run_due(index)
             if envelope is None:
                 pass
             elif isinstance(envelope.command, Batch):
-                reply, ends = execution.answer_batch(index, envelope, revision)
+                reply, ends = executor.execute_batch(index, envelope, revision)
                 if len(ends) > 1:
-                    ahead = ledger.counters.get(AHEAD, 0) + len(ends) - 1
-                    ledger.set(ledger.counters, AHEAD, ahead)
+                    ahead = store.counters.get(AHEAD, 0) + len(ends) - 1
+                    store.set(store.counters, AHEAD, ahead)
             else:
-                reply = execution.answer(index, envelope)
+                reply = executor.execute_single(index, envelope)
         except BaseException:
-            ledger.undo(start)
-            ledger.time = ledger.clock
-            ledger.seal()
+            store.rollback(start)
+            store.time = store.clock
+            store.commit()
             self._deadlines.rebuild()
             raise
-        events = ledger.seal()
+        events = store.commit()
         if events:
             self.feed.add(revision, events, ends)
-        self._deadlines.tidy()
-        ledger.time = ledger.clock
+        self._deadlines.compact()
+        store.time = store.clock
         self.applied = index
         return Applied(reply, events, envelope, revision, ends)
 
@@ -301,16 +303,16 @@ class Machine:
 
     def digest(self) -> int:
         """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
-        return self._ledger.digest
+        return self._store.digest
 
     def pack(self) -> Iterator[bytes]:
         """Return a deterministic snapshot of the state, in chunks of at most 64 KiB."""
-        ledger = self._ledger
+        store = self._store
         return snapshot.pack(
-            ledger.clock,
+            store.clock,
             self.applied,
-            ledger.digest,
-            ledger.counters,
+            store.digest,
+            store.counters,
             self._tables(),
             self._deadlines.armed,
             self.feed,
@@ -345,14 +347,14 @@ class Machine:
         former = Machine.__new__(Machine)
         former.__dict__.update(self.__dict__)
         self.__dict__.update(prepared.__dict__)
-        return former._empty()
+        return former._free_in_steps()
 
-    def _empty(self) -> Iterator[None]:
-        yield from self._deadlines.empty()
+    def _free_in_steps(self) -> Iterator[None]:
+        yield from self._deadlines.free_in_steps()
         for table in self._tables():
-            yield from table.empty()
+            yield from table.free_in_steps()
         for index in (self.sessions.holdings, self.locks.grants.held, self.locks.queues.waits):
-            yield from emptied(index)
+            yield from clear_in_steps(index)
 
     def _check_head(self, head: snapshot.Head) -> None:
         level = head.counters.get(LEVEL, 1)
@@ -360,21 +362,21 @@ class Machine:
             raise NodeTooOld.at("the snapshot", level, self.levels.highest)
 
     def _load(self, contents: snapshot.Contents) -> Iterator[None]:
-        head, ledger = contents.head, self._ledger
-        ledger.clock = ledger.time = head.clock
-        ledger.digest = head.digest
-        ledger.counters.update(head.counters)
+        head, store = contents.head, self._store
+        store.clock = store.time = head.clock
+        store.digest = head.digest
+        store.counters.update(head.counters)
         self.applied = head.applied
         for table in self._tables():
-            yield from table.take(contents.rows[table.name])
-        yield from self._deadlines.take(contents.armed)
-        yield from self.feed.take(head.forgotten, contents.events)
+            yield from table.load_in_steps(contents.rows[table.name])
+        yield from self._deadlines.load_in_steps(contents.armed)
+        yield from self.feed.load_in_steps(head.forgotten, contents.events)
         try:
-            self.answers.rebuild()
+            self.dedup.rebuild()
             self.sessions.rebuild()
             yield from self.locks.rebuild()
-            for room in (self.rings, self.transactions, self.keys):
-                room.rebuild()
+            for component in (self.rings, self.transactions, self.keys):
+                component.rebuild()
                 yield
         except KeyError as error:
             raise DataDamaged(f"the snapshot is inconsistent: no {error}", offset=0) from error
@@ -384,8 +386,8 @@ class Machine:
     def _tables(self) -> tuple[Table[Any, Any], ...]:
         return (
             self._alarms.table,
-            self.answers.gateways,
-            self.answers.answers,
+            self.dedup.gateways,
+            self.dedup.replies,
             self.keys.table,
             self.sessions.table,
             self.sessions.revoked,

@@ -19,7 +19,7 @@ Attempts = tuple[RequestId, ...]
 """Earlier requests with the same key."""
 
 
-class Repeats:
+class Replays:
     """Replay functions for the replies that contain a remaining time."""
 
     def __init__(self, locks: Locks, sessions: Sessions) -> None:
@@ -45,9 +45,9 @@ class Repeats:
             for one in grant.again
         ]
         if again != list(grant.again):  # the key belongs to a reentrant acquire
-            grants.answer_to(token, grant, grant.requests, tuple(again))
+            grants.set_requests(token, grant, grant.requests, tuple(again))
         else:
-            grants.answer_to(token, grant, joined(grant.requests, request), grant.again)
+            grants.set_requests(token, grant, joined(grant.requests, request), grant.again)
         return grants.expires_in(grant)
 
     def refreshed(self, reply: Refreshed, envelope: Envelope, attempts: Attempts) -> Refreshed:

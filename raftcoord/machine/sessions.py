@@ -38,7 +38,7 @@ from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 Holding = int | tuple[Any, ...]
-ENDING = ("wait", "transaction", "grant", "member", "former")
+END_ORDER = ("wait", "transaction", "grant", "member", "former")
 
 
 class Session(Record, frozen=True):
@@ -68,8 +68,8 @@ class Revoked(Record, frozen=True):
 class Sessions:
     """The table of sessions."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+        self._store = store
         self._deadlines = deadlines
         self.table: Table[int, Session] = Table("sessions", int, Session, ordered=True)
         self.revoked: Table[int, tuple[Revoked, ...]] = Table("revoked", int, tuple[Revoked, ...])
@@ -85,7 +85,7 @@ class Sessions:
     def live(self, number: int) -> Session | None:
         """Return the session, or None if it is unknown or has ended."""
         session = self.table.get(number)
-        if session is None or session.expires <= self._ledger.clock:
+        if session is None or session.expires <= self._store.clock:
             return None
         return session
 
@@ -98,7 +98,7 @@ class Sessions:
 
     def expires_in(self, session: Session) -> int:
         """Return the session's remaining milliseconds."""
-        return max(session.expires - self._ledger.time, 0)
+        return max(session.expires - self._store.time, 0)
 
     def revoked_from(self, number: int) -> tuple[Revoked, ...] | None:
         """Return the session's grants that were released by force; None below feature level 2.
@@ -106,13 +106,13 @@ class Sessions:
         Each is reported for two TTLs. A client that gets no reply for one TTL treats the whole
         session as lost, so lost replies cannot hide a revocation.
         """
-        return tuple(self._recently_revoked(number)) if self._ledger.level >= REVOKED else None
+        return tuple(self._recently_revoked(number)) if self._store.level >= REVOKED else None
 
     def _recently_revoked(self, number: int) -> list[Revoked]:
         known = self.revoked.get(number)
         if not known:
             return []
-        since = self._ledger.time - 2 * self.table[number].ttl
+        since = self._store.time - 2 * self.table[number].ttl
         return [one for one in known if one.at > since]
 
     def page(self, after: int | None = None, limit: int = 100) -> list[Session]:
@@ -140,7 +140,7 @@ class Sessions:
         """Return the resources of a live session, by kind."""
         return _by_kind(self.holdings[number])
 
-    def check_room(self, number: int, more: int = 1) -> None:
+    def check_capacity(self, number: int, more: int = 1) -> None:
         """Raise LimitReached if the session cannot hold `more` additional resources."""
         held, most = self.holdings[number], bounds.HOLDINGS - more
         if len(held) > most and sum(map(bool, held.values())) > most:
@@ -152,24 +152,24 @@ class Sessions:
                 session=number,
             )
 
-    def hold(self, number: int, holding: Holding) -> None:
+    def add_holding(self, number: int, holding: Holding) -> None:
         """Add a resource to a live session."""
-        self._ledger.set(self.holdings[number], holding, True)
+        self._store.set(self.holdings[number], holding, True)
 
-    def let_go(self, number: int, holding: Holding) -> None:
+    def remove_holding(self, number: int, holding: Holding) -> None:
         """Remove a resource from a session. Does nothing while the session is ending."""
         held = self.holdings.get(number)
         if held is not None:
-            self._ledger.unset(held, holding)
+            self._store.unset(held, holding)
 
     def revoke(self, number: int, name: str, tokens: list[int], by: str) -> None:
         """Record that grants of a live session were released by force."""
         session = self.live(number)
-        if session is not None and self._ledger.level >= REVOKED:
-            now, recent = self._ledger.time, self._recently_revoked(number)
+        if session is not None and self._store.level >= REVOKED:
+            now, recent = self._store.time, self._recently_revoked(number)
             recent += [Revoked(name, token, now, by) for token in tokens]
             # Keep as many as a session can hold, so that no keepalive misses one.
-            self._ledger.put(self.revoked, number, tuple(recent[-bounds.HOLDINGS :]))
+            self._store.put(self.revoked, number, tuple(recent[-bounds.HOLDINGS :]))
 
     # Commands.
 
@@ -178,14 +178,14 @@ class Sessions:
         """Open a session."""
         if not bounds.SESSION_TTL_MIN <= command.ttl <= bounds.SESSION_TTL:
             raise refuse(Malformed, field="ttl", reason="session-ttl")
-        ledger = self._ledger
-        number = ledger.next("session")
-        expires = ledger.time + command.ttl
+        store = self._store
+        number = store.next("session")
+        expires = store.time + command.ttl
         session = Session(number, command.ttl, expires, command.meta, envelope.identity)
-        ledger.put(self.table, number, session)
-        ledger.set(self.holdings, number, {})
+        store.put(self.table, number, session)
+        store.set(self.holdings, number, {})
         self._deadlines.arm(("session", number), session.expires)
-        ledger.emit("session.opened", str(number), SessionEvent("opened"))
+        store.emit("session.opened", str(number), SessionEvent("opened"))
         return SessionOpened(number, command.ttl)
 
     @handles(KeepAlive)
@@ -198,10 +198,10 @@ class Sessions:
         session = self.live(number) if isinstance(number, int) else None
         if session is None:
             return None
-        expires = self._ledger.time + session.ttl
+        expires = self._store.time + session.ttl
         if expires > session.expires:
             kept = Session(session.id, session.ttl, expires, session.meta, session.identity)
-            self._ledger.put(self.table, session.id, kept)
+            self._store.put(self.table, session.id, kept)
             self._deadlines.arm(("session", session.id), expires)
         return session.ttl
 
@@ -216,16 +216,16 @@ class Sessions:
         self._end(self.table.rows[number], "expired")
 
     def _end(self, session: Session, reason: str) -> None:
-        ledger, number = self._ledger, session.id
-        ledger.delete(self.table, number)
+        store, number = self._store, session.id
+        store.delete(self.table, number)
         if self.revoked.get(number) is not None:
-            ledger.delete(self.revoked, number)
+            store.delete(self.revoked, number)
         self._deadlines.disarm(("session", number))
         held = self.holdings[number]
-        ledger.unset(self.holdings, number)
-        ledger.emit("session.ended", str(number), SessionEvent(reason))
+        store.unset(self.holdings, number)
+        store.emit("session.ended", str(number), SessionEvent(reason))
         ending = _by_kind(held)
-        for kind in ENDING:
+        for kind in END_ORDER:
             for which in sorted(ending.get(kind, ())):
                 self._ends[kind](*which)
 

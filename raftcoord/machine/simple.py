@@ -37,8 +37,8 @@ ROLLBACK_VALUE = "0"
 class Simple:
     """Handlers that map the simple protocol to locks and transactions."""
 
-    def __init__(self, ledger: Store, locks: Locks, transactions: Transactions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, locks: Locks, transactions: Transactions) -> None:
+        self._store = store
         self._locks = locks
         self._transactions = transactions
         self.latest: Table[str, int] = Table("simple", str, int)
@@ -62,7 +62,7 @@ class Simple:
         """Acquire a lock."""
         self._check_expire(command.expire)
         request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
-        return self._locks.take_simple(
+        return self._locks.acquire_simple(
             command.key, command.expire, command.value, envelope.identity, request
         )
 
@@ -95,13 +95,13 @@ class Simple:
                 "on_request",
                 None,
                 None,
-                self._ledger.time + command.expire,
+                self._store.time + command.expire,
                 bounds.SIMPLE_RETENTION,
                 Named(key, value),
             )
         )
-        self._ledger.put(self.latest, key, number)
-        self._ledger.put(self.values, (key, value), number)
+        self._store.put(self.latest, key, number)
+        self._store.put(self.values, (key, value), number)
         return SimpleAnswer(key, number, "prepared")
 
     @handles(SimpleCommit)
@@ -110,7 +110,7 @@ class Simple:
         key = command.key
         number, record = self._of_value(key, command.value)
         if record.decision == "abort":
-            raise self._contrary(key, number, record)
+            raise self._already_decided(key, number, record)
         self._transactions.commit(CommitTransaction(number), envelope)
         return SimpleAnswer(key, number, "committed")
 
@@ -123,16 +123,16 @@ class Simple:
         else:
             number, record = self._of_value(key, command.prepared)
         if record.decision == "commit":
-            raise self._contrary(key, number, record)
+            raise self._already_decided(key, number, record)
         self._transactions.rollback(RollbackTransaction(number), envelope)
         return SimpleAnswer(key, number, "aborted")
 
     def forget(self, number: int, named: Named) -> None:
         """Remove a deleted transaction from the indexes."""
         if self.latest.get(named.key) == number:
-            self._ledger.delete(self.latest, named.key)
+            self._store.delete(self.latest, named.key)
         if self.values.get((named.key, named.value)) == number:
-            self._ledger.delete(self.values, (named.key, named.value))
+            self._store.delete(self.values, (named.key, named.value))
 
     # Helpers.
 
@@ -151,7 +151,7 @@ class Simple:
             transaction=None if present is None else present.transaction,
         )
 
-    def _contrary(self, key: str, number: int, record: Transaction) -> TransactionDecided:
+    def _already_decided(self, key: str, number: int, record: Transaction) -> TransactionDecided:
         state = _state(record)
         return refuse(
             TransactionDecided,

@@ -304,7 +304,7 @@ class LogMaker:
 
     def _transaction(self) -> AnyCommand:
         random = self._random
-        last = self._machine._ledger.counters.get("transaction", 0)
+        last = self._machine._store.counters.get("transaction", 0)
         number = max(0, last - random.choice((-1, 0, 0, 0, 1, 2)))
         name = random.choice(("p", "q"))
         return self._one_of(

@@ -46,7 +46,7 @@ from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
-from raftcoord.machine.requests.idempotency import Kept
+from raftcoord.machine.requests.idempotency import KeyRecord
 from raftcoord.machine.store.tables import LEVEL
 
 TERM = 1
@@ -64,7 +64,7 @@ class Story:
 
     def __init__(self, *, restoring: bool = False) -> None:
         self.machine = Machine()
-        self.machine._ledger.counters[LEVEL] = LEVELS.highest
+        self.machine._store.counters[LEVEL] = LEVELS.highest
         self.log: list[tuple[int, int, int, bytes]] = []
         self._restoring = restoring
         self._time = 0
@@ -79,7 +79,9 @@ class Story:
                 continue
             lines.append(line)
             if line and not line.startswith("# "):
-                lines.extend(f"  {result.replace(LOCK, SHOWN)}" for result in self.step(line))
+                lines.extend(
+                    f"  {result.replace(ELECTION_PREFIX, SHOWN)}" for result in self.step(line)
+                )
         return "\n".join(lines) + "\n"
 
     def step(self, line: str) -> Iterator[str]:
@@ -172,7 +174,7 @@ class Story:
             "simple": lambda: machine.simple.state(rest[0]),
             "digest": machine.digest,
             "alarms": lambda: machine.alarms,
-            "answers": lambda: sorted(machine.answers.answers.rows),
+            "answers": lambda: sorted(machine.dedup.replies.rows),
             "keys": lambda: [kept_text(kept) for kept in machine.keys.table.rows.values()],
         }
         yield from self._read(reads[kind])
@@ -234,7 +236,7 @@ class Story:
     def _fault(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
         if words[0] == "due":
-            handlers: dict[Any, Any] = machine._execution._due
+            handlers: dict[Any, Any] = machine._executor._due
             key: Any = words[1]
         else:
             handlers = machine._handlers
@@ -282,7 +284,7 @@ def plain(value: Any) -> str:
     return str(value)
 
 
-def kept_text(kept: Kept) -> str:
+def kept_text(kept: KeyRecord) -> str:
     """Format the record of an idempotency key."""
     answer = reply_text(decode_reply(kept.answer)) if kept.answer else "waits"
     attempts = f" for {_names(kept.attempts)}" if kept.attempts else ""

@@ -18,8 +18,8 @@ from raftcoord.commands.access import (
     Rule,
 )
 from raftcoord.machine import Machine
-from raftcoord.machine.access import revocation as ended_rights
-from raftcoord.machine.access.access import Role, covers, reach_of
+from raftcoord.machine.access import revocation
+from raftcoord.machine.access.access import Role, covers, index_rules
 
 HOUR = 3_600_000
 
@@ -57,7 +57,7 @@ def test_waits_that_lost_their_right_are_found_a_few_in_an_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """There can be a million waiters, and every node scans them."""
-    monkeypatch.setattr(ended_rights, "PLACES", 16)
+    monkeypatch.setattr(revocation, "MAX_WAITERS", 16)
     machine, names = Machine(), tuple(f"x/{number}" for number in range(8))
 
     def do(command: Any, identity: str) -> int:
@@ -95,12 +95,14 @@ RULES = st.builds(Rule, st.sampled_from(VERBS), KINDS, WORDS)
 @given(st.lists(RULES, max_size=6), st.builds(Need, st.sampled_from(VERBS), KINDS, WORDS))
 def test_what_is_looked_up_is_what_the_rules_say(rules: list[Rule], need: Need) -> None:
     allowed = any(covers(rule, need) for rule in rules)
-    assert reach_of(Role(tuple(rules))).covers(need) is allowed
+    assert index_rules(Role(tuple(rules))).covers(need) is allowed
 
 
 def test_a_name_is_not_held_against_each_rule() -> None:
     """An identity can have 16,384 rules, and an entry can check 64 names."""
-    reach = reach_of(Role(tuple(Rule("write", "locks", f"customer-{n:03}/") for n in range(256))))
+    reach = index_rules(
+        Role(tuple(Rule("write", "locks", f"customer-{n:03}/") for n in range(256)))
+    )
     assert reach.lengths == (13,)
     assert reach.covers(Need("write", "locks", "customer-255/a"))
     assert not reach.covers(Need("write", "locks", "customer-256/a"))

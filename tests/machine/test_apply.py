@@ -39,7 +39,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine import Applied, Machine, execution
 from raftcoord.machine.store.feed import Feed
-from tests.machine.test_properties import check_inside, packed
+from tests.machine.test_properties import check_indexes, packed
 
 
 class Log:
@@ -169,7 +169,7 @@ def test_what_is_over_and_not_collected_cannot_be_used(monkeypatch: pytest.Monke
     assert machine.locks.get("b").holders[0].owner == "fourth"
     monkeypatch.undo()
     log.tick()
-    check_inside(machine)
+    check_indexes(machine)
     assert not machine.alarms
 
 
@@ -226,13 +226,13 @@ def test_a_refusal_after_a_change_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_bug_in_keeping_the_answer_undoes_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
     log = Log()
     machine = log.machine
-    remember = machine.answers.remember
+    remember = machine.dedup.remember
 
     def broken(*arguments: Any) -> None:
         remember(*arguments)
         raise ZeroDivisionError
 
-    monkeypatch.setattr(machine.answers, "remember", broken)
+    monkeypatch.setattr(machine.dedup, "remember", broken)
     assert isinstance(log.do(OpenSession(2_000)), InternalError)
     assert len(machine.sessions.table) == 0
     monkeypatch.undo()

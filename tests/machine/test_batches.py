@@ -30,7 +30,7 @@ from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.grants import Grants
 from raftcoord.machine.requests.dedup import RequestDedup
 from tests.machine.logs import LogMaker
-from tests.machine.test_properties import check_inside, packed
+from tests.machine.test_properties import check_indexes, packed
 
 
 def rows(machine: Machine) -> dict[str, Any]:
@@ -163,21 +163,21 @@ def test_a_release_in_time_comes_before_what_expired_meanwhile() -> None:
 
 def test_a_bug_undoes_its_own_command_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
-    give = Grants.give
+    create = Grants.create
 
     def faulty(self: Grants, name: str, *arguments: Any, **options: Any) -> Granted:
-        reply = give(self, name, *arguments, **options)
+        reply = create(self, name, *arguments, **options)
         if name == "b":
             raise RuntimeError("a bug")
         return reply
 
-    monkeypatch.setattr(Grants, "give", faulty)
+    monkeypatch.setattr(Grants, "create", faulty)
     commands = [AcquireLock(name, "x", ttl=5_000, delay=1) for name in "abc"]
     first, broken, third = replies(caller.send(*commands, seq=1))
     assert (first.token, third.token) == (1, 2)
     assert isinstance(broken, InternalError)
     assert not caller.machine.locks.get("b").holders
-    check_inside(caller.machine)
+    check_indexes(caller.machine)
 
 
 def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -198,7 +198,7 @@ def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.Mo
     # The deadline is still armed, and expires with the next entry.
     caller.send(OpenSession(5_000), seq=6)
     assert not caller.machine.locks.get("old").holders
-    check_inside(caller.machine)
+    check_indexes(caller.machine)
 
 
 def test_what_the_log_holds_is_read_back() -> None:

@@ -59,7 +59,7 @@ def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
     held = caller.do(AcquireLock("a", "w", ttl=HOUR))
     for number in range(waiting):
         caller.do(AcquireLock("a", f"w{number}", ttl=HOUR, wait=HOUR))
-    ledger, seen = caller.machine._ledger, 0
+    store, seen = caller.machine._store, 0
 
     def counted(method: Any) -> Any:
         def call(*arguments: Any) -> Any:
@@ -70,7 +70,7 @@ def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
         return call
 
     for name in ("put", "delete", "set", "unset"):
-        monkeypatch.setattr(ledger, name, counted(getattr(ledger, name)))
+        monkeypatch.setattr(store, name, counted(getattr(store, name)))
     caller.do(ReleaseLock("a", "w", held.token))
     assert caller.machine.locks.get("a").holders[0].owner == "w0"
     return seen
@@ -153,14 +153,14 @@ def test_a_search_for_deadlocks_looks_once_at_those_who_share(
     for number in range(500):
         caller.do(AcquireLock("a", f"w{number}", ttl=HOUR, wait=HOUR, mode="shared"))
     queues = caller.machine.locks.queues
-    lives = queues.lives
+    lives = queues.is_live
 
     def counted(waiter: Waiter) -> bool:
         nonlocal seen
         seen += 1
         return lives(waiter)
 
-    monkeypatch.setattr(queues, "lives", counted)
+    monkeypatch.setattr(queues, "is_live", counted)
     assert isinstance(caller.do(AcquireLock("a", "late", ttl=HOUR, wait=HOUR)), Queued)
     assert 500 <= seen < 2_000
 

@@ -32,12 +32,12 @@ def revisions(feed: Feed, since: int) -> list[int]:
 
 
 def test_every_kind_of_event_has_a_row() -> None:
-    source = "".join(path.read_text() for path in MACHINE.glob("*.py"))
+    source = "".join(path.read_text() for path in MACHINE.rglob("*.py"))
     kinds = set(re.findall(r"""emit\(\s*"([a-z.-]+)\"""", source))
     assert {"lock.granted", "session.ended", "transaction.begun", "alarm"} <= kinds
     missing = kinds - SHOWN.keys()
     assert not missing, f"say in SHOWN (machine/events.py) how watchers see {sorted(missing)}"
-    assert not SHOWN.keys() - kinds, "these are no events any more"
+    assert not SHOWN.keys() - kinds, "these events are never emitted"
 
 
 def test_a_reader_finds_all_that_came_after_its_revision() -> None:

@@ -261,7 +261,7 @@ class Handover(RuleBasedStateMachine):
     def the_reckoning_agrees(self) -> None:
         incarnations = self.machine.rings.handoff.incarnations.rows
         locate = self.machine.rings._points.of(
-            "r", self.machine.rings.table.rows["r"], self.machine.rings._inside["r"]
+            "r", self.machine.rings.table.rows["r"], self.machine.rings._members_by_ring["r"]
         ).algorithm.locate
         for key, known in self.keys.items():
             part = self.machine.rings.handoff.at("r", locate(key.encode()))

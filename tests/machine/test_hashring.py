@@ -373,19 +373,19 @@ def test_a_ring_has_no_more_points_than_are_made_at_once() -> None:
 
 
 def test_the_points_kept_for_all_rings_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ring_points, "KEPT_POINTS", 4 * 128)
+    monkeypatch.setattr(ring_points, "CACHE_POINTS", 4 * 128)
     machine = Machine()
     apply(machine, *[JoinRing(f"r{number}", "m") for number in range(10)])
     kept = machine.rings._points
     for number in [*range(10), 0, 9, 5, 0]:
         assert list(machine.rings.lookup(f"r{number}", ("key",))[0].members) == ["m"]
-        assert kept.size == sum(128 + ring_points.RING_SIZE for _ in kept._kept) <= 4 * 128
-    assert list(kept._kept) == ["r9", "r5", "r0"]
+        assert kept.size == sum(128 + ring_points.RING_SIZE for _ in kept._cached) <= 4 * 128
+    assert list(kept._cached) == ["r9", "r5", "r0"]
     apply(machine, JoinRing("big", "m", 100.0))
     assert list(machine.rings.lookup("big", ("key",))[0].members) == ["m"]
-    assert list(kept._kept) == ["big"]  # one ring is kept, whatever its size
+    assert list(kept._cached) == ["big"]  # one ring is kept, whatever its size
     apply(machine, DeleteRing("big"))
-    assert (kept.size, kept._kept) == (0, {})
+    assert (kept.size, kept._cached) == (0, {})
 
 
 def test_one_lookup_gives_so_many_members_at_most() -> None:

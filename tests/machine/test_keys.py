@@ -35,8 +35,8 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import GrantOver, KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine import Applied, Machine
-from raftcoord.machine.requests.idempotency import ANYBODY
-from tests.machine.test_properties import check_inside, packed
+from raftcoord.machine.requests.idempotency import UNTRACKED
+from tests.machine.test_properties import check_indexes, packed
 
 ROOM = 4
 COMMANDS: tuple[AnyCommand, ...] = (
@@ -99,7 +99,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
                 assert plain.reply is not None, "an event ends a wait"
                 self.past.append(self.keys.pop(key))  # its grant may outlive it
 
-    def carry_out(self, envelope: Envelope) -> Reply | RaftcoordError:
+    def execute(self, envelope: Envelope) -> Reply | RaftcoordError:
         """Execute the command on the reference machine."""
         applied = self.apply(self.plain, structs.replace(envelope, key=None))
         self.note(applied)
@@ -150,7 +150,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def expected(self, envelope: Envelope, key: tuple[str, str] | None) -> Any:
         if key is None:
-            return self.carry_out(envelope)
+            return self.execute(envelope)
         known, attempt = self.keys.get(key), (envelope.gateway, envelope.seq)
         if known is None:
             return self.first(envelope, key, attempt)
@@ -159,7 +159,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
         if known.reply is not None:
             return self.again(known, attempt)
         left = structs.replace(envelope.command, wait=known.until - self.time)
-        joined = self.carry_out(structs.replace(envelope, command=left))
+        joined = self.execute(structs.replace(envelope, command=left))
         if isinstance(joined, RaftcoordError):
             return joined
         known.attempts.add(attempt)
@@ -168,7 +168,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
     def first(self, envelope: Envelope, key: tuple[str, str], attempt: tuple[str, int]) -> Any:
         if sum(identity == key[0] for identity, _ in self.keys) >= ROOM:
             return _Refusal(LimitReached)
-        reply = self.carry_out(envelope)
+        reply = self.execute(envelope)
         if isinstance(reply, RaftcoordError):
             return reply
         waits = isinstance(reply, Queued)
@@ -206,9 +206,9 @@ class KeysAgainstModel(RuleBasedStateMachine):
                 if not known.attempts:
                     self.keys = {key: one for key, one in self.keys.items() if one is not known}
                     for other in known.gone:
-                        self.carry_out(self.cancel(other))
+                        self.execute(self.cancel(other))
                 return
-        self.carry_out(self.cancel(sent))
+        self.execute(self.cancel(sent))
 
     def lives(self, reply: Reply | None) -> bool:
         """Return whether the reply is a live grant."""
@@ -248,7 +248,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
         rows = self.machine.keys.table.rows.values()
         found = {(kept.identity, kept.name): bool(kept.answer) for kept in rows}
         assert found == {key: plain.reply is not None for key, plain in self.keys.items()}
-        check_inside(self.machine)
+        check_indexes(self.machine)
 
 
 class _Refusal:
@@ -312,7 +312,7 @@ def test_an_answer_that_is_too_large_to_keep_is_not_given(monkeypatch: pytest.Mo
     assert (refused.fields["reason"], refused.fields["limit"]) == ("answer-size", 80)
     assert [lock.name for lock in machine.locks.page()] == ["a"]
     assert not machine.alarms
-    check_inside(machine)
+    check_indexes(machine)
 
 
 def test_all_keys_together_have_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -331,13 +331,13 @@ def test_a_grant_that_very_many_fetched_is_nobodys_to_give_back() -> None:
     count = bounds.JOINED_REQUESTS + 2
     for seq in range(1, count + 1):
         told(machine, seq, command, "k")
-    assert machine.locks.grants.table[1].requests == (ANYBODY,)
+    assert machine.locks.grants.table[1].requests == (UNTRACKED,)
     for seq in range(1, count + 1):
         cancel = Envelope("n1", 1, count + seq, 1, "", CancelAcquire("a", "w", "n1", 1, seq))
         machine.apply(machine.applied + 1, 1, 0, encode(cancel))
     assert machine.locks.check("a", 1) is not None
     assert isinstance(told(machine, 3 * count, command, "k"), Replayed)
-    check_inside(machine)
+    check_indexes(machine)
 
 
 def test_the_digest_of_a_command_is_of_what_it_says() -> None:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcoord.machine.store import deadlines as deadlines_module
-from raftcoord.machine.store import sorted_keys as order
+from raftcoord.machine.store import sorted_keys
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.sorted_keys import SortedKeys
 from raftcoord.machine.store.tables import Record, Store, Table
@@ -18,9 +18,9 @@ class Item(Record, frozen=True):
     value: int
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.savepoint.parametrize("seed", range(20))
 def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(order, "CHUNK", 8)
+    monkeypatch.setattr(sorted_keys, "CHUNK", 8)
     random = Random(seed)
     keys: SortedKeys[int] = SortedKeys()
     reference: set[int] = set()
@@ -28,7 +28,7 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
         key = random.randrange(150)
         growing = step // 200 % 2 == 0
         present = random.randrange(10) < (8 if growing else 2)
-        keys.settle(key, present)
+        keys.update(key, present)
         (reference.add if present else reference.discard)(key)
         if step % 5 == 0:
             assert list(keys.after(None)) == sorted(reference)
@@ -39,11 +39,11 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
     assert list(SortedKeys(reference).after(None)) == sorted(reference)
 
 
-@pytest.mark.parametrize("count", [0, 1, 7, 8, 9, 500])
+@pytest.savepoint.parametrize("count", [0, 1, 7, 8, 9, 500])
 def test_sorted_keys_are_filled_by_steps(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """No step sorts all keys: with a million of them the loop would stop for a second."""
     for name, value in {"CHUNK": 8, "RUN": 16, "SAMPLED": 4}.items():
-        monkeypatch.setattr(order, name, value)
+        monkeypatch.setattr(sorted_keys, name, value)
     wanted = list(range(count))
     for shuffled in (wanted, wanted[::-1], Random(count).sample(wanted, count)):
         keys: SortedKeys[int] = SortedKeys()
@@ -54,60 +54,60 @@ def test_sorted_keys_are_filled_by_steps(count: int, monkeypatch: pytest.MonkeyP
         assert keys._lasts == [chunk[-1] for chunk in keys._chunks]
 
 
-def drained(deadlines: Deadlines, ledger: Store) -> list[tuple[int, int]]:
+def drained(deadlines: Deadlines, store: Store) -> list[tuple[int, int]]:
     found = []
     while (entry := deadlines.first()) is not None:
         found.append(entry[:2])
         deadlines.disarm(entry[2])
-        ledger.seal()
-        deadlines.tidy()
+        store.commit()
+        deadlines.compact()
     return found
 
 
 @given(st.integers(0, 2**32))
 def test_deadlines_come_in_order_however_often_they_moved(seed: int) -> None:
-    random, ledger = Random(seed), Store()
-    deadlines = Deadlines(ledger)
+    random, store = Random(seed), Store()
+    deadlines = Deadlines(store)
     with pytest.MonkeyPatch.context() as patch:
         # Small values keep the heap migration running most of the time.
         patch.setattr(deadlines_module, "SLACK", 2)
         patch.setattr(deadlines_module, "MOVED_PER_PUSH", 1)
         for _ in range(300):
             key = ("lock", random.randrange(40))
-            mark = ledger.mark()
+            savepoint = store.savepoint()
             if random.randrange(3):
                 deadlines.arm(key, random.randrange(50))
             else:
                 deadlines.disarm(key)
             if random.randrange(4) == 0:
-                ledger.undo(mark)
-            ledger.seal()
-            deadlines.tidy()
+                store.rollback(savepoint)
+            store.commit()
+            deadlines.compact()
             assert deadlines.first() == min(deadlines.armed.values(), default=None)
         expected = sorted((at, number) for at, number, _ in deadlines.armed.values())
-        assert drained(deadlines, ledger) == expected
+        assert drained(deadlines, store) == expected
 
 
 def test_deadlines_that_move_for_ever_do_not_pile_up() -> None:
-    ledger = Store()
-    deadlines = Deadlines(ledger)
+    store = Store()
+    deadlines = Deadlines(store)
     for number in range(10):
         deadlines.arm(("session", number), 10**9)
     sizes = []
     for turn in range(20_000):
         deadlines.arm(("session", turn % 7), turn if turn % 2 else 10**9 - turn)
-        ledger.seal()
-        deadlines.tidy()
+        store.commit()
+        deadlines.compact()
         sizes.append(deadlines.heap_size())
     assert max(sizes) < 3_000
     assert len(deadlines.armed) == 10
     expected = sorted((at, number) for at, number, _ in deadlines.armed.values())
-    assert drained(deadlines, ledger) == expected
+    assert drained(deadlines, store) == expected
 
 
 def test_equal_deadlines_come_in_the_order_of_arming() -> None:
-    ledger = Store()
-    deadlines = Deadlines(ledger)
+    store = Store()
+    deadlines = Deadlines(store)
     for number in (5, 3, 9, 1):
         deadlines.arm(("x", number), 100)
     deadlines.arm(("x", 3), 100)
@@ -120,7 +120,7 @@ def test_equal_deadlines_come_in_the_order_of_arming() -> None:
 
 @given(st.integers(0, 2**32))
 def test_undo_gives_back_rows_order_and_digest(seed: int) -> None:
-    random, ledger = Random(seed), Store()
+    random, store = Random(seed), Store()
     table: Table[int, Item] = Table("t", int, Item, ordered=True)
     index: dict[int, int] = {}
 
@@ -128,36 +128,36 @@ def test_undo_gives_back_rows_order_and_digest(seed: int) -> None:
         key = random.randrange(8)
         choice = random.randrange(4)
         if choice == 0 and table.get(key) is not None:
-            ledger.delete(table, key)
+            store.delete(table, key)
         elif choice == 1:
-            ledger.unset(index, key)
+            store.unset(index, key)
         elif choice == 2:
-            ledger.set(index, key, random.randrange(1, 9))
-            ledger.emit("kind", "key", None)
+            store.set(index, key, random.randrange(1, 9))
+            store.emit("kind", "key", None)
         else:
-            ledger.put(table, key, Item(random.randrange(9)))
+            store.put(table, key, Item(random.randrange(9)))
 
     def picture() -> object:
         return (
             list(table.rows.items()),
             list(index.items()),
-            ledger.digest,
-            ledger.clock,
-            len(ledger.events),
+            store.digest,
+            store.clock,
+            len(store.events),
         )
 
     for _ in range(12):
         for _ in range(random.randrange(6)):
             change()
-        before, mark = picture(), ledger.mark()
+        before, savepoint = picture(), store.savepoint()
         for _ in range(random.randrange(6)):
             change()
-        ledger.clock += 5
+        store.clock += 5
         if random.randrange(2):
-            ledger.undo(mark)
+            store.rollback(savepoint)
             assert picture() == before
         if random.randrange(2):
-            ledger.seal()
+            store.commit()
             assert None not in table.rows.values()
             assert None not in index.values()
             assert table.order is not None
@@ -175,12 +175,12 @@ def test_the_digest_sees_every_change() -> None:
         [(1, 5), (2, 5)],
         [(2, 5), (1, 5)],
     ):
-        ledger = Store()
+        store = Store()
         table: Table[int, Item] = Table("t", int, Item)
         for key, value in changes:
             if value is None:
-                ledger.delete(table, key)
+                store.delete(table, key)
             else:
-                ledger.put(table, key, Item(value))
-        seen.add(ledger.digest)
+                store.put(table, key, Item(value))
+        seen.add(store.digest)
     assert len(seen) == 7

@@ -21,11 +21,10 @@ from raftcoord.commands import (
     keyed,
 )
 from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRole, Rule
-from raftcoord.machine import Machine, execution
-from raftcoord.machine import fast_path as plain
+from raftcoord.machine import Machine, execution, fast_path
 from tests.machine.logs import OWNERS, Entry, LogMaker
 from tests.machine.test_batches import Caller, replies
-from tests.machine.test_properties import check_inside, packed
+from tests.machine.test_properties import check_indexes, packed
 
 TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, bounds.LOCK_TTL + 1)
 OPTIONS = (
@@ -74,22 +73,22 @@ class PlainLogMaker(LogMaker):
 def compare(seed: int) -> Counter[type]:
     """Apply a random log with and without the fast path; count the commands that took it."""
     fast, general, taken = Machine(), Machine(), Counter[type]()
-    apply = fast._execution._plain.apply
+    apply = fast._executor._fast_path.apply
 
-    def counted(batch: Envelope, low: int, parts: Sequence[Part]) -> plain.Run | None:
+    def counted(batch: Envelope, low: int, parts: Sequence[Part]) -> fast_path.Run | None:
         run = apply(batch, low, parts)
         taken[type(parts[0].command)] += 0 if run is None else len(run.replies)
         return run
 
-    fast._execution._plain.apply = counted
-    general._execution._plain.apply = lambda *_: None
+    fast._executor._fast_path.apply = counted
+    general._executor._fast_path.apply = lambda *_: None
     maker = PlainLogMaker(Random(seed), fast)
     for number in range(200):
         entry = maker.batch_with_keys() if number else maker.raised()
         assert fast.apply(*entry) == general.apply(*entry)
         assert fast.digest() == general.digest()
     assert packed(fast) == packed(general)
-    check_inside(fast)
+    check_indexes(fast)
     return taken
 
 
@@ -110,7 +109,7 @@ def test_both_paths_agree_at_the_limits(seed: int, monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize("last_step", ["LockGranted", "LockReleased", "Refreshed"])
 def test_a_bug_in_the_fast_path_is_undone(last_step: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """These objects are made after the tables were changed."""
-    make, calls = getattr(plain, last_step), []
+    make, calls = getattr(fast_path, last_step), []
 
     def faulty(*fields: Any) -> Any:
         calls.append(fields)
@@ -118,7 +117,7 @@ def test_a_bug_in_the_fast_path_is_undone(last_step: str, monkeypatch: pytest.Mo
             raise RuntimeError("a bug")
         return make(*fields)
 
-    monkeypatch.setattr(plain, last_step, faulty)
+    monkeypatch.setattr(fast_path, last_step, faulty)
     compare(1)
     assert len(calls) > 10
 

@@ -27,16 +27,16 @@ def copy_of(machine: Machine) -> Machine:
     return copy
 
 
-def check_inside(machine: Machine) -> None:
+def check_indexes(machine: Machine) -> None:
     """Check that every index matches the tables."""
     copy = copy_of(machine)
     assert copy.sessions.holdings == machine.sessions.holdings
     assert copy.locks.queues._places == machine.locks.queues._places
-    assert copy.rings._inside == machine.rings._inside
+    assert copy.rings._members_by_ring == machine.rings._members_by_ring
     for index in ("filled", "known"):
         assert getattr(copy.rings.handoff, index) == getattr(machine.rings.handoff, index)
-    sizes = {name: size for name, size in machine.answers._sizes.items() if size}
-    assert copy.answers._sizes == sizes
+    sizes = {name: size for name, size in machine.dedup._sizes.items() if size}
+    assert copy.dedup._sizes == sizes
     for index in ("_numbers", "_attempts", "_counts"):
         assert getattr(copy.keys, index) == getattr(machine.keys, index)
     assert copy.keys._size() == machine.keys._size()
@@ -86,7 +86,7 @@ def judged(random: Random, length: int, expiries: int) -> None:
             due = machine.next_deadline()
             if due is None or due > machine.clock:
                 judge.nothing_late()
-        check_inside(machine)
+        check_indexes(machine)
 
 
 EXPIRIES = pytest.mark.parametrize("expiries", [256, 1], ids=["all due", "one due an entry"])
@@ -130,7 +130,7 @@ class FaultError(Exception):
 
 def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
     """Apply an entry with a fault after `after` changes. Return the number of changes attempted."""
-    ledger = machine._ledger
+    store = machine._store
     seen = 0
 
     def counting(method: Any) -> Any:
@@ -146,16 +146,16 @@ def apply_with_fault(machine: Machine, entry: Entry, after: int) -> int:
 
     def faulty(handler: Any) -> Any:
         def run(*arguments: Any) -> Any:
-            changing = {name: counting(getattr(ledger, name)) for name in CHANGING}
+            changing = {name: counting(getattr(store, name)) for name in CHANGING}
             for name, method in changing.items():
-                setattr(ledger, name, method)
+                setattr(store, name, method)
             try:
                 if after == 0:
                     raise FaultError
                 return handler(*arguments)
             finally:
                 for name in CHANGING:
-                    delattr(ledger, name)
+                    delattr(store, name)
 
         return run
 
@@ -184,13 +184,13 @@ def test_an_undone_command_leaves_nothing(random: Random) -> None:
             if apply_with_fault(later, entry, after) > after:
                 assert packed(later) == packed(before_any)
                 assert later.next_deadline() == before_any.next_deadline()
-                check_inside(later)
+                check_indexes(later)
                 machine = later
                 maker._machine = machine
                 continue
         machine.apply(*entry)
     machine.apply(1_000, 1, 10**9, b"")
-    check_inside(machine)
+    check_indexes(machine)
 
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -210,25 +210,25 @@ def test_a_failed_expiry_leaves_nothing_but_its_alarm(random: Random) -> None:
         copy.apply(maker._index + 1, 1, max(due, copy.clock), b"")
     if later.alarms[-1:] == before_any.alarms[-1:]:
         assert packed(later) == packed(before_any)
-    check_inside(later)
+    check_indexes(later)
 
 
 def _fail_one_expiry(machine: Machine, after: int) -> None:
-    ledger, handlers = machine._ledger, dict(machine._execution._due)
+    store, handlers = machine._store, dict(machine._executor._due)
 
     def faulty(handler: Any) -> Any:
         def run(which: Any) -> None:
-            machine._execution._due.update(handlers)
+            machine._executor._due.update(handlers)
             if after == 0:
                 raise FaultError
-            mark = ledger.mark()
+            mark = store.savepoint()
             handler(which)
-            if ledger.changed_since(mark) >= after:
+            if store.changed_since(mark) >= after:
                 raise FaultError
 
         return run
 
-    machine._execution._due.update({kind: faulty(handler) for kind, handler in handlers.items()})
+    machine._executor._due.update({kind: faulty(handler) for kind, handler in handlers.items()})
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -238,11 +238,11 @@ def test_out_of_memory_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatc
     machine = Machine()
     put, room = Store.put, [10**9]
 
-    def scarce(ledger: Store, *arguments: Any) -> None:
+    def scarce(store: Store, *arguments: Any) -> None:
         room[0] -= 1
         if room[0] < 0:
             raise MemoryError
-        put(ledger, *arguments)
+        put(store, *arguments)
 
     monkeypatch.setattr(Store, "put", scarce)
     failures = 0
@@ -255,7 +255,7 @@ def test_out_of_memory_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatc
             failures += 1
             contents_before, contents_after = copy_of(machine), packed(machine)
             assert sorted(before) == sorted(contents_after)
-            check_inside(contents_before)
+            check_indexes(contents_before)
             room[0] = 10**9
             events = machine.apply(*entry)
         assert events is not None

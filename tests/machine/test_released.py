@@ -39,11 +39,9 @@ from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine, execution
 from raftcoord.machine import machine as state
-from raftcoord.machine.access import revocation as ended_rights
-from raftcoord.machine.locks import deadlocks, locks
-from raftcoord.machine.locks import errors as refusals
-from raftcoord.machine.locks import scheduler as turns
-from raftcoord.machine.requests import idempotency as keys
+from raftcoord.machine.access import revocation
+from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
+from raftcoord.machine.requests import idempotency
 from tests.machine.logs import Entry, make
 from tests.machine.story import Story, tag_of
 from tests.machine.test_stories import STORIES
@@ -230,10 +228,18 @@ def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
     assert len(was) > 50
     assert {name: getattr(bounds, name) for name in was} == was
     assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
-    assert (deadlocks.EDGES, deadlocks.PASSED_OVER, deadlocks.TOLD) == (10_000, 50_000, 64)
-    assert (ended_rights.PLACES, ended_rights.LOCKS) == (2_048, 32_768)
-    assert (keys.OVERHEAD, locks.FORCED, refusals.RETRY_AFTER) == (1_024, 1_000, 1_000)
+    assert (deadlocks.MAX_EDGES, deadlocks.MAX_SKIPPED, deadlocks.MAX_LISTED) == (
+        10_000,
+        50_000,
+        64,
+    )
+    assert (revocation.MAX_WAITERS, revocation.MAX_LOCKS) == (2_048, 32_768)
+    assert (idempotency.OVERHEAD, locks.MAX_FORCED, errors.RETRY_AFTER) == (1_024, 1_000, 1_000)
     assert (execution.EXPIRIES_PER_ENTRY, execution.CHANGES_PER_ENTRY) == (256, 4_096)
-    assert state.LATE == 1_000
-    assert (turns.GRANTS, turns.CHANGES, turns.PASSED) == (256, 4_096, 8)
-    assert (turns.CLOSED, turns.ELSEWHERE, turns.SHOWN) == (256, 64, 16)
+    assert state.PRIORITY_GRACE == 1_000
+    assert (scheduler.MAX_GRANTS, scheduler.MAX_CHANGES, scheduler.MAX_OVERTAKEN) == (256, 4_096, 8)
+    assert (scheduler.MAX_CLOSED_SCANNED, scheduler.MAX_OTHER_WAITS, scheduler.MAX_LISTED) == (
+        256,
+        64,
+        16,
+    )

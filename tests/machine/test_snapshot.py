@@ -67,7 +67,7 @@ def test_a_grant_that_is_none_is_found_when_it_is_loaded() -> None:
 
 def test_big_states_are_many_chunks() -> None:
     machine = Machine()
-    machine.answers.answers.load({("n", number): bytes(1_000) for number in range(300)})
+    machine.dedup.replies.load({("n", number): bytes(1_000) for number in range(300)})
     chunks = list(machine.pack())
     assert len(chunks) > 4
     assert all(len(chunk) <= 64 * 1024 for chunk in chunks)

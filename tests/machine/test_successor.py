@@ -10,7 +10,7 @@ from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
 from raftcoord.machine.fork import LEAP, Successor
 from tests.machine.logs import LogMaker
-from tests.machine.test_properties import check_inside, packed
+from tests.machine.test_properties import check_indexes, packed
 
 
 def successor_of(
@@ -38,18 +38,18 @@ def ran(random: Random, length: int, machine: Machine) -> Machine:
 def test_of_any_state(random: Random, length: int) -> None:
     old = ran(random, length, Machine())
     new = successor_of(old)
-    check_inside(new)
+    check_indexes(new)
     assert packed(new) == packed(successor_of(old)), "every member makes the same"
     for table in (new.sessions.table, new.locks.table, new.locks.grants.table, new.keys.table):
         assert not len(table)
     for name in ("session", "token", "transaction"):
-        assert new._ledger.counters[name] == old._ledger.counters.get(name, 0) + LEAP
+        assert new._store.counters[name] == old._store.counters.get(name, 0) + LEAP
     for name, ring in old.rings.table.rows.items():
         stay = [it.id for it in old.rings.get(name).members if it.session is None]
         view = new.rings.get(name)
         assert [it.id for it in view.members] == stay
         assert view.version == ring.version + LEAP
-    for number in range(1, old._ledger.counters.get("transaction", 0) + 2):
+    for number in range(1, old._store.counters.get("transaction", 0) + 2):
         before, now = decision(old, number), decision(new, number)
         assert now == before or (now == "lost" and before in (None, "forgotten", "unknown"))
         assert now is not None
@@ -58,7 +58,7 @@ def test_of_any_state(random: Random, length: int) -> None:
         assert view.leader is None
         assert view.value == (None if election.value is None else election.value.value)
     assert list(new.once.table.rows) == list(old.once.table.rows)
-    check_inside(ran(random, 60, new))
+    check_indexes(ran(random, 60, new))
 
 
 @settings(max_examples=25, deadline=None)
@@ -72,20 +72,20 @@ def test_of_a_state_whose_last_entries_may_not_have_been_committed(
     whole.restore(certain.pack())
     ran(random, 30, whole)
     new = successor_of(whole, certain=certain)
-    check_inside(new)
-    for number in range(1, whole._ledger.counters.get("transaction", 0) + 2):
+    check_indexes(new)
+    for number in range(1, whole._store.counters.get("transaction", 0) + 2):
         before, now = decision(certain, number), decision(new, number)
         forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock advanced
         lost = now == "lost" and before in (None, "forgotten", "unknown")
         assert now == before or forgotten or lost
     other = successor_of(whole)
     for name in ("session", "token", "transaction", "ring"):
-        assert new._ledger.counters[name] == other._ledger.counters[name]
+        assert new._store.counters[name] == other._store.counters[name]
     for table in ("rings", "once", "elections", "access"):
         mine, theirs = getattr(new, table), getattr(other, table)
         rows = (it.credentials if table == "access" else it.table for it in (mine, theirs))
         assert len({repr(it.rows) for it in rows}) == 1
-    check_inside(ran(random, 60, new))
+    check_indexes(ran(random, 60, new))
 
 
 def decision(machine: Machine, number: int) -> str | None:
@@ -117,11 +117,11 @@ def test_of_a_state_that_was_taken_before() -> None:
     second = ran(Random(8), 100, successor_of(old, "first"))
     made, third = Successor(), Machine()
     made.restore(old.pack())
-    begun = made.begin_after(("first", "second"))
+    begun = made.fork_after(("first", "second"))
     third.restore(begun.chunks)
-    check_inside(third)
+    check_indexes(third)
     assert (begun.applied, begun.clock) == (third.applied, third.clock)
     assert third.applied > second.applied
     for name in ("session", "token", "transaction"):
-        assert third._ledger.counters[name] > second._ledger.counters[name]
+        assert third._store.counters[name] > second._store.counters[name]
     assert [lost.cluster for lost in third.transactions.ancestors] == ["first", "second"]

@@ -235,7 +235,7 @@ class Transactions(RuleBasedStateMachine):
                 )
 
     def _some(self, back: int) -> tuple[int, Plain | None]:
-        number = self.told.machine._ledger.counters.get("transaction", 0) + 1 - back
+        number = self.told.machine._store.counters.get("transaction", 0) + 1 - back
         return number, self.known.get(number)
 
     def _vote(self, plain: Plain, votes: dict[str, str]) -> None:
@@ -284,7 +284,7 @@ def test_a_lease_that_is_over_guards_nothing_before_it_is_collected(
 
 def test_what_is_not_finished_is_found_among_any_number() -> None:
     told = Told()
-    for number in range(1, 3 * transactions.SCANNED):
+    for number in range(1, 3 * transactions.MAX_SCANNED):
         vote: Any = "abort" if number % 1_500 else "commit"
         told.tell(BeginTransaction(("p",), 9_000, "auto", votes={"p": vote}))
     told.tell(BeginTransaction(("p",), 9_000))
@@ -292,11 +292,11 @@ def test_what_is_not_finished_is_found_among_any_number() -> None:
     committed = [1_500, 3_000, 4_500]
     assert [view.id for view in table.page("committed")[0]] == committed
     assert [view.id for view in table.page("committed", after=1_500)[0]] == committed[1:]
-    assert [view.id for view in table.page("open")[0]] == [3 * transactions.SCANNED]
+    assert [view.id for view in table.page("open")[0]] == [3 * transactions.MAX_SCANNED]
     told.tell(AcknowledgeTransaction(3_000, "p"))
     assert [view.id for view in table.page("committed")[0]] == [1_500, 4_500]
     found, after = table.page("finished")
-    assert (found, after) == ([], transactions.SCANNED), "others are looked at by parts"
+    assert (found, after) == ([], transactions.MAX_SCANNED), "others are looked at by parts"
 
 
 def test_as_many_commits_are_given_up_as_marks_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:

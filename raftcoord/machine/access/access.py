@@ -16,7 +16,7 @@ from raftcoord.commands.access import OPERATOR, VERBS, Rule
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.sessions import CloseSession, KeepAlive
 from raftcoord.errors import Deadlock, Forbidden, RaftcoordError, Unauthenticated
-from raftcoord.machine.locks.deadlocks import circle_of
+from raftcoord.machine.locks.deadlocks import deadlock_error
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Table
 
@@ -58,7 +58,7 @@ class RoleView(Struct, frozen=True, gc=False):
     rules: tuple[Rule, ...]
 
 
-class Reach(NamedTuple):
+class RuleIndex(NamedTuple):
     """Rules of a role, indexed by prefix.
 
     A role may have hundreds of rules, and one entry may check 64 names.
@@ -87,12 +87,12 @@ class Reach(NamedTuple):
         return False
 
 
-def reach_of(role: Role) -> Reach:
+def index_rules(role: Role) -> RuleIndex:
     ranks: dict[tuple[str, str], int] = {}
     for rule in role.rules:
         key = rule.kind, rule.prefix
         ranks[key] = max(ranks.get(key, -1), VERBS.index(rule.verb))
-    return Reach(role, ranks, tuple(sorted({len(prefix) for _, prefix in ranks})))
+    return RuleIndex(role, ranks, tuple(sorted({len(prefix) for _, prefix in ranks})))
 
 
 class Access:
@@ -100,7 +100,7 @@ class Access:
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._reaches: dict[str, Reach] = {}
+        self._indexes: dict[str, RuleIndex] = {}
         self.roles: Table[str, Role] = Table("roles", str, Role, ordered=True)
         self.identities: Table[str, Identity] = Table("identities", str, Identity, ordered=True)
         self.credentials: Table[str, Credential] = Table("credentials", str, Credential)
@@ -118,17 +118,17 @@ class Access:
             return True
         record = self.identities.get(identity)
         return record is not None and any(
-            self._reach(name, role).covers(need)
+            self._index_of(name, role).covers(need)
             for name in record.roles
             if (role := self.roles.get(name)) is not None
         )
 
-    def _reach(self, name: str, role: Role) -> Reach:
-        found = self._reaches.get(name)
+    def _index_of(self, name: str, role: Role) -> RuleIndex:
+        found = self._indexes.get(name)
         if found is None or found.of is not role:  # also true after a rollback
-            if len(self._reaches) >= bounds.ROLES:
-                self._reaches.clear()
-            found = self._reaches[name] = reach_of(role)
+            if len(self._indexes) >= bounds.ROLES:
+                self._indexes.clear()
+            found = self._indexes[name] = index_rules(role)
         return found
 
     def rules_of(self, identity: str) -> list[Rule]:
@@ -184,13 +184,13 @@ class Access:
         if not self.allows(identity, Need(verb, "sessions")):
             raise refuse(Forbidden, reason="not-yours", identity=identity, session=number)
 
-    def told(self, error: RaftcoordError, identity: str) -> RaftcoordError:
+    def redact(self, error: RaftcoordError, identity: str) -> RaftcoordError:
         """Remove locks that the identity may not read from the cycle of a deadlock error."""
         if not self.begun or not isinstance(error, Deadlock):
             return error
         cycle = error.fields["cycle"]
         known = [wait for wait in cycle if self.allows(identity, lock_need("read", wait["name"]))]
-        return error if len(known) == len(cycle) else circle_of(known, len(cycle) - len(known))
+        return error if len(known) == len(cycle) else deadlock_error(known, len(cycle) - len(known))
 
     def page_of_roles(self, prefix: str, after: str | None, limit: int) -> list[RoleView]:
         """Return a page of roles, sorted by name."""
@@ -237,7 +237,7 @@ def covers(rule: Rule, need: Need) -> bool:
 
 def _page(table: Table[str, Any], prefix: str, after: str | None, limit: int) -> list[Any]:
     found: list[Any] = []
-    for name in table.named(prefix, after):
+    for name in table.with_prefix(prefix, after):
         if len(found) == limit:
             break
         found.append((name, table.rows[name]))

@@ -41,7 +41,7 @@ ADMIN = "admin"
 """Role of the first identity."""
 
 
-class Changes:
+class AccessChanges:
     """Handlers of the access commands.
 
     Args:
@@ -49,8 +49,8 @@ class Changes:
             unused role, and adding or deleting a credential, do not.
     """
 
-    def __init__(self, ledger: Store, access: Access, changed: Callable[[], None]) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, access: Access, changed: Callable[[], None]) -> None:
+        self._store = store
         self._access = access
         self._changed = changed
         self.roles, self.identities = access.roles, access.identities
@@ -62,7 +62,7 @@ class Changes:
         if self._access.begun:
             raise refuse(AccessBegun)
         _check_name(command.identity)
-        put, known = self._ledger.put, self.identities.get(command.identity)
+        put, known = self._store.put, self.identities.get(command.identity)
         others = () if known is None else tuple(role for role in known.roles if role != ADMIN)
         put(self.roles, ADMIN, Role((Rule("admin", "*"),)))
         put(self.identities, command.identity, Identity((ADMIN, *others)))
@@ -77,11 +77,11 @@ class Changes:
         if command.if_exists is True and not exists:
             raise _unknown_role(command.name)
         _check_absent("role", command, exists=exists)
-        _check_room(self.roles, command.name, bounds.ROLES, "roles")
+        _check_capacity(self.roles, command.name, bounds.ROLES, "roles")
         if len(command.rules) > bounds.RULES:
             raise refuse(LimitReached, field="rules", limit=bounds.RULES, reason="rules")
-        self._keep_an_admin(roles={command.name: Role(command.rules)})
-        self._ledger.put(self.roles, command.name, Role(command.rules))
+        self._require_remaining_admin(roles={command.name: Role(command.rules)})
+        self._store.put(self.roles, command.name, Role(command.rules))
         self._changed()
         return AccessChanged(command.name)
 
@@ -93,7 +93,7 @@ class Changes:
         for name, record in self.identities.rows.items():
             if command.name in record.roles:
                 raise refuse(RoleInUse, role=command.name, identity=name)
-        self._ledger.delete(self.roles, command.name)
+        self._store.delete(self.roles, command.name)
         return AccessChanged(command.name)
 
     @handles(PutIdentity)
@@ -104,15 +104,15 @@ class Changes:
         if command.if_exists is True and not exists:
             raise _unknown_identity(command.name)
         _check_absent("identity", command, exists=exists)
-        _check_room(self.identities, command.name, bounds.IDENTITIES, "identities")
+        _check_capacity(self.identities, command.name, bounds.IDENTITIES, "identities")
         if len(command.roles) > bounds.ROLES_OF_ONE:
             limit = bounds.ROLES_OF_ONE
             raise refuse(LimitReached, field="roles", limit=limit, reason="roles-of-one")
         for role in command.roles:
             if self.roles.get(role) is None:
                 raise _unknown_role(role)
-        self._keep_an_admin(identities={command.name: Identity(command.roles)})
-        self._ledger.put(self.identities, command.name, Identity(command.roles))
+        self._require_remaining_admin(identities={command.name: Identity(command.roles)})
+        self._store.put(self.identities, command.name, Identity(command.roles))
         self._changed()
         return AccessChanged(command.name)
 
@@ -121,10 +121,10 @@ class Changes:
         """Delete an identity with its credentials."""
         if self.identities.get(command.name) is None:
             raise _unknown_identity(command.name)
-        self._keep_an_admin(identities={command.name: Identity(())})
+        self._require_remaining_admin(identities={command.name: Identity(())})
         for credential in list(self._access.credentials_of(command.name)):
-            self._ledger.delete(self.credentials, credential)
-        self._ledger.delete(self.identities, command.name)
+            self._store.delete(self.credentials, credential)
+        self._store.delete(self.identities, command.name)
         self._changed()
         return AccessChanged(command.name)
 
@@ -144,7 +144,7 @@ class Changes:
                 identity=command.identity,
             )
         record = Credential(command.identity, command.digest)
-        self._ledger.put(self.credentials, command.credential, record)
+        self._store.put(self.credentials, command.credential, record)
         return AccessChanged(command.identity)
 
     @handles(DeleteCredential)
@@ -153,13 +153,13 @@ class Changes:
         record = self.credentials.get(command.credential)
         if record is None:
             raise refuse(UnknownCredential, credential=command.credential)
-        self._keep_an_admin(without=command.credential)
-        self._ledger.delete(self.credentials, command.credential)
+        self._require_remaining_admin(without=command.credential)
+        self._store.delete(self.credentials, command.credential)
         return AccessChanged(record.identity)
 
     # Helpers.
 
-    def _keep_an_admin(
+    def _require_remaining_admin(
         self,
         roles: dict[str, Role] | None = None,
         identities: dict[str, Identity] | None = None,
@@ -185,7 +185,7 @@ def _check_name(identity: str) -> None:
         raise refuse(Malformed, field="identity", allowed="^[^@]", reason="identity")
 
 
-def _check_room(table: Table[str, Any], name: str, most: int, field: str) -> None:
+def _check_capacity(table: Table[str, Any], name: str, most: int, field: str) -> None:
     if len(table) >= most and table.get(name) is None:
         raise refuse(LimitReached, field=field, limit=most, reason="entries")
 

@@ -22,24 +22,24 @@ _GONE: Final = refuse(Forbidden, reason="no-rule")
 """Error for one waiter of a multi-lock request when another of its locks is forbidden."""
 
 
-PLACES: Final = 2_048
+MAX_WAITERS: Final = 2_048
 """Waiters scanned per entry, which takes a few milliseconds."""
-LOCKS: Final = 16 * PLACES
+MAX_LOCKS: Final = 16 * MAX_WAITERS
 """Locks scanned per entry. Most have no waiters."""
 
 
-class EndedRights:
+class Revocation:
     """Permission checks on the waiters of all locks."""
 
     def __init__(
         self,
-        ledger: Store,
+        store: Store,
         deadlines: Deadlines,
         access: Access,
         sessions: Sessions,
         locks: LockScheduler,
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._deadlines = deadlines
         self._access = access
         self._sessions = sessions
@@ -61,7 +61,7 @@ class EndedRights:
             return refuse(Unauthenticated, reason="missing", waiting=True)
         if not self._queues.names(waiter):
             # Another waiter of this request was removed: it was forbidden, or timed out.
-            waits = any(asked.ends > self._ledger.clock for asked in waiter.asked)
+            waits = any(asked.ends > self._store.clock for asked in waiter.asked)
             return _GONE if waits else None
         try:
             self._access.require(identity, lock_need("write", waiter.name))
@@ -69,11 +69,11 @@ class EndedRights:
             return error.with_traceback(None)
         return None
 
-    def look(self) -> None:
+    def start_scan(self) -> None:
         """Start expiring the waits that have lost their permission."""
-        self.go_on("")
+        self.scan("")
 
-    def go_on(self, after: str) -> None:
+    def scan(self, after: str) -> None:
         """Scan the locks after this name. Later entries continue if there are too many."""
         self._deadlines.disarm(("rights", after))
         assert self._locks.table.order is not None
@@ -84,9 +84,9 @@ class EndedRights:
             while sequence:
                 waiter = self._queues.waiters.rows[sequence]
                 if self.refusal(waiter) is not None:
-                    self._deadlines.arm(("wait", sequence), self._ledger.clock)
+                    self._deadlines.arm(("wait", sequence), self._store.clock)
                 sequence = waiter.next
                 places += 1
-            if places >= PLACES or count >= LOCKS:
-                self._deadlines.arm(("rights", name), self._ledger.clock + 1)
+            if places >= MAX_WAITERS or count >= MAX_LOCKS:
+                self._deadlines.arm(("rights", name), self._store.clock + 1)
                 return

@@ -18,14 +18,14 @@ from typing import Any, Final
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Deadlock, LimitReached
 from raftcoord.machine.locks.options import WHOLE
-from raftcoord.machine.locks.queue import FIRST, Holder, Lock
+from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Lock
 from raftcoord.machine.locks.scheduler import LockScheduler
 
-EDGES: Final = 10_000
+MAX_EDGES: Final = 10_000
 """Edges followed per search, which takes some ten milliseconds."""
-PASSED_OVER: Final = 50_000
+MAX_SKIPPED: Final = 50_000
 """Non-blocking waiters and holders examined per search."""
-TOLD: Final = 64
+MAX_LISTED: Final = 64
 """Waits listed in a deadlock error. Limited because the state machine stores the reply."""
 
 _Step = tuple[Holder, str]
@@ -35,8 +35,8 @@ _Step = tuple[Holder, str]
 class Deadlocks:
     """Deadlock detector."""
 
-    def __init__(self, turns: LockScheduler) -> None:
-        self._turns = turns
+    def __init__(self, scheduler: LockScheduler) -> None:
+        self._scheduler = scheduler
 
     def check(self, holder: Holder, names: Iterable[str], permits: int) -> None:
         """Raise Deadlock if appending the holder to these queues would close a cycle.
@@ -44,9 +44,9 @@ class Deadlocks:
         Raises:
             LimitReached: the graph is too large to search.
         """
-        turns = self._turns
-        if turns.grants.held.get(holder) or turns.queues.waits.get(holder):
-            _Search(turns, holder).run(names, permits)
+        scheduler = self._scheduler
+        if scheduler.grants.held.get(holder) or scheduler.queues.waits.get(holder):
+            _Search(scheduler, holder).run(names, permits)
 
 
 class _Search:
@@ -57,48 +57,48 @@ class _Search:
         _shared: waiters from which the queue was already scanned on behalf of a shared waiter.
     """
 
-    def __init__(self, turns: LockScheduler, holder: Holder) -> None:
-        self._turns = turns
-        self._queues = turns.queues
-        self._grants = turns.grants
+    def __init__(self, scheduler: LockScheduler, holder: Holder) -> None:
+        self._scheduler = scheduler
+        self._queues = scheduler.queues
+        self._grants = scheduler.grants
         self._holder = holder
-        self._came: dict[Holder, _Step] = {}
+        self._parents: dict[Holder, _Step] = {}
         self._todo: list[Holder] = []
         self._shared: set[int] = set()
         self._edges = 0
-        self._passed_over = 0
+        self._skipped = 0
 
     def run(self, names: Iterable[str], permits: int) -> None:
         """Run the search; see `Deadlocks.check`."""
         for name in names:
-            lock = self._turns.table.get(name)
+            lock = self._scheduler.table.get(name)
             if lock is not None:
                 self._follow(name, lock, self._holder, permits, lock.tail)
         while self._todo:
             waiting = self._todo.pop()
-            for sequence, there in list((self._queues.waits.get(waiting) or {}).items()):
-                if there:
+            for sequence, present in list((self._queues.waits.get(waiting) or {}).items()):
+                if present:
                     waiter = self._queues.waiters.rows[sequence]
-                    lock, permits = self._turns.table.rows[waiter.name], waiter.terms.permits
+                    lock, permits = self._scheduler.table.rows[waiter.name], waiter.terms.permits
                     self._follow(waiter.name, lock, waiting, permits, waiter.previous)
 
     def _follow(self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int) -> None:
         """Record the blockers of a holder that waits directly behind waiter `sequence`."""
         step = holder, name
-        for blocker in self._in_front(name, lock, holder, permits, sequence):
+        for blocker in self._blockers(name, lock, holder, permits, sequence):
             self._edges += 1
-            if self._edges > EDGES:
-                raise _too_much(EDGES)
+            if self._edges > MAX_EDGES:
+                raise _search_limit(MAX_EDGES)
             if blocker == self._holder:
-                raise _deadlock(_circle(self._holder, step, self._came))
-            if blocker not in self._came:
-                self._came[blocker] = step
+                raise _deadlock(_cycle(self._holder, step, self._parents))
+            if blocker not in self._parents:
+                self._parents[blocker] = step
                 self._todo.append(blocker)
 
-    def _in_front(
+    def _blockers(
         self, name: str, lock: Lock, holder: Holder, permits: int, sequence: int
     ) -> Iterator[Holder]:
-        if lock.limit != WHOLE or name < FIRST:
+        if lock.limit != WHOLE or name < RESERVED_NAMES_END:
             return
         seen: list[int] = []
         while sequence:
@@ -109,54 +109,55 @@ class _Search:
                 seen.append(sequence)
             waiter = self._queues.waiters.rows[sequence]
             sequence = waiter.previous
-            if not self._queues.lives(waiter):
-                self._pass_over()
+            if not self._queues.is_live(waiter):
+                self._skip()
                 continue
-            if self._turns.has_one_of(holder, waiter):  # this waiter may still block others
+            if self._scheduler.has_one_of(holder, waiter):  # this waiter may still block others
                 self._shared.difference_update(seen)
                 seen.clear()
-                self._pass_over()
+                self._skip()
                 continue
-            alone = waiter.terms.permits == WHOLE
-            if alone or waiter.bundle or permits == WHOLE:
+            exclusive = waiter.terms.permits == WHOLE
+            if exclusive or waiter.bundle or permits == WHOLE:
                 yield waiter.holder
             else:
-                self._pass_over()
-            if alone:  # an exclusive waiter already waits for all that are ahead of it
+                self._skip()
+            if exclusive:  # an exclusive waiter already waits for all that are ahead of it
                 return
         for token, grant in self._grants.all_of(name, lock):
             beside = WHOLE not in (permits, grant.terms.permits)
             if not beside and self._grants.live(token) is not None:
                 yield grant.holder
             else:
-                self._pass_over()
+                self._skip()
 
-    def _pass_over(self) -> None:
-        self._passed_over += 1
-        if self._passed_over > PASSED_OVER:
-            raise _too_much(PASSED_OVER)
+    def _skip(self) -> None:
+        self._skipped += 1
+        if self._skipped > MAX_SKIPPED:
+            raise _search_limit(MAX_SKIPPED)
 
 
-def _too_much(limit: int) -> LimitReached:
+def _search_limit(limit: int) -> LimitReached:
     return refuse(LimitReached, field="wait", limit=limit, reason="search")
 
 
-def _circle(holder: Holder, step: _Step, came: dict[Holder, _Step]) -> list[_Step]:
+def _cycle(holder: Holder, step: _Step, parents: dict[Holder, _Step]) -> list[_Step]:
     """Return the waits of the cycle, starting with the holder's own."""
     steps = [step]
     while steps[-1][0] != holder:
-        steps.append(came[steps[-1][0]])
+        steps.append(parents[steps[-1][0]])
     return steps[::-1]
 
 
 def _deadlock(steps: list[_Step]) -> Deadlock:
     cycle = [
-        {"session": who.session, "owner": who.owner, "name": name} for who, name in steps[:TOLD]
+        {"session": holder.session, "owner": holder.owner, "name": name}
+        for holder, name in steps[:MAX_LISTED]
     ]
-    return circle_of(cycle, len(steps) - len(cycle))
+    return deadlock_error(cycle, len(steps) - len(cycle))
 
 
-def circle_of(cycle: list[dict[str, Any]], others: int) -> Deadlock:
+def deadlock_error(cycle: list[dict[str, Any]], others: int) -> Deadlock:
     """Return the error for a cycle. `others` counts the waits that are not listed."""
     more = {"others": others} if others else {}
     return refuse(Deadlock, cycle=cycle, **more)

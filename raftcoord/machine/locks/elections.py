@@ -90,8 +90,8 @@ class ElectionView(Struct, frozen=True, gc=False):
 class Elections:
     """Table of elections that have a leader, or recently had one."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, locks: Locks) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, locks: Locks) -> None:
+        self._store = store
         self._deadlines = deadlines
         self._locks = locks
         self.table: Table[str, Election] = Table("elections", str, Election, ordered=True)
@@ -105,7 +105,7 @@ class Elections:
         record = self.table.get(name)
         if record is None:
             return ElectionView(name, None, None, None, None, None, lock.queue)
-        now, term, said = self._ledger.time, record.term, record.value
+        now, term, proclaimed = self._store.time, record.term, record.value
         # An expired lease counts as ended even before it is collected.
         holder = next((item for item in lock.holders if item.token == term.token), None)
         over = None if holder is not None else now - (now if term.ended is None else term.ended)
@@ -122,9 +122,9 @@ class Elections:
             name,
             None if holder is None else view,
             view if holder is None else None,
-            None if said is None else said.value,
-            None if said is None else said.token,
-            None if said is None else now - said.at,
+            None if proclaimed is None else proclaimed.value,
+            None if proclaimed is None else proclaimed.token,
+            None if proclaimed is None else now - proclaimed.at,
             lock.queue,
         )
 
@@ -132,7 +132,7 @@ class Elections:
         self, prefix: str = "", after: str | None = None, limit: int = 100
     ) -> list[ElectionView]:
         """Return a page of elections with this prefix, sorted by name."""
-        return [self.get(name) for name in islice(self.table.named(prefix, after), limit)]
+        return [self.get(name) for name in islice(self.table.with_prefix(prefix, after), limit)]
 
     # Commands.
 
@@ -143,16 +143,16 @@ class Elections:
         grant = ReleaseLock(ELECTION_PREFIX + name, command.owner, token, command.session)
         self._locks.require_holder(grant, envelope)
         record = self.table.rows[name]
-        value = None if command.value is None else Value(command.value, token, self._ledger.time)
-        self._ledger.put(self.table, name, Election(record.term, value, record.vacancy))
-        self._ledger.emit("election.proclaimed", name, ValueProclaimed(token, command.value))
+        value = None if command.value is None else Value(command.value, token, self._store.time)
+        self._store.put(self.table, name, Election(record.term, value, record.vacancy))
+        self._store.emit("election.proclaimed", name, ValueProclaimed(token, command.value))
         return Proclaimed(name, token)
 
     # Lock changes and expiry.
 
     def follow(self, before: int) -> None:
         """Update the elections affected by the entry's lock events, from index `before` on."""
-        events = self._ledger.events
+        events = self._store.events
         if len(events) == before:
             return
         why: dict[str, str] = {}
@@ -160,13 +160,13 @@ class Elections:
             if key[:1] == ELECTION_PREFIX and kind in ("lock.granted", "lock.released"):
                 why[key] = data.reason if isinstance(data, LockReleased) else ""
         for lock, reason in why.items():
-            self._settle(lock[1:], reason)
+            self._sync(lock[1:], reason)
 
     def forget(self, name: str) -> None:
         """Delete a vacant election."""
         record = self.table.rows[name]
-        self._ledger.delete(self.table, name)
-        self._fill(name, record)
+        self._store.delete(self.table, name)
+        self._end_vacancy(name, record)
 
     def end_all(self, reason: str) -> None:
         """End all current terms, keeping the values."""
@@ -176,7 +176,7 @@ class Elections:
 
     # Helpers.
 
-    def _settle(self, name: str, reason: str) -> None:
+    def _sync(self, name: str, reason: str) -> None:
         holders = self._locks.get(ELECTION_PREFIX + name).holders
         record = self.table.get(name)
         if not holders:
@@ -186,42 +186,44 @@ class Elections:
             self._elect(name, record, holders[0])
 
     def _elect(self, name: str, record: Election | None, holder: HolderView) -> None:
-        ledger, brought = self._ledger, holder.meta or {}
-        meta, token = brought.get("meta"), holder.token
-        term = Term(token, holder.session, holder.owner, meta, ledger.time, None)
+        store, candidacy = self._store, holder.meta or {}
+        meta, token = candidacy.get("meta"), holder.token
+        term = Term(token, holder.session, holder.owner, meta, store.time, None)
         value = None if record is None else record.value
-        if "value" in brought:
-            value = Value(brought["value"], token, ledger.time)
+        if "value" in candidacy:
+            value = Value(candidacy["value"], token, store.time)
         if record is not None and record.vacancy:
-            self._fill(name, record)
-        ledger.put(self.table, name, Election(term, value, 0))
-        said = None if value is None else value.value
-        ledger.emit("election.elected", name, Elected(token, term.session, term.owner, meta, said))
+            self._end_vacancy(name, record)
+        store.put(self.table, name, Election(term, value, 0))
+        proclaimed = None if value is None else value.value
+        store.emit(
+            "election.elected", name, Elected(token, term.session, term.owner, meta, proclaimed)
+        )
 
     def _vacate(self, name: str, record: Election, reason: str) -> None:
-        ledger, term = self._ledger, record.term
+        store, term = self._store, record.term
         if len(self.vacancies) >= bounds.ELECTIONS:
             self._forget_oldest()
-        number = ledger.next("vacancy")
-        ended = Term(term.token, term.session, term.owner, term.meta, term.began, ledger.time)
-        ledger.put(self.vacancies, number, name)
-        ledger.put(self.table, name, Election(ended, record.value, number))
-        self._deadlines.arm(("election", name), ledger.time + bounds.ELECTION_MEMORY)
-        ledger.emit("election.vacant", name, Vacant(term.token, reason))
+        number = store.next("vacancy")
+        ended = Term(term.token, term.session, term.owner, term.meta, term.began, store.time)
+        store.put(self.vacancies, number, name)
+        store.put(self.table, name, Election(ended, record.value, number))
+        self._deadlines.arm(("election", name), store.time + bounds.ELECTION_MEMORY)
+        store.emit("election.vacant", name, Vacant(term.token, reason))
 
-    def _fill(self, name: str, record: Election) -> None:
+    def _end_vacancy(self, name: str, record: Election) -> None:
         """Remove the election from the vacancies."""
-        self._ledger.delete(self.vacancies, record.vacancy)
+        self._store.delete(self.vacancies, record.vacancy)
         self._deadlines.disarm(("election", name))
 
     def _forget_oldest(self) -> None:
         # Start after the last evicted number. A session can end a thousand terms in one entry, and
         # deleted keys stay in the sorted order until the entry is committed.
-        ledger, order = self._ledger, self.vacancies.order
+        store, order = self._store, self.vacancies.order
         assert order is not None
-        for number in order.after(ledger.counters.get(FORGOTTEN)):
+        for number in order.after(store.counters.get(FORGOTTEN)):
             name = self.vacancies.get(number)
             if name is not None:
                 self.forget(name)
-                ledger.set(ledger.counters, FORGOTTEN, number)
+                store.set(store.counters, FORGOTTEN, number)
                 return

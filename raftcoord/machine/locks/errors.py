@@ -119,6 +119,6 @@ def too_many_joined(name: str) -> LimitReached:
     return refuse(LimitReached, field="requests", limit=limit, reason="joined", name=name)
 
 
-def too_often(name: str) -> LimitReached:
+def too_many_reentries(name: str) -> LimitReached:
     limit = bounds.REENTRIES
     return refuse(LimitReached, field="reentrant", limit=limit, reason="reentrant", name=name)

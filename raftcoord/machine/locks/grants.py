@@ -25,7 +25,7 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Store
 
-AT_ONCE = ("cancelled", "forced")
+IMMEDIATE_REASONS = ("cancelled", "forced")
 """Reasons for ending a grant that free its permits immediately, ignoring `delay` and `at_least`."""
 
 
@@ -54,7 +54,7 @@ class Grant(Record, frozen=True):
     again: tuple[tuple[RequestId, ...], ...] = ()
     closed: bool = False
 
-    def is_of(self, request: RequestId) -> bool:
+    def belongs_to(self, request: RequestId) -> bool:
         """Return whether the request received this grant."""
         return request in self.requests or any(request in one for one in self.again)
 
@@ -75,8 +75,8 @@ class HolderView(Struct, frozen=True, gc=False):
 class Grants:
     """The table of grants."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, sessions: Sessions) -> None:
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
         self.table: PackedTable[int, Grant] = PackedTable("grants", int, Grant)
@@ -89,7 +89,7 @@ class Grants:
         grant = self.table.get(token)
         if grant is None or grant.closed:
             return None
-        if grant.expires is not None and grant.expires <= self._ledger.clock:
+        if grant.expires is not None and grant.expires <= self._store.clock:
             return None
         session = grant.holder.session
         if session is not None and self._sessions.live(session) is None:
@@ -114,11 +114,11 @@ class Grants:
             yield lock.token, self.table[lock.token]
             return
         for tokens in self._several.get(name) or ():
-            for token, there in tokens.items():
-                if there:
+            for token, present in tokens.items():
+                if present:
                     yield token, self.table[token]
 
-    def why_over(self, token: int) -> str:
+    def end_reason(self, token: int) -> str:
         """Return why an uncollected grant has ended."""
         session = self.table[token].holder.session
         gone = session is not None and self._sessions.live(session) is None
@@ -126,21 +126,21 @@ class Grants:
 
     def closed_until(self, grant: Grant, reason: str) -> int:
         """Return until when the grant stays closed if it ends now; 0 if it does not."""
-        terms = grant.terms
-        if grant.closed or reason in AT_ONCE or not (terms.delay or terms.at_least):
+        options = grant.terms
+        if grant.closed or reason in IMMEDIATE_REASONS or not (options.delay or options.at_least):
             return 0
-        now = self._ledger.time
-        until = max(now, grant.since + terms.at_least)
+        now = self._store.time
+        until = max(now, grant.since + options.at_least)
         if reason != "released":
-            until = max(until, now + terms.delay)
+            until = max(until, now + options.delay)
         return until if until > now else 0
 
-    def is_over(self, token: int) -> bool:
+    def has_ended(self, token: int) -> bool:
         """Return whether an exclusive grant has ended and does not keep the lock closed."""
         grant = self.table[token]
         if grant.closed:
             assert grant.expires is not None
-            return grant.expires <= self._ledger.clock
+            return grant.expires <= self._store.clock
         return self.live(token) is None and not self.closed_until(grant, "expired")
 
     def expires_in(self, grant: Grant) -> int:
@@ -148,7 +148,7 @@ class Grants:
         ends = [] if grant.expires is None else [grant.expires]
         if grant.holder.session is not None:
             ends.append(self._sessions.get(grant.holder.session).expires)
-        return max(min(ends) - self._ledger.time, 0)
+        return max(min(ends) - self._store.time, 0)
 
     def view(self, token: int, grant: Grant, limit: int) -> HolderView:
         """Return the holder as shown to callers, for a lock with `limit` permits.
@@ -163,17 +163,17 @@ class Grants:
             mode(permits, limit),
             self.expires_in(grant),
             grant.meta,
-            max(self._ledger.time - grant.since, 0),
+            max(self._store.time - grant.since, 0),
             None if limit == WHOLE else permits,
         )
 
-    def give(
+    def create(
         self,
         name: str,
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: LockOptions,
+        options: LockOptions,
         requests: tuple[RequestId, ...],
         *,
         simple: bool = False,
@@ -184,25 +184,25 @@ class Grants:
         Args:
             together: the grant is part of a multi-lock request, which gets one reply for all.
         """
-        ledger = self._ledger
-        token = ledger.next("token")
-        now = ledger.time
-        expires = _end(now, now, ttl, terms)
-        grant = Grant(name, holder, ttl, expires, meta, requests, simple, terms, now)
-        ledger.put(self.table, token, grant)
+        store = self._store
+        token = store.next("token")
+        now = store.time
+        expires = _end(now, now, ttl, options)
+        grant = Grant(name, holder, ttl, expires, meta, requests, simple, options, now)
+        store.put(self.table, token, grant)
         if expires is not None:
             self._deadlines.arm(("grant", token), expires)
         if holder.session is not None:
-            self._sessions.hold(holder.session, token)
-        ledger.set(self.held, holder, (self.held.get(holder) or 0) + 1)
-        if terms.permits != WHOLE:
+            self._sessions.add_holding(holder.session, token)
+        store.set(self.held, holder, (self.held.get(holder) or 0) + 1)
+        if options.permits != WHOLE:
             if not self._several.get(name):
-                ledger.set(self._several, name, ({}, {}))
-            ledger.set(self._several[name][False], token, True)
-            ledger.set(self._tokens, (name, holder), token)
+                store.set(self._several, name, ({}, {}))
+            store.set(self._several[name][False], token, True)
+            store.set(self._tokens, (name, holder), token)
         reply = Granted(name, token, holder.owner, holder.session, self.expires_in(grant))
-        told = () if together else requests
-        ledger.emit("lock.granted", name, LockGranted(told, reply, simple))
+        notified = () if together else requests
+        store.emit("lock.granted", name, LockGranted(notified, reply, simple))
         return reply
 
     def end(self, token: int, grant: Grant, reason: str, *, last: bool) -> None:
@@ -211,15 +211,15 @@ class Grants:
         Args:
             last: the lock has no other grants.
         """
-        ledger = self._ledger
-        ledger.delete(self.table, token)
+        store = self._store
+        store.delete(self.table, token)
         if grant.expires is not None:
             self._deadlines.disarm(("grant", token))
         if grant.terms.permits != WHOLE:
             if last:
-                ledger.unset(self._several, grant.name)
+                store.unset(self._several, grant.name)
             else:
-                ledger.unset(self._several[grant.name][grant.closed], token)
+                store.unset(self._several[grant.name][grant.closed], token)
         if not grant.closed:
             self._lose(token, grant, reason)
 
@@ -228,38 +228,38 @@ class Grants:
         closed = replace(
             grant, ttl=None, expires=until, meta=None, requests=(), again=(), closed=True
         )
-        self._ledger.put(self.table, token, closed)
+        self._store.put(self.table, token, closed)
         self._deadlines.arm(("grant", token), until)
         if grant.terms.permits != WHOLE:
             tokens, of_closed = self._several[grant.name]
-            self._ledger.unset(tokens, token)
-            self._ledger.set(of_closed, token, True)
+            self._store.unset(tokens, token)
+            self._store.set(of_closed, token, True)
         self._lose(token, grant, reason)
 
     def _lose(self, token: int, grant: Grant, reason: str) -> None:
         holder = grant.holder
         others = self.held[holder] - 1
         if others:
-            self._ledger.set(self.held, holder, others)
+            self._store.set(self.held, holder, others)
         else:
-            self._ledger.unset(self.held, holder)
+            self._store.unset(self.held, holder)
         if holder.session is not None:
-            self._sessions.let_go(holder.session, token)
+            self._sessions.remove_holding(holder.session, token)
         if grant.terms.permits != WHOLE:
-            self._ledger.unset(self._tokens, (grant.name, holder))
+            self._store.unset(self._tokens, (grant.name, holder))
         released = LockReleased(token, holder.session, holder.owner, reason, grant.simple)
-        self._ledger.emit("lock.released", grant.name, released)
+        self._store.emit("lock.released", grant.name, released)
 
     def extend(self, token: int, grant: Grant, ttl: int) -> Grant:
         """Restart the grant's lease with this TTL."""
-        expires = _end(self._ledger.time, grant.since, ttl, grant.terms)
+        expires = _end(self._store.time, grant.since, ttl, grant.terms)
         assert expires is not None
         extended = replace(grant, ttl=ttl, expires=expires)
-        self._ledger.put(self.table, token, extended)
+        self._store.put(self.table, token, extended)
         self._deadlines.arm(("grant", token), expires)
         return extended
 
-    def answer_to(
+    def set_requests(
         self,
         token: int,
         grant: Grant,
@@ -267,7 +267,7 @@ class Grants:
         again: tuple[tuple[RequestId, ...], ...],
     ) -> None:
         """Replace the requests that the grant belongs to."""
-        self._ledger.put(self.table, token, replace(grant, requests=requests, again=again))
+        self._store.put(self.table, token, replace(grant, requests=requests, again=again))
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings from the table, in steps."""
@@ -287,10 +287,10 @@ class Grants:
                 held[holder] = held.get(holder, 0) + len(list(same))
 
 
-def _end(now: int, since: int, ttl: int | None, terms: LockOptions) -> int | None:
+def _end(now: int, since: int, ttl: int | None, options: LockOptions) -> int | None:
     """Return the end of a lease that starts at `now`, for a grant made at `since`."""
     end = None if ttl is None else now + ttl
-    if terms.at_most:
-        last = since + terms.at_most
+    if options.at_most:
+        last = since + options.at_most
         return last if end is None else min(end, last)
     return end

@@ -30,21 +30,21 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, NotHolder, RaftcoordError, WaitCancelled
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.handlers import handles
-from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.deadlocks import Deadlocks
 from raftcoord.machine.locks.grants import Grant, HolderView
-from raftcoord.machine.locks.options import PLAIN, WHOLE, LockOptions, wanted
-from raftcoord.machine.locks.queue import FIRST, Asked, Holder, Waiter
-from raftcoord.machine.locks.scheduler import SHOWN, LockScheduler
+from raftcoord.machine.locks.options import PLAIN, WHOLE, LockOptions, parse_options
+from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Waiter, WaitingRequest
+from raftcoord.machine.locks.scheduler import MAX_LISTED, LockScheduler
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
 
-HOLDERS = 1_000
+MAX_HOLDERS = 1_000
 """Holders returned by one read of a lock."""
 
-FORCED = 1_000
+MAX_FORCED = 1_000
 """Grants ended by one forced release."""
 
 
@@ -71,32 +71,32 @@ class Locks:
     """The locks of a cluster."""
 
     def __init__(
-        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, answers: RequestDedup
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, dedup: RequestDedup
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._sessions = sessions
-        self._answers = answers
-        self.turns = LockScheduler(ledger, deadlines, sessions, answers)
-        self.deadlocks = Deadlocks(self.turns)
-        self.table = self.turns.table
-        self.grants = self.turns.grants
-        self.queues = self.turns.queues
-        self.go_on = self.turns.go_on
-        self.rebuild = self.turns.rebuild
+        self._dedup = dedup
+        self.scheduler = LockScheduler(store, deadlines, sessions, dedup)
+        self.deadlocks = Deadlocks(self.scheduler)
+        self.table = self.scheduler.table
+        self.grants = self.scheduler.grants
+        self.queues = self.scheduler.queues
+        self.resume = self.scheduler.resume
+        self.rebuild = self.scheduler.rebuild
         sessions.on_end("grant", self.session_ended)
-        sessions.on_end("wait", self.waiter_gone)
+        sessions.on_end("wait", self.waiter_session_ended)
 
     # Reads.
 
-    def get(self, name: str, most: int = HOLDERS) -> LockView:
+    def get(self, name: str, most: int = MAX_HOLDERS) -> LockView:
         """Return the lock with at most `most` of its holders."""
         lock = self.table.get(name)
         if lock is None:
             return LockView(name, (), 0, None, None, None)
         limit = None if lock.limit == WHOLE else lock.limit
-        holders, opens_in = self.turns.holders(name, lock, most)
-        alone = limit is None and (lock.token or not lock.taken)
-        taken = None if alone else lock.taken
+        holders, opens_in = self.scheduler.holders(name, lock, most)
+        exclusive = limit is None and (lock.token or not lock.taken)
+        taken = None if exclusive else lock.taken
         return LockView(name, tuple(holders), lock.waiting, taken, limit, opens_in)
 
     def check(self, name: str, token: int) -> HolderView | None:
@@ -117,12 +117,12 @@ class Locks:
         assert self.table.order is not None
         if prefix and (after is None or after < prefix):
             if prefix in self.table.rows:
-                found.append(self.get(prefix, SHOWN))
+                found.append(self.get(prefix, MAX_LISTED))
             after = prefix
-        for name in self.table.order.after(after or FIRST):
+        for name in self.table.order.after(after or RESERVED_NAMES_END):
             if len(found) >= limit or not name.startswith(prefix):
                 break
-            found.append(self.get(name, SHOWN))
+            found.append(self.get(name, MAX_LISTED))
         return found
 
     def require_holder(self, command: ReleaseLock, envelope: Envelope) -> None:
@@ -135,13 +135,13 @@ class Locks:
         After a read barrier, the leader can send this error without writing a log entry.
         """
         try:
-            holder = self.who(command.session, identity, command.owner)
-            terms, limit = wanted(command)
+            holder = self.holder_of(command.session, identity, command.owner)
+            options, limit = parse_options(command)
             held = self.held_by(command.name, holder)
             if held is not None:
-                self.check_again(command, terms, limit, *held)
+                self.check_reentry(command, options, limit, *held)
             else:
-                self.check_free(command.name, holder, terms, limit)
+                self.check_free(command.name, holder, options, limit)
         except RaftcoordError as error:
             return error
         return None
@@ -160,43 +160,49 @@ class Locks:
     def acquire(self, command: AcquireLock, envelope: Envelope) -> Granted | Queued:
         """Acquire the lock or queue for it."""
         name, session = command.name, command.session
-        holder = self.who(session, envelope.identity, command.owner)
+        holder = self.holder_of(session, envelope.identity, command.owner)
         check_ttl(session, command.ttl)
-        terms, limit = wanted(command)
+        options, limit = parse_options(command)
         if name in self.table.rows:
             held = self.held_by(name, holder)
             if held is not None:
-                self.check_again(command, terms, limit, *held)
-                return self._once_more(name, *held, request_of(envelope))
+                self.check_reentry(command, options, limit, *held)
+                return self._reenter(name, *held, request_of(envelope))
             if command.wait > 0:
-                place = self._own_place(name, holder)
+                place = self._live_waiter(name, holder)
                 if place is not None:
-                    return self._join(name, *place, terms, limit, self._asked(command, envelope))
+                    return self._join(
+                        name, *place, options, limit, self._waiting_request(command, envelope)
+                    )
             try:
-                self.check_free(name, holder, terms, limit)
+                self.check_free(name, holder, options, limit)
             except LockHeld:
                 if command.wait <= 0:
                     raise
                 self.check_queue(name)
                 if session is not None:
-                    self._sessions.check_room(session)
-                self.deadlocks.check(holder, (name,), terms.permits)
-                self.turns.collect(name, holder)
-                if not self.turns.has_room(name, holder, terms):
-                    return self._enqueue(command, holder, terms, self._asked(command, envelope))
+                    self._sessions.check_capacity(session)
+                self.deadlocks.check(holder, (name,), options.permits)
+                self.scheduler.collect(name, holder)
+                if not self.scheduler.can_grant(name, holder, options):
+                    return self._enqueue(
+                        command, holder, options, self._waiting_request(command, envelope)
+                    )
         if session is not None:
-            self._sessions.check_room(session)
-        return self.turns.take(
-            name, holder, command.ttl, command.meta, terms, limit, request_of(envelope)
+            self._sessions.check_capacity(session)
+        return self.scheduler.grant_now(
+            name, holder, command.ttl, command.meta, options, limit, request_of(envelope)
         )
 
-    def take_simple(
+    def acquire_simple(
         self, name: str, expire: int, value: str, identity: str, request: RequestId
     ) -> Granted:
         """Acquire the lock for the simple protocol. `value` is needed to release it."""
         self.check_free(name, None, PLAIN, None)
         holder = Holder(None, identity, value)
-        return self.turns.take(name, holder, expire, None, PLAIN, WHOLE, request, simple=True)
+        return self.scheduler.grant_now(
+            name, holder, expire, None, PLAIN, WHOLE, request, simple=True
+        )
 
     @handles(ReleaseLock)
     def release(self, command: ReleaseLock, envelope: Envelope) -> Released:
@@ -206,9 +212,9 @@ class Locks:
         if grant.again:
             # Drop the oldest: a recent acquire that its caller missed may still be cancelled.
             again = grant.again[1:]
-            self.grants.answer_to(token, grant, grant.requests, again)
+            self.grants.set_requests(token, grant, grant.requests, again)
             return Released(name, token, len(again) + 1)
-        self.turns.free(token, "released", grant)
+        self.scheduler.free(token, "released", grant)
         return Released(name, token)
 
     def release_simple(self, name: str, value: str) -> Released:
@@ -217,7 +223,7 @@ class Locks:
         grant = None if lock is None else self.grants.live(lock.token)
         if lock is None or grant is None or not grant.simple or grant.holder.owner != value:
             raise refuse(NotHolder, name=name, reason="value")
-        self.turns.free(lock.token, "released")
+        self.scheduler.free(lock.token, "released")
         return Released(name, lock.token)
 
     @handles(RefreshLock)
@@ -227,8 +233,8 @@ class Locks:
             raise refuse(Malformed, field="ttl", reason="lock-ttl")
         grant = self._held(command, envelope)
         last = grant.terms.at_most and grant.since + grant.terms.at_most
-        if last and last <= self._ledger.time:  # max_hold has passed, although the clock lags
-            raise refusals.not_holder(command.name, command.owner, command.token)
+        if last and last <= self._store.time:  # max_hold has passed, although the clock lags
+            raise errors.not_holder(command.name, command.owner, command.token)
         ttl = grant.ttl if command.ttl is None else command.ttl
         if ttl is not None:
             grant = self.grants.extend(command.token, grant, ttl)
@@ -243,19 +249,19 @@ class Locks:
         error = refuse(WaitCancelled, name=name, reason="acquire")
         place = self.queues.place(name, holder)
         if place is not None and request in place[1].requests():
-            self.turns.leave_all(place[1], (request,), error)
+            self.scheduler.leave_all(place[1], (request,), error)
             return AcquireCancelled(name, "waiting")
         found = [self.held_by(one, holder) for one in (name, *command.others)]
-        held = [one for one in found if one is not None and one[1].is_of(request)]
+        held = [one for one in found if one is not None and one[1].belongs_to(request)]
         if not held:
-            self._answers.forbid(request, error)
+            self._dedup.forbid(request, error)
             return AcquireCancelled(name, "nothing")
-        self._answers.settle((request,), error)
+        self._dedup.settle((request,), error)
         for token, grant in held:
-            self._give_up(token, grant, request)
+            self._detach(token, grant, request)
         return AcquireCancelled(name, "granted")
 
-    def _give_up(self, token: int, grant: Grant, request: RequestId) -> None:
+    def _detach(self, token: int, grant: Grant, request: RequestId) -> None:
         """Detach a request from the grant, and end the grant if no request is left."""
         times = [
             tuple([other for other in one if other != request])
@@ -263,23 +269,26 @@ class Locks:
         ]
         left = [one for one in times if one]
         if left:  # a reentrant acquire may take the place of the first one
-            self.grants.answer_to(token, grant, left[0], tuple(left[1:]))
+            self.grants.set_requests(token, grant, left[0], tuple(left[1:]))
         else:
-            self.turns.free(token, "cancelled")
+            self.scheduler.free(token, "cancelled")
 
     @handles(CancelWait)
     def cancel_wait(self, command: CancelWait, envelope: Envelope) -> AcquireCancelled:
         """End the holder's wait, for all requests that joined it."""
-        name, holder = command.name, self.who(command.session, envelope.identity, command.owner)
-        place = self._own_place(name, holder)
+        name, holder = (
+            command.name,
+            self.holder_of(command.session, envelope.identity, command.owner),
+        )
+        place = self._live_waiter(name, holder)
         if place is not None:
             error = refuse(WaitCancelled, name=name, reason="wait")
-            self.turns.leave_all(place[1], place[1].requests(), error)
+            self.scheduler.leave_all(place[1], place[1].requests(), error)
             return AcquireCancelled(name, "waiting")
         held = self.held_by(name, holder)
         if held is not None:
             view = self.grants.view(*held, self.table.rows[name].limit)
-            raise refusals.already_held(name, view)
+            raise errors.already_held(name, view)
         return AcquireCancelled(name, "nothing")
 
     @handles(ForceRelease)
@@ -291,60 +300,60 @@ class Locks:
             tokens = [command.token] if grant is not None and grant.name == name else []
         else:
             grants = () if lock is None else self.grants.all_of(name, lock)
-            tokens = [token for token, _ in islice(grants, FORCED + 1)]
+            tokens = [token for token, _ in islice(grants, MAX_FORCED + 1)]
         revoked: dict[int, list[int]] = {}
-        for token in tokens[:FORCED]:
+        for token in tokens[:MAX_FORCED]:
             grant = self.grants.live(token)
             if grant is not None and grant.holder.session is not None:
                 revoked.setdefault(grant.holder.session, []).append(token)
         for session, its_tokens in revoked.items():
             self._sessions.revoke(session, name, its_tokens, envelope.identity)
-        for token in tokens[:FORCED]:
-            self.turns.free(token, "forced")
-        return ForceReleased(name, tuple(tokens[:FORCED]), len(tokens) > FORCED)
+        for token in tokens[:MAX_FORCED]:
+            self.scheduler.free(token, "forced")
+        return ForceReleased(name, tuple(tokens[:MAX_FORCED]), len(tokens) > MAX_FORCED)
 
     # Expiry and the end of sessions.
 
-    def lease_over(self, token: int) -> None:
+    def expire_grant(self, token: int) -> None:
         """End a grant after its lease, or the time that it stays closed, has expired."""
-        self.turns.free(token, "expired")
+        self.scheduler.free(token, "expired")
 
     def session_ended(self, token: int) -> None:
         """End a grant because its session has ended."""
-        self.turns.free(token, "session-gone")
+        self.scheduler.free(token, "session-gone")
 
-    def wait_over(self, sequence: int) -> None:
+    def expire_wait(self, sequence: int) -> None:
         """End the waiter's timed-out requests, or all of them if it has lost its permission."""
-        waiter, clock = self.queues.waiters.rows[sequence], self._ledger.clock
+        waiter, clock = self.queues.waiters.rows[sequence], self._store.clock
         forbidden = self.queues.refusal(waiter)
         if forbidden is not None:
-            self.turns.leave_all(waiter, waiter.requests(), forbidden)
+            self.scheduler.leave_all(waiter, waiter.requests(), forbidden)
             return
-        over = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
-        self.turns.leave(sequence, waiter, over, self.turns.still_held(sequence, waiter))
+        over = tuple([pending.request for pending in waiter.asked if pending.ends <= clock])
+        self.scheduler.leave(sequence, waiter, over, self.scheduler.timeout_error(sequence, waiter))
 
-    def waiter_gone(self, sequence: int) -> None:
+    def waiter_session_ended(self, sequence: int) -> None:
         """Remove a waiter because its session has ended."""
         waiter = self.queues.waiters.get(sequence)
         if waiter is None:  # already dropped when an earlier waiter left the queue
             return
-        error = self.turns.late(waiter, self.table.rows[waiter.name])
-        self.turns.leave(sequence, waiter, waiter.requests(), error)
+        error = self.scheduler.wait_error(waiter, self.table.rows[waiter.name])
+        self.scheduler.leave(sequence, waiter, waiter.requests(), error)
 
     # Helpers.
 
-    def who(self, session: int | None, identity: str, owner: str) -> Holder:
+    def holder_of(self, session: int | None, identity: str, owner: str) -> Holder:
         """Return the caller as a holder. Raises SessionGone if its session has ended."""
         if session is not None:
             self._sessions.require(session)
         return holder_of(session, identity, owner)
 
-    def _own_place(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:
+    def _live_waiter(self, name: str, holder: Holder) -> tuple[int, Waiter] | None:
         place = self.queues.place(name, holder)
-        return place if place is not None and self.queues.lives(place[1]) else None
+        return place if place is not None and self.queues.is_live(place[1]) else None
 
     def check_free(
-        self, name: str, holder: Holder | None, terms: LockOptions, limit: int | None
+        self, name: str, holder: Holder | None, options: LockOptions, limit: int | None
     ) -> None:
         """Check that the lock can be granted now.
 
@@ -355,27 +364,27 @@ class Locks:
         lock = self.table.get(name)
         if lock is None:
             return
-        taken, queued = self.turns.taken(lock), self.turns.barred(lock, holder)
+        taken, queued = self.scheduler.taken(lock), self.scheduler.is_blocked(lock, holder)
         if limit not in (lock.limit, None) and (taken or queued):
-            raise refusals.other_kind(name, lock.limit, limit)
-        if queued or taken + terms.permits > lock.limit:
-            raise self.turns.held_error(name, lock, lock.waiting, queued=queued)
+            raise errors.other_kind(name, lock.limit, limit)
+        if queued or taken + options.permits > lock.limit:
+            raise self.scheduler.held_error(name, lock, lock.waiting, queued=queued)
 
-    def check_again(
-        self, command: AcquireLock, terms: LockOptions, limit: int, token: int, grant: Grant
+    def check_reentry(
+        self, command: AcquireLock, options: LockOptions, limit: int, token: int, grant: Grant
     ) -> None:
         """Raise unless the current holder may acquire the lock again."""
         present = self.table.rows[grant.name].limit
-        if terms.permits != grant.terms.permits or limit != present:
-            raise refusals.other_mode(grant.name, command.owner, grant.terms.permits, present)
+        if options.permits != grant.terms.permits or limit != present:
+            raise errors.other_mode(grant.name, command.owner, grant.terms.permits, present)
         if not command.reentrant:
-            raise refusals.already_held(grant.name, self.grants.view(token, grant, present))
+            raise errors.already_held(grant.name, self.grants.view(token, grant, present))
         if len(grant.again) >= bounds.REENTRIES - 1:
-            raise refusals.too_often(grant.name)
+            raise errors.too_many_reentries(grant.name)
 
-    def _once_more(self, name: str, token: int, grant: Grant, request: RequestId) -> Granted:
+    def _reenter(self, name: str, token: int, grant: Grant, request: RequestId) -> Granted:
         again = (*grant.again, (request,))
-        self.grants.answer_to(token, grant, grant.requests, again)
+        self.grants.set_requests(token, grant, grant.requests, again)
         holder, left = grant.holder, self.grants.expires_in(grant)
         return Granted(name, token, holder.owner, holder.session, left, len(again) + 1)
 
@@ -383,39 +392,47 @@ class Locks:
         """Raise LimitReached if the queue is full."""
         lock = self.table.get(name)
         if lock is not None and lock.waiting >= bounds.QUEUE:
-            raise refusals.queue_full(name)
+            raise errors.queue_full(name)
 
     def _enqueue(
-        self, command: AcquireLock, holder: Holder, terms: LockOptions, asked: Asked
+        self, command: AcquireLock, holder: Holder, options: LockOptions, pending: WaitingRequest
     ) -> Queued:
-        waiter = Waiter(command.name, holder, command.ttl, command.meta, terms, (asked,))
-        waiting = self.turns.enqueue(waiter)
-        return Queued(command.name, waiting, asked.ends - self._ledger.time)
+        waiter = Waiter(command.name, holder, command.ttl, command.meta, options, (pending,))
+        waiting = self.scheduler.enqueue(waiter)
+        return Queued(command.name, waiting, pending.ends - self._store.time)
 
     def _join(
-        self, name: str, sequence: int, waiter: Waiter, terms: LockOptions, limit: int, asked: Asked
+        self,
+        name: str,
+        sequence: int,
+        waiter: Waiter,
+        options: LockOptions,
+        limit: int,
+        pending: WaitingRequest,
     ) -> Queued:
         lock = self.table.rows[name]
-        if waiter.bundle or terms.permits != waiter.terms.permits or limit != lock.limit:
-            raise refusals.other_mode(name, waiter.holder.owner, waiter.terms.permits, lock.limit)
+        if waiter.bundle or options.permits != waiter.terms.permits or limit != lock.limit:
+            raise errors.other_mode(name, waiter.holder.owner, waiter.terms.permits, lock.limit)
         if len(waiter.asked) >= bounds.JOINED_REQUESTS:
-            raise refusals.too_many_joined(name)
-        self.queues.set_asked(sequence, waiter, (*waiter.asked, asked))
-        return Queued(name, lock.waiting, asked.ends - self._ledger.time)
+            raise errors.too_many_joined(name)
+        self.queues.set_requests(sequence, waiter, (*waiter.asked, pending))
+        return Queued(name, lock.waiting, pending.ends - self._store.time)
 
     def _held(self, command: ReleaseLock | RefreshLock, envelope: Envelope) -> Grant:
-        holder = self.who(command.session, envelope.identity, command.owner)
+        holder = self.holder_of(command.session, envelope.identity, command.owner)
         grant = self.grants.live(command.token)
         if grant is not None and grant.name == command.name and grant.holder == holder:
             return grant
         if command.session is not None:
             for revoked in self._sessions.revoked_from(command.session) or ():
                 if (revoked.name, revoked.token) == (command.name, command.token):
-                    raise refusals.forced(command.name, command.owner, command.token, revoked.by)
-        raise refusals.not_holder(command.name, command.owner, command.token)
+                    raise errors.forced(command.name, command.owner, command.token, revoked.by)
+        raise errors.not_holder(command.name, command.owner, command.token)
 
-    def _asked(self, command: AcquireLock, envelope: Envelope) -> Asked:
-        return Asked(request_of(envelope), self._ledger.time + min(command.wait, bounds.WAIT))
+    def _waiting_request(self, command: AcquireLock, envelope: Envelope) -> WaitingRequest:
+        return WaitingRequest(
+            request_of(envelope), self._store.time + min(command.wait, bounds.WAIT)
+        )
 
 
 def check_ttl(session: int | None, ttl: int | None) -> None:

@@ -17,10 +17,10 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
 from raftcoord.machine.handlers import handles
-from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
-from raftcoord.machine.locks.options import LockOptions, wanted
-from raftcoord.machine.locks.queue import Asked, Holder, Waiter
+from raftcoord.machine.locks.options import LockOptions, parse_options
+from raftcoord.machine.locks.queue import Holder, Waiter, WaitingRequest
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
 
@@ -28,16 +28,16 @@ from raftcoord.machine.store.tables import Store
 class MultiLocks:
     """Handlers of the multi-lock commands."""
 
-    def __init__(self, ledger: Store, sessions: Sessions, locks: Locks) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, sessions: Sessions, locks: Locks) -> None:
+        self._store = store
         self._sessions = sessions
         self._locks = locks
 
     def refusal(self, command: AcquireLocks, identity: str) -> RaftcoordError | None:
         """Return the error that an acquire without waiting would get; see `Locks.refusal`."""
         try:
-            holder = self._locks.who(command.session, identity, command.owner)
-            return self._obstacle(command, holder, *wanted(command.single(command.names[0])))
+            holder = self._locks.holder_of(command.session, identity, command.owner)
+            return self._obstacle(command, holder, *parse_options(command.single(command.names[0])))
         except RaftcoordError as error:
             return error
 
@@ -48,26 +48,26 @@ class MultiLocks:
         if not 0 < len(names) <= bounds.LOCKS_AT_ONCE or len(set(names)) < len(names):
             limit = bounds.LOCKS_AT_ONCE
             raise refuse(Malformed, field="names", limit=limit, reason="lock-names")
-        holder = self._locks.who(session, envelope.identity, command.owner)
+        holder = self._locks.holder_of(session, envelope.identity, command.owner)
         check_ttl(session, command.ttl)
-        terms, limit = wanted(command.single(names[0]))
+        options, limit = parse_options(command.single(names[0]))
         wait = min(command.wait, bounds.WAIT)
-        asked = Asked(request_of(envelope), self._ledger.time + wait)
+        pending = WaitingRequest(request_of(envelope), self._store.time + wait)
         if wait > 0 and (waiters := self._places(names, holder)):
-            return self._join(command, terms, waiters, asked)
-        obstacle = self._obstacle(command, holder, terms, limit)
+            return self._join(command, options, waiters, pending)
+        obstacle = self._obstacle(command, holder, options, limit)
         if obstacle is not None:
             if wait <= 0:
                 raise obstacle
             self._check_queues(names, session)
-            self._locks.deadlocks.check(holder, names, terms.permits)
+            self._locks.deadlocks.check(holder, names, options.permits)
             for name in names:
-                self._locks.turns.collect(name, holder)
-            if not all(self._locks.turns.has_room(name, holder, terms) for name in names):
-                return self._enqueue(command, holder, terms, asked)
+                self._locks.scheduler.collect(name, holder)
+            if not all(self._locks.scheduler.can_grant(name, holder, options) for name in names):
+                return self._enqueue(command, holder, options, pending)
         elif session is not None:
-            self._sessions.check_room(session, len(names))
-        return self._take(command, holder, terms, limit, asked)
+            self._sessions.check_capacity(session, len(names))
+        return self._take(command, holder, options, limit, pending)
 
     @handles(ReleaseLocks)
     def release(self, command: ReleaseLocks, envelope: Envelope) -> AllReleased:
@@ -83,16 +83,16 @@ class MultiLocks:
         return AllReleased(command.tokens)
 
     def _obstacle(
-        self, command: AcquireLocks, holder: Holder, terms: LockOptions, limit: int
+        self, command: AcquireLocks, holder: Holder, options: LockOptions, limit: int
     ) -> LockHeld | None:
         """Return the error for the first busy lock. Raise errors that waiting cannot resolve."""
         first: LockHeld | None = None
         for name in command.names:
             held = self._locks.held_by(name, holder)
             if held is not None:
-                raise refusals.already_held(name, self._locks.grants.view(*held, limit))
+                raise errors.already_held(name, self._locks.grants.view(*held, limit))
             try:
-                self._locks.check_free(name, holder, terms, limit)
+                self._locks.check_free(name, holder, options, limit)
             except LockHeld as error:
                 first = first or error
         return first
@@ -101,52 +101,59 @@ class MultiLocks:
         """Return the holder's live waiters in the queues of these locks."""
         queues = self._locks.queues
         places = [queues.place(name, holder) for name in names]
-        return [place for place in places if place is not None and queues.lives(place[1])]
+        return [place for place in places if place is not None and queues.is_live(place[1])]
 
     def _join(
         self,
         command: AcquireLocks,
-        terms: LockOptions,
+        options: LockOptions,
         places: list[tuple[int, Waiter]],
-        asked: Asked,
+        pending: WaitingRequest,
     ) -> Queued:
         queues, waiter = self._locks.queues, places[0][1]
         lock = self._locks.table.rows[waiter.name]
-        if queues.names(waiter) != command.names or waiter.terms.permits != terms.permits:
+        if queues.names(waiter) != command.names or waiter.terms.permits != options.permits:
             permits = waiter.terms.permits
-            raise refusals.other_mode(waiter.name, command.owner, permits, lock.limit)
+            raise errors.other_mode(waiter.name, command.owner, permits, lock.limit)
         if len(waiter.asked) >= bounds.JOINED_REQUESTS:
-            raise refusals.too_many_joined(waiter.name)
+            raise errors.too_many_joined(waiter.name)
         for sequence, place in places:
-            queues.set_asked(sequence, place, (*place.asked, asked))
-        return Queued(waiter.name, lock.waiting, asked.ends - self._ledger.time)
+            queues.set_requests(sequence, place, (*place.asked, pending))
+        return Queued(waiter.name, lock.waiting, pending.ends - self._store.time)
 
     def _check_queues(self, names: tuple[str, ...], session: int | None) -> None:
         for name in names:
             self._locks.check_queue(name)
         if session is not None:
-            self._sessions.check_room(session, len(names))
+            self._sessions.check_capacity(session, len(names))
 
     def _enqueue(
-        self, command: AcquireLocks, holder: Holder, terms: LockOptions, asked: Asked
+        self, command: AcquireLocks, holder: Holder, options: LockOptions, pending: WaitingRequest
     ) -> Queued:
         names, ttl, meta = command.names, command.ttl, command.meta
-        bundle = self._ledger.next("sequence")
-        self._ledger.put(self._locks.queues.bundles, bundle, names)
+        bundle = self._store.next("sequence")
+        self._store.put(self._locks.queues.bundles, bundle, names)
         waiting = 0
         for name in names:
             silent = name != names[0]
-            waiter = Waiter(name, holder, ttl, meta, terms, (asked,), bundle=bundle, silent=silent)
-            waiting = max(waiting, self._locks.turns.enqueue(waiter))
-        return Queued(names[0], waiting, asked.ends - self._ledger.time)
+            waiter = Waiter(
+                name, holder, ttl, meta, options, (pending,), bundle=bundle, silent=silent
+            )
+            waiting = max(waiting, self._locks.scheduler.enqueue(waiter))
+        return Queued(names[0], waiting, pending.ends - self._store.time)
 
     def _take(
-        self, command: AcquireLocks, holder: Holder, terms: LockOptions, limit: int, asked: Asked
+        self,
+        command: AcquireLocks,
+        holder: Holder,
+        options: LockOptions,
+        limit: int,
+        pending: WaitingRequest,
     ) -> AllGranted:
         ttl, meta = command.ttl, command.meta
         replies = [
-            self._locks.turns.take(
-                name, holder, ttl, meta, terms, limit, asked.request, together=True
+            self._locks.scheduler.grant_now(
+                name, holder, ttl, meta, options, limit, pending.request, together=True
             )
             for name in command.names
         ]

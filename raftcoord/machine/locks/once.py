@@ -17,7 +17,7 @@ from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
-BETWEEN = "\t"
+SEPARATOR = "\t"
 """Separates name and slot in a key. Neither may contain control characters."""
 
 
@@ -44,8 +44,8 @@ class SlotView(Struct, frozen=True, gc=False):
 class Once:
     """The table of slots."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+        self._store = store
         self._deadlines = deadlines
         self.table: Table[str, Slot] = Table("slots", str, Slot, ordered=True)
 
@@ -58,13 +58,13 @@ class Once:
     def page(self, name: str, after: str | None = None, limit: int = 100) -> list[SlotView]:
         """Return a sorted page of the slots of one name."""
         last = None if after is None else _key(name, after)
-        views = map(self._view, self.table.named(name + BETWEEN, last))
+        views = map(self._view, self.table.with_prefix(name + SEPARATOR, last))
         return list(islice((view for view in views if view is not None), limit))
 
     def under(self, prefix: str, limit: int) -> list[tuple[str, SlotView]]:
         """Return the first (name, slot) pairs for all names with this prefix."""
-        found = ((key, self._view(key)) for key in self.table.named(prefix, None))
-        named = ((key.partition(BETWEEN)[0], view) for key, view in found if view is not None)
+        found = ((key, self._view(key)) for key in self.table.with_prefix(prefix, None))
+        named = ((key.partition(SEPARATOR)[0], view) for key, view in found if view is not None)
         return list(islice(named, limit))
 
     def known(self, command: ClaimSlot, identity: str) -> SlotClaimed | SlotTaken | None:
@@ -90,35 +90,35 @@ class Once:
         if not 0 < command.retention <= bounds.SLOT_RETENTION:
             raise refuse(Malformed, field="retention", reason="slot-retention")
         name, slot, owner = command.name, command.slot, command.owner
-        key, ledger = _key(name, slot), self._ledger
+        key, store = _key(name, slot), self._store
         if len(self.table) >= bounds.SLOTS and self.table.get(key) is None:
             raise refuse(LimitReached, field="slots", limit=bounds.SLOTS, reason="slots")
-        record = Slot(envelope.identity, owner, command.meta, ledger.time, command.retention)
-        ledger.put(self.table, key, record)
-        self._deadlines.arm(("slot", key), ledger.time + command.retention)
-        ledger.emit("once.claimed", name, Claimed(slot, owner, command.meta))
+        record = Slot(envelope.identity, owner, command.meta, store.time, command.retention)
+        store.put(self.table, key, record)
+        self._deadlines.arm(("slot", key), store.time + command.retention)
+        store.emit("once.claimed", name, Claimed(slot, owner, command.meta))
         return SlotClaimed(name, slot, owner, command.retention)
 
     def expire(self, key: str) -> None:
         """Delete a slot after its retention."""
-        self._ledger.delete(self.table, key)
+        self._store.delete(self.table, key)
         self._deadlines.disarm(("slot", key))
 
     # Helpers.
 
     def _live(self, key: str) -> Slot | None:
         record = self.table.get(key)
-        if record is None or record.at + record.retention <= self._ledger.clock:
+        if record is None or record.at + record.retention <= self._store.clock:
             return None
         return record
 
     def _view(self, key: str) -> SlotView | None:
-        record, now = self._live(key), self._ledger.time
+        record, now = self._live(key), self._store.time
         if record is None:
             return None
-        slot, ends = key.partition(BETWEEN)[2], record.at + record.retention
+        slot, ends = key.partition(SEPARATOR)[2], record.at + record.retention
         return SlotView(slot, record.owner, record.meta, now - record.at, max(ends - now, 0))
 
 
 def _key(name: str, slot: str) -> str:
-    return f"{name}{BETWEEN}{slot}"
+    return f"{name}{SEPARATOR}{slot}"

@@ -41,7 +41,7 @@ def mode(permits: int, limit: int) -> str:
     return "exclusive" if permits == WHOLE else "shared"
 
 
-def wanted(command: AcquireLock) -> tuple[LockOptions, int]:
+def parse_options(command: AcquireLock) -> tuple[LockOptions, int]:
     """Return the options of an acquire, and the total permits that it expects.
 
     Raises:
@@ -53,9 +53,9 @@ def wanted(command: AcquireLock) -> tuple[LockOptions, int]:
         if shared:
             raise refuse(Malformed, field="mode", reason="shared-semaphore")
         if not 0 < limit <= bounds.SEMAPHORE:
-            raise _beyond("limit", bounds.SEMAPHORE)
+            raise _out_of_range("limit", bounds.SEMAPHORE)
         if not 0 < permits <= limit:
-            raise _beyond("permits", limit)
+            raise _out_of_range("permits", limit)
     elif permits is not None:
         raise refuse(Malformed, field="limit", reason="permits-alone")
     else:
@@ -74,5 +74,5 @@ def wanted(command: AcquireLock) -> tuple[LockOptions, int]:
     )
 
 
-def _beyond(field: str, limit: int) -> Malformed:
+def _out_of_range(field: str, limit: int) -> Malformed:
     return refuse(Malformed, field=field, limit=limit, reason="permits")

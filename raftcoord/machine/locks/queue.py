@@ -20,7 +20,7 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import STEP, Record, Store, Table
 
-FIRST = "\x1f"
+RESERVED_NAMES_END = "\x1f"
 """Callers' lock names sort after this. Lower names belong to other resources and are not listed."""
 
 
@@ -52,7 +52,7 @@ class Lock(Record, frozen=True):
     taken: int
 
 
-class Asked(Record, frozen=True):
+class WaitingRequest(Record, frozen=True):
     """Request that waits until cluster time `ends`."""
 
     request: RequestId
@@ -73,7 +73,7 @@ class Waiter(Record, frozen=True):
     ttl: int | None
     meta: Meta | None
     terms: LockOptions
-    asked: tuple[Asked, ...]
+    asked: tuple[WaitingRequest, ...]
     previous: int = 0
     next: int = 0
     bundle: int = 0
@@ -81,11 +81,11 @@ class Waiter(Record, frozen=True):
 
     def requests(self) -> tuple[RequestId, ...]:
         """Return the ids of the waiting requests."""
-        return tuple([asked.request for asked in self.asked])
+        return tuple([pending.request for pending in self.asked])
 
-    def with_asked(self, asked: tuple[Asked, ...]) -> "Waiter":
+    def with_requests(self, pending: tuple[WaitingRequest, ...]) -> "Waiter":
         """Return a copy with these requests."""
-        return replace(self, asked=asked)
+        return replace(self, asked=pending)
 
     def linked(self, previous: int, following: int) -> "Waiter":
         """Return a copy with these neighbours."""
@@ -100,8 +100,8 @@ class Queues:
         refusal: returns why a waiter may not get its lock, or None if it may.
     """
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, sessions: Sessions) -> None:
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
         self.waiters: Table[int, Waiter] = Table("waiters", int, Waiter)
@@ -117,12 +117,14 @@ class Queues:
             return None
         return sequence, self.waiters.rows[sequence]
 
-    def lives(self, waiter: Waiter) -> bool:
+    def is_live(self, waiter: Waiter) -> bool:
         """Return whether the waiter is still waiting and may get the lock."""
-        session, clock = waiter.holder.session, self._ledger.clock
+        session, clock = waiter.holder.session, self._store.clock
         if session is not None and self._sessions.live(session) is None:
             return False
-        return any(asked.ends > clock for asked in waiter.asked) and self.refusal(waiter) is None
+        return (
+            any(pending.ends > clock for pending in waiter.asked) and self.refusal(waiter) is None
+        )
 
     def names(self, waiter: Waiter) -> tuple[str, ...]:
         """Return the names of all locks in the waiter's request."""
@@ -132,51 +134,53 @@ class Queues:
 
     def append(self, lock: Lock, waiter: Waiter) -> Lock:
         """Append a waiter. Return the lock's new record, which the caller must store."""
-        ledger, waiters, holder = self._ledger, self.waiters, waiter.holder
-        (asked,) = waiter.asked
-        sequence = ledger.next("sequence")
-        ledger.put(waiters, sequence, waiter.linked(lock.tail, 0))
+        store, waiters, holder = self._store, self.waiters, waiter.holder
+        (pending,) = waiter.asked
+        sequence = store.next("sequence")
+        store.put(waiters, sequence, waiter.linked(lock.tail, 0))
         if lock.tail:
             last = waiters.rows[lock.tail]
-            ledger.put(waiters, lock.tail, last.linked(last.previous, sequence))
-        ledger.set(self._places, (waiter.name, holder), sequence)
+            store.put(waiters, lock.tail, last.linked(last.previous, sequence))
+        store.set(self._places, (waiter.name, holder), sequence)
         if not self.waits.get(holder):
-            ledger.set(self.waits, holder, {})
-        ledger.set(self.waits[holder], sequence, True)
+            store.set(self.waits, holder, {})
+        store.set(self.waits[holder], sequence, True)
         if holder.session is not None:
-            self._sessions.hold(holder.session, ("wait", sequence))
-        self._deadlines.arm(("wait", sequence), asked.ends)
+            self._sessions.add_holding(holder.session, ("wait", sequence))
+        self._deadlines.arm(("wait", sequence), pending.ends)
         return replace(lock, head=lock.head or sequence, tail=sequence, waiting=lock.waiting + 1)
 
     def remove(self, lock: Lock, sequence: int) -> Lock:
         """Remove a waiter. Return the lock's new record, which the caller must store."""
-        ledger, waiters = self._ledger, self.waiters
+        store, waiters = self._store, self.waiters
         waiter = waiters.rows[sequence]
-        ledger.delete(waiters, sequence)
+        store.delete(waiters, sequence)
         if waiter.bundle and not waiter.silent:
-            ledger.delete(self.bundles, waiter.bundle)
-        ledger.unset(self._places, (waiter.name, waiter.holder))
+            store.delete(self.bundles, waiter.bundle)
+        store.unset(self._places, (waiter.name, waiter.holder))
         waits = self.waits[waiter.holder]
-        ledger.unset(waits, sequence)
+        store.unset(waits, sequence)
         if not any(waits.values()):
-            ledger.unset(self.waits, waiter.holder)
+            store.unset(self.waits, waiter.holder)
         self._deadlines.disarm(("wait", sequence))
         if waiter.holder.session is not None:
-            self._sessions.let_go(waiter.holder.session, ("wait", sequence))
+            self._sessions.remove_holding(waiter.holder.session, ("wait", sequence))
         if waiter.previous:
             before = waiters.rows[waiter.previous]
-            ledger.put(waiters, waiter.previous, before.linked(before.previous, waiter.next))
+            store.put(waiters, waiter.previous, before.linked(before.previous, waiter.next))
         if waiter.next:
             behind = waiters.rows[waiter.next]
-            ledger.put(waiters, waiter.next, behind.linked(waiter.previous, behind.next))
+            store.put(waiters, waiter.next, behind.linked(waiter.previous, behind.next))
         head = waiter.next if lock.head == sequence else lock.head
         tail = waiter.previous if lock.tail == sequence else lock.tail
         return replace(lock, head=head, tail=tail, waiting=lock.waiting - 1)
 
-    def set_asked(self, sequence: int, waiter: Waiter, asked: tuple[Asked, ...]) -> None:
+    def set_requests(
+        self, sequence: int, waiter: Waiter, pending: tuple[WaitingRequest, ...]
+    ) -> None:
         """Replace the waiter's requests and update its deadline."""
-        self._ledger.put(self.waiters, sequence, waiter.with_asked(asked))
-        self._deadlines.arm(("wait", sequence), min(item.ends for item in asked))
+        self._store.put(self.waiters, sequence, waiter.with_requests(pending))
+        self._deadlines.arm(("wait", sequence), min(item.ends for item in pending))
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes and the sessions' holdings from the table, in steps."""

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from raftcoord.commands import AllGranted, Granted, Meta
 from raftcoord.errors import LockHeld, RaftcoordError
 from raftcoord.machine.events import AllLocksGranted, RequestId, WaitEnded
-from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.grants import Grant, Grants, HolderView
 from raftcoord.machine.locks.options import WHOLE, LockOptions
 from raftcoord.machine.locks.queue import Holder, Lock, Queues, Waiter
@@ -34,17 +34,17 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store, Table
 
-GRANTS: Final = 256
-CHANGES: Final = 4_096
-PASSED: Final = 8
+MAX_GRANTS: Final = 256
+MAX_CHANGES: Final = 4_096
+MAX_OVERTAKEN: Final = 8
 """Multi-lock waiters that a holder of one of their locks may overtake."""
-CLOSED: Final = 256
+MAX_CLOSED_SCANNED: Final = 256
 """Closed grants scanned, oldest first, for the one that reopens next. A semaphore used as a rate
 limiter can have a hundred thousand.
 """
-ELSEWHERE: Final = 64
+MAX_OTHER_WAITS: Final = 64
 """Waits of a new holder that are checked for a multi-lock waiter that it may now overtake."""
-SHOWN: Final = 16
+MAX_LISTED: Final = 16
 """Holders listed in an error."""
 
 
@@ -65,27 +65,27 @@ class LockScheduler:
     """The table of locks that are held or waited for, with their grants and queues."""
 
     def __init__(
-        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, answers: RequestDedup
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, dedup: RequestDedup
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
-        self._answers = answers
+        self._dedup = dedup
         self.table = LockTable("locks", str, Lock, ordered=True)
-        self.grants = Grants(ledger, deadlines, sessions)
-        self.queues = Queues(ledger, deadlines, sessions)
+        self.grants = Grants(store, deadlines, sessions)
+        self.queues = Queues(store, deadlines, sessions)
 
     def taken(self, lock: Lock) -> int:
         """Return the number of permits in use."""
-        return 0 if lock.token and self.grants.is_over(lock.token) else lock.taken
+        return 0 if lock.token and self.grants.has_ended(lock.token) else lock.taken
 
-    def take(
+    def grant_now(
         self,
         name: str,
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: LockOptions,
+        options: LockOptions,
         limit: int,
         request: RequestId,
         *,
@@ -95,30 +95,30 @@ class LockScheduler:
         """Grant the lock to a caller that did not wait. The lock must be available."""
         lock = self.table.get(name)
         if lock is not None and lock.token:  # an expired grant that is not collected yet
-            self.free(lock.token, self.grants.why_over(lock.token))
+            self.free(lock.token, self.grants.end_reason(lock.token))
             lock = self.table.get(name)
         while lock is not None and lock.head:  # waiters that expired or are being overtaken
             waiter = self.queues.waiters.rows[lock.head]
-            if self.queues.lives(waiter):
+            if self.queues.is_live(waiter):
                 break
             lock = self.queues.remove(lock, lock.head)
-            self.tell(waiter, waiter.requests(), self.late(waiter, lock))
+            self.fail_requests(waiter, waiter.requests(), self.wait_error(waiter, lock))
         if lock is not None:
-            lock = self._without_former(name, lock, holder)
+            lock = self._collect_own_grant(name, lock, holder)
         if lock is None or not (lock.taken or lock.head):
             lock = Lock(0, 0, 0, 0, limit, 0)
-        reply = self.grants.give(
-            name, holder, ttl, meta, terms, (request,), simple=simple, together=together
+        reply = self.grants.create(
+            name, holder, ttl, meta, options, (request,), simple=simple, together=together
         )
-        self._ledger.put(self.table, name, _with(lock, reply.token, terms))
+        self._store.put(self.table, name, _with_grant(lock, reply.token, options))
         return reply
 
-    def _without_former(self, name: str, lock: Lock, holder: Holder) -> Lock:
+    def _collect_own_grant(self, name: str, lock: Lock, holder: Holder) -> Lock:
         """Collect the holder's expired non-exclusive grant before it gets a new one."""
         token = self.grants.token(name, holder)
         if not token:
             return lock
-        grant, reason = self.grants.table[token], self.grants.why_over(token)
+        grant, reason = self.grants.table[token], self.grants.end_reason(token)
         until = self.grants.closed_until(grant, reason)
         if until:
             self.grants.close(token, grant, until, reason)
@@ -145,130 +145,132 @@ class LockScheduler:
         while lock.head:
             sequence = lock.head
             waiter = self.queues.waiters.rows[sequence]
-            if not self.queues.lives(waiter):
+            if not self.queues.is_live(waiter):
                 lock = self.queues.remove(lock, sequence)
-                self.tell(waiter, waiter.requests(), self.late(waiter, lock))
+                self.fail_requests(waiter, waiter.requests(), self.wait_error(waiter, lock))
                 continue
-            if waiter.bundle and not self._may_have_all(waiter, lock):
-                sequence = self._who_passes(lock)
+            if waiter.bundle and not self._can_grant_all(waiter, lock):
+                sequence = self._find_overtaker(lock)
                 if not sequence:
                     break
                 waiter = self.queues.waiters.rows[sequence]
             if lock.taken + waiter.terms.permits > lock.limit:
                 break
-            if served == GRANTS or (served and self._ledger.changed() >= CHANGES):
-                self._deadlines.arm(("lock", name), self._ledger.clock)
+            if served == MAX_GRANTS or (served and self._store.change_count() >= MAX_CHANGES):
+                self._deadlines.arm(("lock", name), self._store.clock)
                 break
             served += 1
-            lock = self._let_in(lock, sequence, waiter)
+            lock = self._admit(lock, sequence, waiter)
         if lock.taken or lock.head:
-            self._ledger.put(self.table, name, lock)
+            self._store.put(self.table, name, lock)
         elif name in self.table.rows:
-            self._ledger.delete(self.table, name)
+            self._store.delete(self.table, name)
 
-    def go_on(self, name: str) -> None:
+    def resume(self, name: str) -> None:
         """Continue serving a queue that an earlier entry could not finish."""
         self._deadlines.disarm(("lock", name))
         lock = self.table.get(name)
         if lock is not None:
             self.serve(name, lock)
 
-    def _let_in(self, lock: Lock, sequence: int, waiter: Waiter) -> Lock:
+    def _admit(self, lock: Lock, sequence: int, waiter: Waiter) -> Lock:
         """Grant the lock to a waiter. Return its new record, which the caller must store."""
         if waiter.bundle:
-            return self._let_in_to_all(lock, waiter)
+            return self._admit_all(lock, waiter)
         lock = self.queues.remove(lock, sequence)
-        lock = self._without_former(waiter.name, lock, waiter.holder)
-        return _with(lock, self._grant_to(waiter, lock), waiter.terms)
+        lock = self._collect_own_grant(waiter.name, lock, waiter.holder)
+        return _with_grant(lock, self._grant_to(waiter, lock), waiter.terms)
 
     def _grant_to(self, waiter: Waiter, lock: Lock) -> int:
-        requests = self._heard(waiter, lock)
-        reply = self.grants.give(
+        requests = self._live_requests(waiter, lock)
+        reply = self.grants.create(
             waiter.name, waiter.holder, waiter.ttl, waiter.meta, waiter.terms, requests
         )
-        self._answers.settle(requests, reply)
-        self._pass_elsewhere(waiter.holder)
+        self._dedup.settle(requests, reply)
+        self._schedule_overtaking(waiter.holder)
         return reply.token
 
-    def _pass_elsewhere(self, holder: Holder) -> None:
+    def _schedule_overtaking(self, holder: Holder) -> None:
         """Schedule the queues in which a new holder may now overtake a multi-lock waiter."""
-        for sequence, there in islice((self.queues.waits.get(holder) or {}).items(), ELSEWHERE):
-            if there:
+        for sequence, present in islice(
+            (self.queues.waits.get(holder) or {}).items(), MAX_OTHER_WAITS
+        ):
+            if present:
                 name = self.queues.waiters.rows[sequence].name
                 lock = self.table.rows[name]
                 if self.queues.waiters.rows[lock.head].bundle and lock.taken < lock.limit:
-                    self._deadlines.arm(("lock", name), self._ledger.clock)
+                    self._deadlines.arm(("lock", name), self._store.clock)
 
-    def _heard(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
+    def _live_requests(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
         """Return the waiter's live requests, and fail those that have timed out."""
-        clock = self._ledger.clock
-        late = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
+        clock = self._store.clock
+        late = tuple([pending.request for pending in waiter.asked if pending.ends <= clock])
         if late:
-            self._end_wait(waiter.name, late, self.late(waiter, lock))
-        return tuple([asked.request for asked in waiter.asked if asked.ends > clock])
+            self._end_wait(waiter.name, late, self.wait_error(waiter, lock))
+        return tuple([pending.request for pending in waiter.asked if pending.ends > clock])
 
     # Several locks at once.
 
-    def _let_in_to_all(self, here: Lock, waiter: Waiter) -> Lock:
+    def _admit_all(self, here: Lock, waiter: Waiter) -> Lock:
         """Do the same as `_admit` for a multi-lock waiter, and store the other locks' records."""
-        names, holder, terms = self.queues.names(waiter), waiter.holder, waiter.terms
-        requests = self._heard(waiter, here)
+        names, holder, options = self.queues.names(waiter), waiter.holder, waiter.terms
+        requests = self._live_requests(waiter, here)
         tokens, left = {}, []
         for name in names:
             lock = here if name == waiter.name else self.table.rows[name]
             place = self.queues.place(name, holder)
             assert place is not None
             lock = self.queues.remove(lock, place[0])
-            lock = self._without_former(name, lock, holder)
-            reply = self.grants.give(
-                name, holder, waiter.ttl, waiter.meta, terms, requests, together=True
+            lock = self._collect_own_grant(name, lock, holder)
+            reply = self.grants.create(
+                name, holder, waiter.ttl, waiter.meta, options, requests, together=True
             )
-            lock = _with(lock, reply.token, terms)
+            lock = _with_grant(lock, reply.token, options)
             tokens[name] = reply.token
             left.append(reply.expires_in)
             if name == waiter.name:
                 here = lock
             else:
-                self._ledger.put(self.table, name, lock)
+                self._store.put(self.table, name, lock)
                 if lock.head and lock.taken < lock.limit:  # others may share it
-                    self._deadlines.arm(("lock", name), self._ledger.clock)
+                    self._deadlines.arm(("lock", name), self._store.clock)
         answer = AllGranted(tokens, holder.owner, holder.session, min(left))
-        self._answers.settle(requests, answer)
-        self._ledger.emit("lock.all-granted", names[0], AllLocksGranted(requests, answer))
-        self._pass_elsewhere(holder)
+        self._dedup.settle(requests, answer)
+        self._store.emit("lock.all-granted", names[0], AllLocksGranted(requests, answer))
+        self._schedule_overtaking(holder)
         return here
 
-    def _may_have_all(self, waiter: Waiter, here: Lock) -> bool:
+    def _can_grant_all(self, waiter: Waiter, here: Lock) -> bool:
         """Return whether the waiter is next in every queue, and every lock has enough permits."""
         names = self.queues.names(waiter)
         for name in names:
             lock = here if name == waiter.name else self.table.get(name)
             place = self.queues.place(name, waiter.holder)
-            if lock is None or place is None or not self.queues.lives(place[1]):
+            if lock is None or place is None or not self.queues.is_live(place[1]):
                 return False
             if lock.taken + waiter.terms.permits > lock.limit:
                 return False
-            if self.barred(lock, waiter.holder, place[0]):
+            if self.is_blocked(lock, waiter.holder, place[0]):
                 return False
         return bool(names)
 
-    def _who_passes(self, lock: Lock) -> int:
+    def _find_overtaker(self, lock: Lock) -> int:
         """Return the first waiter that may overtake the head of the queue, or 0."""
         sequence = lock.head
-        for _ in range(PASSED):
+        for _ in range(MAX_OVERTAKEN):
             if not self.queues.waiters.rows[sequence].bundle:
                 return 0
             sequence = self.queues.waiters.rows[sequence].next
             if not sequence:
                 return 0
             waiter = self.queues.waiters.rows[sequence]
-            if not self.queues.lives(waiter) or self.barred(lock, waiter.holder, sequence):
+            if not self.queues.is_live(waiter) or self.is_blocked(lock, waiter.holder, sequence):
                 continue
-            if not waiter.bundle or self._may_have_all(waiter, lock):
+            if not waiter.bundle or self._can_grant_all(waiter, lock):
                 return sequence
         return 0
 
-    def barred(self, lock: Lock, holder: Holder | None, place: int = 0) -> bool:
+    def is_blocked(self, lock: Lock, holder: Holder | None, place: int = 0) -> bool:
         """Return whether a live waiter ahead of `place` (0: the end) blocks the holder.
 
         This examines one waiter, unless more waits have expired than an entry may collect.
@@ -276,9 +278,9 @@ class LockScheduler:
         sequence, passed = lock.head, 0
         while sequence != place:
             waiter = self.queues.waiters.rows[sequence]
-            if self.queues.lives(waiter):
+            if self.queues.is_live(waiter):
                 passed += 1
-                if passed > PASSED or not self.has_one_of(holder, waiter):
+                if passed > MAX_OVERTAKEN or not self.has_one_of(holder, waiter):
                     return True
             sequence = waiter.next
         return False
@@ -299,7 +301,7 @@ class LockScheduler:
         """Append a waiter and return the length of the queue."""
         lock = self.table.get(waiter.name) or Lock(0, 0, 0, 0, WHOLE, 0)
         lock = self.queues.append(lock, waiter)
-        self._ledger.put(self.table, waiter.name, lock)
+        self._store.put(self.table, waiter.name, lock)
         return lock.waiting
 
     def collect(self, name: str, holder: Holder) -> None:
@@ -307,17 +309,21 @@ class LockScheduler:
         former = self.queues.place(name, holder)
         if former is not None:  # an expired waiter loses its position
             waiter = former[1]
-            self.leave_all(waiter, waiter.requests(), self.late(waiter, self.table.rows[name]))
+            self.leave_all(
+                waiter, waiter.requests(), self.wait_error(waiter, self.table.rows[name])
+            )
         lock = self.table.get(name)
-        if lock is not None and lock.token and self.grants.is_over(lock.token):
-            self.free(lock.token, self.grants.why_over(lock.token))
+        if lock is not None and lock.token and self.grants.has_ended(lock.token):
+            self.free(lock.token, self.grants.end_reason(lock.token))
 
-    def has_room(self, name: str, holder: Holder, terms: LockOptions) -> bool:
+    def can_grant(self, name: str, holder: Holder, options: LockOptions) -> bool:
         """Return whether the lock can be granted now with these options."""
         lock = self.table.get(name)
         if lock is None:
             return True
-        return self.taken(lock) + terms.permits <= lock.limit and not self.barred(lock, holder)
+        return self.taken(lock) + options.permits <= lock.limit and not self.is_blocked(
+            lock, holder
+        )
 
     def leave_all(
         self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
@@ -333,31 +339,33 @@ class LockScheduler:
         self, sequence: int, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
         """Remove requests from a waiter. If none is left, remove it and serve the queue."""
-        rest = tuple([asked for asked in waiter.asked if asked.request not in requests])
-        self.tell(waiter, requests, error)
+        rest = tuple([pending for pending in waiter.asked if pending.request not in requests])
+        self.fail_requests(waiter, requests, error)
         if rest:
-            self.queues.set_asked(sequence, waiter, rest)
+            self.queues.set_requests(sequence, waiter, rest)
             return
         lock = self.queues.remove(self.table.rows[waiter.name], sequence)
         if lock.taken >= lock.limit:
-            self._ledger.put(self.table, waiter.name, lock)
+            self._store.put(self.table, waiter.name, lock)
         else:
             self.serve(waiter.name, lock)
 
-    def tell(self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
+    def fail_requests(
+        self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
+    ) -> None:
         """Fail these requests, unless another waiter of the bundle does so."""
         if not waiter.silent:
             self._end_wait(waiter.name, requests, error)
 
     def _end_wait(self, name: str, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
-        self._answers.settle(requests, error)
-        self._ledger.emit("lock.wait-ended", name, WaitEnded(requests, error))
+        self._dedup.settle(requests, error)
+        self._store.emit("lock.wait-ended", name, WaitEnded(requests, error))
 
-    def late(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
+    def wait_error(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
         """Return the error for a waiter that has timed out, or lost its session or permission."""
         session = waiter.holder.session
         if session is not None and self._sessions.live(session) is None:
-            return refusals.session_gone(session)
+            return errors.session_gone(session)
         forbidden = self.queues.refusal(waiter)
         if forbidden is not None:
             return forbidden
@@ -376,13 +384,13 @@ class LockScheduler:
                 if len(found) == most:
                     break
             elif grant.closed:
-                if found or len(closed) == CLOSED:
+                if found or len(closed) == MAX_CLOSED_SCANNED:
                     break
                 assert grant.expires is not None
-                closed.append(max(grant.expires - self._ledger.time, 0))
+                closed.append(max(grant.expires - self._store.time, 0))
         return found, min(closed, default=None) if not found else None
 
-    def still_held(self, sequence: int, waiter: Waiter) -> LockHeld:
+    def timeout_error(self, sequence: int, waiter: Waiter) -> LockHeld:
         """Return the error for a wait that timed out. For a bundle it names the first busy lock."""
         for name in self.queues.names(waiter):
             place = self.queues.place(name, waiter.holder)
@@ -396,8 +404,8 @@ class LockScheduler:
 
     def held_error(self, name: str, lock: Lock, others: int, *, queued: bool) -> LockHeld:
         """Return the error that explains why the lock is unavailable."""
-        holders, opens_in = self.holders(name, lock, SHOWN)
-        return refusals.held(name, holders, others, queued=queued, opens_in=opens_in)
+        holders, opens_in = self.holders(name, lock, MAX_LISTED)
+        return errors.held(name, holders, others, queued=queued, opens_in=opens_in)
 
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes from the tables, in steps."""
@@ -405,8 +413,8 @@ class LockScheduler:
         yield from self.queues.rebuild()
 
 
-def _with(lock: Lock, token: int, terms: LockOptions) -> Lock:
+def _with_grant(lock: Lock, token: int, options: LockOptions) -> Lock:
     """Return the lock's record with one more grant."""
-    if terms.permits == WHOLE:
+    if options.permits == WHOLE:
         return Lock(token, lock.head, lock.tail, lock.waiting, WHOLE, WHOLE)
-    return replace(lock, taken=lock.taken + terms.permits)
+    return replace(lock, taken=lock.taken + options.permits)

@@ -51,13 +51,13 @@ class Gateway(Record, frozen=True):
 class RequestDedup:
     """Tables of gateways and their stored replies."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines) -> None:
+        self._store = store
         self._deadlines = deadlines
         self.gateways: Table[str, Gateway] = Table("gateways", str, Gateway)
-        self.answers: Table[tuple[str, int], bytes] = Table("answers", tuple[str, int], bytes)
+        self.replies: Table[tuple[str, int], bytes] = Table("answers", tuple[str, int], bytes)
         self._sizes: dict[str, int] = {}
-        self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _nobody
+        self.on_settle: Callable[[tuple[RequestId, ...], Reply | RaftcoordError], None] = _ignore
 
     def begin(self, envelope: Envelope) -> Reply | RaftcoordError | None:
         """Return the stored reply or a rejection, or None if the request should be executed.
@@ -70,7 +70,7 @@ class RequestDedup:
         if gateway is not None and envelope.boot <= gateway.boot:
             if envelope.boot < gateway.boot or envelope.seq < gateway.low:
                 return _stale(envelope)
-            stored = self.answers.get((envelope.gateway, envelope.seq))
+            stored = self.replies.get((envelope.gateway, envelope.seq))
             if stored is not None:
                 return decode_reply(stored)
             low = max(low, gateway.low)
@@ -78,7 +78,7 @@ class RequestDedup:
             return _stale(envelope)
         if envelope.seq - low >= bounds.STORED_ANSWERS:
             return refuse(Overloaded, retry_after=1, reason="requests")
-        self._note(envelope, gateway)
+        self._update_gateway(envelope, gateway)
         if (self._sizes.get(envelope.gateway) or 0) > bounds.STORED_ANSWER_BYTES:
             return refuse(Overloaded, retry_after=1, reason="answers")
         return None
@@ -87,7 +87,7 @@ class RequestDedup:
         """Return the lowest request number for which the gateway's replies are kept."""
         return self.gateways.rows[gateway].low
 
-    def before(self, envelope: Envelope, low: int) -> Reply | RaftcoordError | None:
+    def check_part(self, envelope: Envelope, low: int) -> Reply | RaftcoordError | None:
         """Return the reply that pre-empts a command of a new batch, or None to execute it.
 
         Args:
@@ -95,24 +95,26 @@ class RequestDedup:
         """
         if envelope.seq < low:
             return _stale(envelope)
-        stored = self.answers.rows.get((envelope.gateway, envelope.seq))
+        stored = self.replies.rows.get((envelope.gateway, envelope.seq))
         return None if stored is None else decode_reply(stored)
 
-    def present(self, envelope: Envelope, known: Reply | RaftcoordError) -> Reply | RaftcoordError:
+    def replay_batch(
+        self, envelope: Envelope, known: Reply | RaftcoordError
+    ) -> Reply | RaftcoordError:
         """Return the replies to a duplicate batch, updated with the outcomes of its waits."""
         if not isinstance(known, BatchDone) or not isinstance(envelope.command, Batch):
             return known
         replies: list[Any] = []
         for part, reply in zip(envelope.command.parts, known.replies, strict=True):
             if isinstance(reply, CHANGING):
-                stored = self.answers.get((envelope.gateway, part.seq))
+                stored = self.replies.get((envelope.gateway, part.seq))
                 replies.append(_stale(envelope) if stored is None else decode_reply(stored))
             else:
                 replies.append(reply)
         return BatchDone(known.first, tuple(replies))
 
-    def _note(self, envelope: Envelope, gateway: Gateway | None) -> None:
-        name, now = envelope.gateway, self._ledger.time
+    def _update_gateway(self, envelope: Envelope, gateway: Gateway | None) -> None:
+        name, now = envelope.gateway, self._store.time
         if gateway is None:
             self._deadlines.arm(("gateway", name), now + bounds.GATEWAY_MEMORY)
             low = envelope.low
@@ -123,18 +125,18 @@ class RequestDedup:
             low = max(gateway.low, envelope.low)
             if low > gateway.low:
                 self._drop(name, gateway.low, low)
-        self._ledger.put(self.gateways, name, Gateway(envelope.boot, low, now))
+        self._store.put(self.gateways, name, Gateway(envelope.boot, low, now))
 
     def remember(self, envelope: Envelope, reply: Reply | RaftcoordError) -> None:
         """Store the reply to a request."""
-        self._store(envelope.gateway, envelope.seq, reply)
+        self._put_reply(envelope.gateway, envelope.seq, reply)
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
         """Replace the stored `Queued` of these requests with their final reply."""
         self.on_settle(requests, reply)
         for request in requests:
             if request.seq and self._stored(request):
-                self._store(request.gateway, request.seq, reply)
+                self._put_reply(request.gateway, request.seq, reply)
 
     def forbid(self, request: RequestId, error: RaftcoordError) -> None:
         """Store an error as the reply to a request that has not arrived yet."""
@@ -142,56 +144,56 @@ class RequestDedup:
         if gateway is None or gateway.boot != request.boot or self._stored(request):
             return
         if gateway.low <= request.seq < gateway.low + bounds.STORED_ANSWERS:
-            self._store(request.gateway, request.seq, error)
+            self._put_reply(request.gateway, request.seq, error)
 
     def expire(self, name: str) -> None:
         """Drop a gateway that has been silent for a day, such as a removed member."""
         gateway = self.gateways.rows[name]
         forget_at = gateway.seen + bounds.GATEWAY_MEMORY
-        if forget_at > self._ledger.clock:
+        if forget_at > self._store.clock:
             self._deadlines.arm(("gateway", name), forget_at)
             return
         self._drop(name, gateway.low, gateway.low + bounds.STORED_ANSWERS)
-        self._ledger.delete(self.gateways, name)
-        self._ledger.unset(self._sizes, name)
+        self._store.delete(self.gateways, name)
+        self._store.unset(self._sizes, name)
         self._deadlines.disarm(("gateway", name))
 
     def rebuild(self) -> None:
         """Rebuild the index from the tables."""
         self._sizes = {}
-        for (name, _), answer in self.answers.rows.items():
-            self._sizes[name] = self._sizes.get(name, 0) + len(answer)
+        for (name, _), encoded in self.replies.rows.items():
+            self._sizes[name] = self._sizes.get(name, 0) + len(encoded)
 
     def _stored(self, request: RequestId) -> bool:
         gateway = self.gateways.get(request.gateway)
         if gateway is None or gateway.boot != request.boot:
             return False
-        return self.answers.get((request.gateway, request.seq)) is not None
+        return self.replies.get((request.gateway, request.seq)) is not None
 
-    def _store(self, gateway: str, seq: int, reply: Reply | RaftcoordError) -> None:
-        key, answer = (gateway, seq), encode_reply(reply, self._ledger.level)
-        before = self.answers.get(key)
-        grown = len(answer) - (len(before) if before is not None else 0)
-        self._ledger.put(self.answers, key, answer)
-        self._ledger.set(self._sizes, gateway, (self._sizes.get(gateway) or 0) + grown)
+    def _put_reply(self, gateway: str, seq: int, reply: Reply | RaftcoordError) -> None:
+        key, encoded = (gateway, seq), encode_reply(reply, self._store.level)
+        before = self.replies.get(key)
+        grown = len(encoded) - (len(before) if before is not None else 0)
+        self._store.put(self.replies, key, encoded)
+        self._store.set(self._sizes, gateway, (self._sizes.get(gateway) or 0) + grown)
 
     def _drop(self, gateway: str, low: int, end: int) -> None:
         # All stored numbers lie in the window, so the loop is bounded even if `low` jumps. It stops
         # early once nothing is left; otherwise each gateway restart would cost a millisecond.
         freed, stored = 0, self._sizes.get(gateway) or 0
-        rows = self.answers.rows
+        rows = self.replies.rows
         for seq in range(low, min(end, low + bounds.STORED_ANSWERS)):
             if freed == stored:
                 break
-            answer = rows.get((gateway, seq))
-            if answer is not None:
-                freed += len(answer)
-                self._ledger.delete(self.answers, (gateway, seq))
+            encoded = rows.get((gateway, seq))
+            if encoded is not None:
+                freed += len(encoded)
+                self._store.delete(self.replies, (gateway, seq))
         if freed:
-            self._ledger.set(self._sizes, gateway, stored - freed)
+            self._store.set(self._sizes, gateway, stored - freed)
 
 
-def _nobody(requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
+def _ignore(requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
     """Do nothing: the default for `on_settle`."""
 
 

@@ -38,7 +38,7 @@ from raftcoord.machine.events import RequestId
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
-Again = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
+Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
 ended."""
 
@@ -46,7 +46,7 @@ OVERHEAD = 1_024
 """Bytes of memory per key, excluding its contents; measured at 700 to 920."""
 
 
-class Kept(Record, frozen=True):
+class KeyRecord(Record, frozen=True):
     """State of an idempotency key.
 
     Args:
@@ -71,52 +71,52 @@ class Kept(Record, frozen=True):
 class IdempotencyKeys:
     """The table of keys, and the indexes (identity, key) → number and attempt → number."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, again: dict[type, Again]) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, replay: dict[type, Replay]) -> None:
+        self._store = store
         self._deadlines = deadlines
-        self._again = again
-        self.table: Table[int, Kept] = Table("keys", int, Kept)
+        self._replays = replay
+        self.table: Table[int, KeyRecord] = Table("keys", int, KeyRecord)
         self._numbers: dict[tuple[str, str], int] = {}
         self._attempts: dict[RequestId, int] = {}
         self._counts: dict[str, int] = {}
         self._bytes: dict[str, int] = {}
 
-    def find(self, identity: str, name: str) -> Kept | None:
+    def find(self, identity: str, name: str) -> KeyRecord | None:
         """Return the record of a key, or None if it is unused or expired."""
         number = self._numbers.get((identity, name))
-        kept = None if number is None else self.table.rows[number]
-        return kept if kept is not None and kept.ends > self._ledger.clock else None
+        record = None if number is None else self.table.rows[number]
+        return record if record is not None and record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, carry_out: Callable[[Any, Envelope], Reply]) -> Reply:
+    def once(self, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]) -> Reply:
         """Execute the command, or replay the reply stored under its key.
 
         Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
         """
         key = envelope.key
         assert key is not None
-        kept = self.find(envelope.identity, key.name)
-        if kept is None:
-            return self._first(key, envelope, carry_out)
-        if kept.command != key.command:
+        record = self.find(envelope.identity, key.name)
+        if record is None:
+            return self._first(key, envelope, execute)
+        if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
         number = self._numbers[envelope.identity, key.name]
-        if kept.answer:
-            return self._repeat(number, kept, envelope)
-        return self._join(number, kept, envelope, carry_out)
+        if record.answer:
+            return self._replay(number, record, envelope)
+        return self._join(number, record, envelope, execute)
 
     def _first(
-        self, key: Key, envelope: Envelope, carry_out: Callable[[Any, Envelope], Reply]
+        self, key: Key, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]
     ) -> Reply:
-        self._check_room(envelope.identity)
-        ledger, mark = self._ledger, self._ledger.mark()
-        reply = carry_out(envelope.command, envelope)
-        answer, ends = b"", ledger.time + bounds.KEY_MEMORY
+        self._check_capacity(envelope.identity)
+        store, savepoint = self._store, self._store.savepoint()
+        reply = execute(envelope.command, envelope)
+        answer, ends = b"", store.time + bounds.KEY_MEMORY
         if isinstance(reply, Queued):
-            ends = ledger.time + reply.ends_in
+            ends = store.time + reply.ends_in
         else:
             answer = encode_reply(reply)
         if len(answer) > bounds.KEY_ANSWER_BYTES:
-            ledger.undo(mark)
+            store.rollback(savepoint)
             raise refuse(
                 LimitReached,
                 field="Idempotency-Key",
@@ -129,36 +129,40 @@ class IdempotencyKeys:
             self._forget(former)
         acquired = isinstance(reply, Granted | AllGranted | Queued)
         attempts = (_request(envelope),) if acquired else ()
-        kept = Kept(envelope.identity, key.name, key.command, answer, ends, attempts)
-        number = ledger.next("key")
-        ledger.set(self._numbers, (kept.identity, kept.name), number)
-        ledger.set(self._counts, kept.identity, self._count(kept.identity) + 1)
-        self._put(number, kept, None)
+        record = KeyRecord(envelope.identity, key.name, key.command, answer, ends, attempts)
+        number = store.next("key")
+        store.set(self._numbers, (record.identity, record.name), number)
+        store.set(self._counts, record.identity, self._count(record.identity) + 1)
+        self._put(number, record, None)
         if answer:
             self._deadlines.arm(("key", number), ends)
         return reply
 
-    def _repeat(self, number: int, kept: Kept, envelope: Envelope) -> Replayed:
-        reply = decode_reply(kept.answer)
+    def _replay(self, number: int, record: KeyRecord, envelope: Envelope) -> Replayed:
+        reply = decode_reply(record.answer)
         assert isinstance(reply, Reply)
-        again = self._again.get(type(reply))
-        if again is not None:
-            reply = again(reply, envelope, kept.attempts)
-        if kept.attempts:
-            self._put(number, _with(kept, joined(kept.attempts, _request(envelope))), kept)
+        replay = self._replays.get(type(reply))
+        if replay is not None:
+            reply = replay(reply, envelope, record.attempts)
+        if record.attempts:
+            self._put(
+                number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
+            )
         return Replayed(encode_reply(reply))
 
     def _join(
         self,
         number: int,
-        kept: Kept,
+        record: KeyRecord,
         envelope: Envelope,
-        carry_out: Callable[[Any, Envelope], Reply],
+        execute: Callable[[Any, Envelope], Reply],
     ) -> Replayed:
-        left = kept.ends - self._ledger.time
-        reply = carry_out(msgspec.structs.replace(envelope.command, wait=left), envelope)
+        left = record.ends - self._store.time
+        reply = execute(msgspec.structs.replace(envelope.command, wait=left), envelope)
         assert isinstance(reply, Queued), "the same holder joins its own wait"
-        self._put(number, _with(kept, joined(kept.attempts, _request(envelope))), kept)
+        self._put(
+            number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
+        )
         return Replayed(encode_reply(reply))
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
@@ -167,17 +171,17 @@ class IdempotencyKeys:
             number = self._attempts.get(request)
             if number is None:
                 continue
-            kept = self.table.rows[number]
+            record = self.table.rows[number]
             if isinstance(reply, RaftcoordError):
-                rest = tuple([other for other in kept.attempts if other != request])
+                rest = tuple([other for other in record.attempts if other != request])
                 if rest:
-                    self._put(number, _with(kept, rest), kept)
+                    self._put(number, _with_attempts(record, rest), record)
                 else:
                     self._forget(number)
-            elif not kept.answer:
-                ends = self._ledger.time + bounds.KEY_MEMORY
-                answered = msgspec.structs.replace(kept, answer=encode_reply(reply), ends=ends)
-                self._put(number, answered, kept)
+            elif not record.answer:
+                ends = self._store.time + bounds.KEY_MEMORY
+                answered = msgspec.structs.replace(record, answer=encode_reply(reply), ends=ends)
+                self._put(number, answered, record)
                 self._deadlines.arm(("key", number), ends)
 
     def expire(self, number: int) -> None:
@@ -186,13 +190,13 @@ class IdempotencyKeys:
 
     def rebuild(self) -> None:
         """Rebuild the indexes from the table."""
-        for number, kept in self.table.rows.items():
-            self._numbers[kept.identity, kept.name] = number
-            self._counts[kept.identity] = self._count(kept.identity) + 1
-            self._bytes["all"] = self._size() + kept.size()
-            self._attempts.update(dict.fromkeys(_named(kept.attempts), number))
+        for number, record in self.table.rows.items():
+            self._numbers[record.identity, record.name] = number
+            self._counts[record.identity] = self._count(record.identity) + 1
+            self._bytes["all"] = self._size() + record.size()
+            self._attempts.update(dict.fromkeys(_cancellable(record.attempts), number))
 
-    def _check_room(self, identity: str) -> None:
+    def _check_capacity(self, identity: str) -> None:
         if self._count(identity) >= bounds.KEYS:
             raise _full("keys", bounds.KEYS)
         if self._size() >= bounds.KEYS_BYTES:
@@ -204,52 +208,54 @@ class IdempotencyKeys:
     def _size(self) -> int:
         return self._bytes.get("all") or 0
 
-    def _put(self, number: int, kept: Kept, former: Kept | None) -> None:
-        ledger, before = self._ledger, () if former is None else former.attempts
-        ledger.put(self.table, number, kept)
-        for request in _named(before):
-            if request not in kept.attempts:
-                ledger.unset(self._attempts, request)
-        for request in _named(kept.attempts):
+    def _put(self, number: int, record: KeyRecord, former: KeyRecord | None) -> None:
+        store, before = self._store, () if former is None else former.attempts
+        store.put(self.table, number, record)
+        for request in _cancellable(before):
+            if request not in record.attempts:
+                store.unset(self._attempts, request)
+        for request in _cancellable(record.attempts):
             if request not in before:
-                ledger.set(self._attempts, request, number)
-        grown = kept.size() - (0 if former is None else former.size())
+                store.set(self._attempts, request, number)
+        grown = record.size() - (0 if former is None else former.size())
         if grown:
-            ledger.set(self._bytes, "all", self._size() + grown)
+            store.set(self._bytes, "all", self._size() + grown)
 
     def _forget(self, number: int) -> None:
-        ledger, kept = self._ledger, self.table.rows[number]
-        ledger.delete(self.table, number)
-        ledger.unset(self._numbers, (kept.identity, kept.name))
-        for request in _named(kept.attempts):
-            ledger.unset(self._attempts, request)
-        others = self._count(kept.identity) - 1
+        store, record = self._store, self.table.rows[number]
+        store.delete(self.table, number)
+        store.unset(self._numbers, (record.identity, record.name))
+        for request in _cancellable(record.attempts):
+            store.unset(self._attempts, request)
+        others = self._count(record.identity) - 1
         if others:
-            ledger.set(self._counts, kept.identity, others)
+            store.set(self._counts, record.identity, others)
         else:
-            ledger.unset(self._counts, kept.identity)
-        ledger.set(self._bytes, "all", self._size() - kept.size())
+            store.unset(self._counts, record.identity)
+        store.set(self._bytes, "all", self._size() - record.size())
         self._deadlines.disarm(("key", number))
 
 
-ANYBODY = RequestId("", 0, 0)
+UNTRACKED = RequestId("", 0, 0)
 """Replaces the attempts when there are too many to track. Their grant cannot be cancelled."""
 
 
 def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[RequestId, ...]:
     """Return the attempts with one more request."""
-    if ANYBODY in attempts:
+    if UNTRACKED in attempts:
         return attempts
-    return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (ANYBODY,)
+    return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
-def _named(attempts: tuple[RequestId, ...]) -> list[RequestId]:
+def _cancellable(attempts: tuple[RequestId, ...]) -> list[RequestId]:
     """Return the attempts that can be cancelled."""
     return [request for request in attempts if request.seq]
 
 
-def _with(kept: Kept, attempts: tuple[RequestId, ...]) -> Kept:
-    return Kept(kept.identity, kept.name, kept.command, kept.answer, kept.ends, attempts)
+def _with_attempts(record: KeyRecord, attempts: tuple[RequestId, ...]) -> KeyRecord:
+    return KeyRecord(
+        record.identity, record.name, record.command, record.answer, record.ends, attempts
+    )
 
 
 def _request(envelope: Envelope) -> RequestId:

@@ -19,7 +19,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from raftcoord.hashring import HashRing, moved, owned
-from raftcoord.machine.rings.partitions import BUCKETS, NOBODY, Part, Parts, Sheet
+from raftcoord.machine.rings.partitions import (
+    BUCKETS,
+    NO_OWNER,
+    Partition,
+    PartitionEditor,
+    Partitions,
+)
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Record, Store, Table
@@ -45,7 +51,7 @@ class Incarnation(Record, frozen=True):
         return self.lost > self.released
 
 
-class Followed(NamedTuple):
+class MemberChange(NamedTuple):
     """Change of a member that must be applied to the partitions.
 
     Args:
@@ -78,10 +84,10 @@ class Handoff:
             acknowledge.
     """
 
-    def __init__(self, ledger: Store, sessions: Sessions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, sessions: Sessions) -> None:
+        self._store = store
         self._sessions = sessions
-        self.parts: Table[tuple[str, int], Parts] = Table("parts", tuple[str, int], Parts)
+        self.parts: Table[tuple[str, int], Partitions] = Table("parts", tuple[str, int], Partitions)
         self.incarnations: Table[tuple[str, int], Incarnation] = Table(
             "incarnations", tuple[str, int], Incarnation
         )
@@ -90,21 +96,21 @@ class Handoff:
 
     # Reads.
 
-    def at(self, name: str, position: bytes) -> Part:
+    def at(self, name: str, position: bytes) -> Partition:
         """Return the partition that contains a position."""
-        part = next(self._sheet(name).behind(position))
+        part = next(self._editor(name).starting_at(position))
         return _cleaned(name, self.incarnations.rows, part)
 
-    def frozen(self, name: str) -> Callable[[str, bytes], Part]:
+    def frozen(self, name: str) -> Callable[[str, bytes], Partition]:
         """Return a version of `at` that is unaffected by later changes."""
         rows, filled, known = self.parts.rows, self.filled[name], self._known(name)
         kept = {(name, at): rows[name, at] for at in range(BUCKETS) if filled >> at & 1}
-        sheet = Sheet(kept, name, filled)
-        return lambda _, position: _cleaned(name, known, next(sheet.behind(position)))
+        editor = PartitionEditor(kept, name, filled)
+        return lambda _, position: _cleaned(name, known, next(editor.starting_at(position)))
 
-    def _sheet(self, name: str) -> Sheet:
+    def _editor(self, name: str) -> PartitionEditor:
         clean = partial(_cleaned, name, self.incarnations.rows)
-        return Sheet(self.parts.rows, name, self.filled[name], clean)
+        return PartitionEditor(self.parts.rows, name, self.filled[name], clean)
 
     def _known(self, name: str) -> dict[tuple[str, int], Incarnation]:
         """Return a copy of the ring's incarnations, in the order of joining."""
@@ -134,58 +140,58 @@ class Handoff:
 
     def begin(self, name: str, width: int, version: int) -> None:
         """Enable handoff for an empty ring."""
-        self._ledger.set(self.filled, name, 1 << (BUCKETS - 1))
-        self._ledger.set(self.known, name, {})
-        whole = Part(b"\xff" * width, NOBODY, version, NOBODY, 0)
-        self._ledger.put(self.parts, (name, BUCKETS - 1), (whole,))
+        self._store.set(self.filled, name, 1 << (BUCKETS - 1))
+        self._store.set(self.known, name, {})
+        whole = Partition(b"\xff" * width, NO_OWNER, version, NO_OWNER, 0)
+        self._store.put(self.parts, (name, BUCKETS - 1), (whole,))
 
     def end(self, name: str) -> None:
         """Disable handoff for an empty ring without outstanding acknowledgements."""
         for number in range(BUCKETS):
             if self.filled[name] >> number & 1:
-                self._ledger.delete(self.parts, (name, number))
-        self._ledger.unset(self.filled, name)
-        self._ledger.unset(self.known, name)
+                self._store.delete(self.parts, (name, number))
+        self._store.unset(self.filled, name)
+        self._store.unset(self.known, name)
 
-    def follow(self, name: str, change: "Followed") -> None:
+    def follow(self, name: str, change: MemberChange) -> None:
         """Apply a change of a member to the partitions."""
         was, now = change.was, change.members.get(change.id)
         left, came = _born(was), _born(now)
         if left == came:
-            left = came = NOBODY
+            left = came = NO_OWNER
         if now is not None and now.session is not None and came:
-            self._come(name, change.id, now.session, came)
+            self._add_incarnation(name, change.id, now.session, came)
         moves = [
-            (first, last, NOBODY if owner is None else _born(change.members[owner]))
+            (first, last, NO_OWNER if owner is None else _born(change.members[owner]))
             for first, last, _, owner in moved(change.before, change.after)
         ]
         if left and came:  # new session: the ranges that the member keeps change owner too
             moves += [(*span, came) for span in owned(change.after, change.id)]
-        self._take(name, change.version, moves, left if change.dead else NOBODY)
+        self._reassign(name, change.version, moves, left if change.dead else NO_OWNER)
         if left and was is not None and was.session is not None:
             if change.dead or not self.incarnations.rows[name, left].waited_for:
                 self._forget(name, left)
             else:
-                self._sessions.hold(was.session, ("former", name, left))
+                self._sessions.add_holding(was.session, ("former", name, left))
 
-    def _come(self, name: str, member: str, session: int, born: int) -> None:
+    def _add_incarnation(self, name: str, member: str, session: int, born: int) -> None:
         if self.known_as(name, member, session) == born:  # it rejoins before acknowledging
-            self._sessions.let_go(session, ("former", name, born))
+            self._sessions.remove_holding(session, ("former", name, born))
             return
-        self._ledger.put(self.incarnations, (name, born), Incarnation(member, session))
+        self._store.put(self.incarnations, (name, born), Incarnation(member, session))
         sessions = self.known[name].get(member)
         if sessions is None:
             sessions = {}
-            self._ledger.set(self.known[name], member, sessions)
-        self._ledger.set(sessions, session, born)
+            self._store.set(self.known[name], member, sessions)
+        self._store.set(sessions, session, born)
 
     def _forget(self, name: str, born: int) -> None:
         """Delete an incarnation that has left and owes no acknowledgement."""
         gone = self.incarnations.rows[name, born]
-        self._ledger.delete(self.incarnations, (name, born))
-        self._ledger.unset(self.known[name][gone.member], gone.session)
+        self._store.delete(self.incarnations, (name, born))
+        self._store.unset(self.known[name][gone.member], gone.session)
         if not any(self.known[name][gone.member].values()):
-            self._ledger.unset(self.known[name], gone.member)
+            self._store.unset(self.known[name], gone.member)
 
     def acknowledge(self, name: str, born: int, version: int, *, present: bool) -> bool:
         """Record that an incarnation has stopped serving the partitions lost up to `version`.
@@ -197,9 +203,9 @@ class Handoff:
         if not known.waited_for or version <= known.released:
             return False
         known = replace(known, released=version)
-        self._ledger.put(self.incarnations, (name, born), known)
+        self._store.put(self.incarnations, (name, born), known)
         if not present and not known.waited_for:
-            self._sessions.let_go(known.session, ("former", name, born))
+            self._sessions.remove_holding(known.session, ("former", name, born))
             self._forget(name, born)
         return True
 
@@ -209,7 +215,7 @@ class Handoff:
         self._forget(name, born)
         return waited_for
 
-    def _take(
+    def _reassign(
         self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int
     ) -> None:
         """Assign ranges to new owners.
@@ -218,30 +224,30 @@ class Handoff:
             moves: (first position, last position, new owner).
             dead: an incarnation that has stopped serving because its session ended.
         """
-        sheet, losers = self._sheet(name), set()
+        editor, losers = self._editor(name), set()
 
-        def taken(owner: int, part: Part) -> Part:
-            now = _taken(owner, version, dead, part)
+        def taken(owner: int, part: Partition) -> Partition:
+            now = _with_owner(owner, version, dead, part)
             if now.lost == version:
                 losers.add(now.former)
             return now
 
         for first, last, owner in moves:
-            sheet.change(first, last, partial(taken, owner))
-        for bucket, parts in sheet.tidied():
+            editor.change(first, last, partial(taken, owner))
+        for bucket, parts in editor.merged_buckets():
             if parts == (self.parts.get((name, bucket)) or ()):
                 continue
             if parts:
-                self._ledger.put(self.parts, (name, bucket), parts)
+                self._store.put(self.parts, (name, bucket), parts)
             else:
-                self._ledger.delete(self.parts, (name, bucket))
-        self._ledger.set(self.filled, name, sheet.filled)
+                self._store.delete(self.parts, (name, bucket))
+        self._store.set(self.filled, name, editor.filled)
         for born in sorted(losers):
             known = self.incarnations.rows[name, born]
             # With no acknowledgement outstanding, all earlier losses count as released.
             released = known.released if known.waited_for else version - 1
             known = replace(known, lost=version, released=released)
-            self._ledger.put(self.incarnations, (name, born), known)
+            self._store.put(self.incarnations, (name, born), known)
 
     def rebuild(self, inside: Mapping[str, Mapping[str, Member | None]], names: list[str]) -> None:
         """Rebuild the indexes from the tables.
@@ -261,38 +267,38 @@ class Handoff:
 
 
 def _born(member: Member | None) -> int:
-    return NOBODY if member is None or member.born is None else member.born
+    return NO_OWNER if member is None or member.born is None else member.born
 
 
-def _cleaned(name: str, incarnations: Incarnations, part: Part) -> Part:
+def _cleaned(name: str, incarnations: Incarnations, part: Partition) -> Partition:
     """Return the partition, clearing a former owner that has acknowledged or lost its session."""
-    if part.former == NOBODY:
+    if part.former == NO_OWNER:
         return part
     former = incarnations.get((name, part.former))
     if former is not None and part.lost > former.released:
         return part
-    return Part(part.last, part.owner, part.since, NOBODY, 0)
+    return Partition(part.last, part.owner, part.since, NO_OWNER, 0)
 
 
 def _owned_by(
-    buckets: list[Parts], born: int, clean: Callable[[Part], Part]
+    buckets: list[Partitions], born: int, clean: Callable[[Partition], Partition]
 ) -> Iterator[tuple[int, int, int, bool]]:
     first = 0
     for parts in buckets:
         for part in parts:
             last = int.from_bytes(part.last)
             if part.owner == born:
-                yield first, last, part.since, clean(part).former == NOBODY
+                yield first, last, part.since, clean(part).former == NO_OWNER
             first = last + 1
 
 
-def _taken(owner: int, version: int, dead: int, part: Part) -> Part:
+def _with_owner(owner: int, version: int, dead: int, part: Partition) -> Partition:
     """Return the partition with a new owner."""
     before, former, lost = part.owner, part.former, part.lost
     if before == owner:
         return part
-    if former == NOBODY and before not in (NOBODY, dead):
+    if former == NO_OWNER and before not in (NO_OWNER, dead):
         former, lost = before, version  # it was settled, so the old owner may be serving it
     if former in (owner, dead):
-        former, lost = NOBODY, 0
-    return Part(part.last, owner, version, former, lost)
+        former, lost = NO_OWNER, 0
+    return Partition(part.last, owner, version, former, lost)

@@ -13,7 +13,7 @@ from raftcoord.hashring import HashRing
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
 
 
-class Past(NamedTuple):
+class RingVersion(NamedTuple):
     """Contents of one version of a ring."""
 
     version: int
@@ -21,13 +21,13 @@ class Past(NamedTuple):
     members: dict[str, Member]
 
 
-def past(
+def at_version(
     name: str,
     ring: Ring,
     members: dict[str, Member],
     changes: Mapping[tuple[str, int], Change],
     version: int | None,
-) -> Past:
+) -> RingVersion:
     """Return the ring at a version; None means the current one.
 
     Args:
@@ -56,14 +56,14 @@ def past(
             members[change.id] = change.before
         elif change.id is not None:
             del members[change.id]
-    return Past(version, settings, members)
+    return RingVersion(version, settings, members)
 
 
 def unknown_version(name: str, ring: Ring, version: int) -> UnknownVersion:
     return refuse(UnknownVersion, ring=name, version=version, current=ring.version)
 
 
-def view(name: str, then: Past) -> RingView:
+def view(name: str, then: RingVersion) -> RingView:
     """Return a ring version as shown to callers."""
     settings = then.settings
     members = [
@@ -89,7 +89,7 @@ def view(name: str, then: Past) -> RingView:
     )
 
 
-def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
+def active_members(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
     """Return the weights and zones of the active members."""
     active = {
         member_id: member
@@ -101,7 +101,7 @@ def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict
     return weights, zones
 
 
-def points_then(name: str, then: Past, points: HashRing) -> HashRing:
+def points_at(name: str, then: RingVersion, points: HashRing) -> HashRing:
     """Derive the points of one version from those of another.
 
     Raises:
@@ -116,7 +116,7 @@ def points_then(name: str, then: Past, points: HashRing) -> HashRing:
             before=settings.hash,
             after=points.algorithm.id,
         )
-    weights, zones = chosen(then.members)
+    weights, zones = active_members(then.members)
     if settings.virtual_nodes != points.virtual_nodes:
         return HashRing(weights, settings.virtual_nodes, settings.hash, zones)
     return points.changed(weights, zones)

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 BUCKETS = 1 << 12
 CROWDED = 512
 """Bucket size above which adjacent partitions of one owner are merged under the later token."""
-NOBODY = 0
+NO_OWNER = 0
 
 
-class Part(Struct, frozen=True, array_like=True, order=True, gc=False):
+class Partition(Struct, frozen=True, array_like=True, order=True, gc=False):
     """Positions after the previous partition, up to and including `last`.
 
     There is one partition per point. As tuples they would be scanned by every garbage collection,
@@ -35,15 +35,15 @@ class Part(Struct, frozen=True, array_like=True, order=True, gc=False):
     lost: int
 
 
-Parts = tuple[Part, ...]
+Partitions = tuple[Partition, ...]
 
 
-def place(parts: Sequence[Part], position: bytes) -> int:
+def place(parts: Sequence[Partition], position: bytes) -> int:
     """Return the index at which a position's partition is, or would be inserted."""
-    return bisect_left(parts, Part(position, -1, 0, 0, 0))
+    return bisect_left(parts, Partition(position, -1, 0, 0, 0))
 
 
-class Sheet:
+class PartitionEditor:
     """Copy-on-write view of the partitions of a ring.
 
     Args:
@@ -53,45 +53,45 @@ class Sheet:
 
     def __init__(
         self,
-        rows: dict[tuple[str, int], Parts],
+        rows: dict[tuple[str, int], Partitions],
         name: str,
         filled: int,
-        clean: Callable[[Part], Part] = lambda part: part,
+        clean: Callable[[Partition], Partition] = lambda part: part,
     ) -> None:
         self._rows = rows
         self._name = name
-        self._touched: dict[int, list[Part]] = {}
+        self._touched: dict[int, list[Partition]] = {}
         self._clean = clean
         self.filled = filled
 
-    def bucket(self, number: int) -> list[Part]:
+    def bucket(self, number: int) -> list[Partition]:
         """Return a writable copy of a bucket."""
         touched = self._touched.get(number)
         if touched is None:
             row = self._rows.get((self._name, number)) or ()
-            touched = [part if part.former == NOBODY else self._clean(part) for part in row]
+            touched = [part if part.former == NO_OWNER else self._clean(part) for part in row]
             self._touched[number] = touched
         return touched
 
-    def behind(self, position: bytes) -> Iterator[Part]:
+    def starting_at(self, position: bytes) -> Iterator[Partition]:
         """Yield the partition that contains a position, and all later ones."""
         number = bucket_of(position)
         parts = self._seen(number)
         yield from parts[place(parts, position) :]
         yield from self.following(number + 1)
 
-    def _seen(self, number: int) -> "list[Part] | Parts":
+    def _seen(self, number: int) -> list[Partition] | Partitions:
         touched = self._touched.get(number)
         return (self._rows.get((self._name, number)) or ()) if touched is None else touched
 
-    def following(self, number: int) -> Iterator[Part]:
+    def following(self, number: int) -> Iterator[Partition]:
         """Yield the partitions of this bucket and all later ones."""
         while rest := self.filled >> number:
             number += (rest & -rest).bit_length() - 1
             yield from self._seen(number)
             number += 1
 
-    def change(self, first: int, last: int, change: Callable[[Part], Part]) -> None:
+    def change(self, first: int, last: int, change: Callable[[Partition], Partition]) -> None:
         """Split the partitions at both ends of a range, and apply `change` to those inside."""
         width = len(next(self.following(0)).last)
         if first > 0:
@@ -99,7 +99,7 @@ class Sheet:
         end = last.to_bytes(width)
         self._cut(end)
         found = []
-        for part in self.behind(first.to_bytes(width)):
+        for part in self.starting_at(first.to_bytes(width)):
             found.append(part)
             if part.last == end:
                 break
@@ -110,18 +110,18 @@ class Sheet:
 
     def _cut(self, position: bytes) -> None:
         """Split a partition so that one ends at this position."""
-        part = self._clean(next(self.behind(position)))
+        part = self._clean(next(self.starting_at(position)))
         if part.last != position:
             number = bucket_of(position)
             parts = self.bucket(number)
             parts.insert(place(parts, position), replace(part, last=position))
             self.filled |= 1 << number
 
-    def tidied(self) -> Iterator[tuple[int, Parts]]:
+    def merged_buckets(self) -> Iterator[tuple[int, Partitions]]:
         """Yield the modified buckets, with equal neighbours merged."""
         for number in sorted(self._touched, reverse=True):
             following = next(self.following(number + 1), None)
-            kept: list[Part] = []
+            kept: list[Partition] = []
             for part in reversed(self._touched[number]):
                 if following is None or not _alike(part, following):
                     kept.append(part)
@@ -133,7 +133,7 @@ class Sheet:
             yield number, tuple(self._touched[number])
 
 
-def _alike(part: Part, other: Part) -> bool:
+def _alike(part: Partition, other: Partition) -> bool:
     """Return whether two partitions differ only in their position."""
     return (
         part.owner == other.owner
@@ -143,12 +143,12 @@ def _alike(part: Part, other: Part) -> bool:
     )
 
 
-def _thinned(parts: list[Part]) -> list[Part]:
+def _thinned(parts: list[Partition]) -> list[Partition]:
     """Merge adjacent settled partitions of one owner under the later token."""
     kept = parts[:1]
     for part in parts[1:]:
         before = kept[-1]
-        if before.owner == part.owner and before.former == part.former == NOBODY:
+        if before.owner == part.owner and before.former == part.former == NO_OWNER:
             kept[-1] = replace(part, since=max(before.since, part.since))
         else:
             kept.append(part)

@@ -18,9 +18,9 @@ from raftcoord.hashring import (
     owned,
 )
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
-from raftcoord.machine.rings.history import Past, past, points_then, view
-from raftcoord.machine.rings.partitions import NOBODY, Part
-from raftcoord.machine.rings.points import RingPoints
+from raftcoord.machine.rings.history import RingVersion, at_version, points_at, view
+from raftcoord.machine.rings.partitions import NO_OWNER, Partition
+from raftcoord.machine.rings.points import PointCache
 from raftcoord.machine.rings.records import (
     Change,
     Found,
@@ -37,15 +37,15 @@ from raftcoord.machine.store.tables import Store, Table
 class RingReads:
     """Tables of rings, members and changes, with their queries. `Rings` adds the commands."""
 
-    def __init__(self, ledger: Store, sessions: Sessions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, sessions: Sessions) -> None:
+        self._store = store
         self._sessions = sessions
         self.table: Table[str, Ring] = Table("rings", str, Ring, ordered=True)
         self.members: Table[tuple[str, str], Member] = Table("members", tuple[str, str], Member)
         self.changes: Table[tuple[str, int], Change] = Table("changes", tuple[str, int], Change)
-        self._inside: dict[str, dict[str, Member | None]] = {}
-        self._points = RingPoints()
-        self.handoff = Handoff(ledger, sessions)
+        self._members_by_ring: dict[str, dict[str, Member | None]] = {}
+        self._points = PointCache()
+        self.handoff = Handoff(store, sessions)
 
     # Reads.
 
@@ -54,11 +54,11 @@ class RingReads:
 
         Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
-        return view(name, self._past(name, version))
+        return view(name, self._at_version(name, version))
 
-    def _past(self, name: str, version: int | None) -> Past:
+    def _at_version(self, name: str, version: int | None) -> RingVersion:
         ring = self._require(name)
-        return past(name, ring, dict(self._present(name)), self.changes.rows, version)
+        return at_version(name, ring, dict(self._present(name)), self.changes.rows, version)
 
     def owned(self, name: str, member_id: str) -> Owned:
         """Return the ranges that a member owns. Raises UnknownRing or UnknownMember."""
@@ -67,7 +67,7 @@ class RingReads:
         digits = 2 * ALGORITHMS[ring.settings.hash].width
         if member.born is not None:
             return Owned(ring.version, digits, self.handoff.parts_of(name, member.born))
-        points = self._points.of(name, ring, self._inside[name])
+        points = self._points.of(name, ring, self._members_by_ring[name])
         return Owned(ring.version, digits, owned(points, member_id))
 
     def plan(self, name: str, before: int, after: int | None = None) -> Plan:
@@ -76,12 +76,12 @@ class RingReads:
         Raises UnknownRing, UnknownVersion, VersionForgotten or HashChanged.
         """
         ring = self._require(name)
-        then, now = self._past(name, before), self._past(name, after)
-        points = self._points.of(name, ring, self._inside[name])
+        then, now = self._at_version(name, before), self._at_version(name, after)
+        points = self._points.of(name, ring, self._members_by_ring[name])
         if now.settings.hash != points.algorithm.id:
             points = HashRing((), now.settings.virtual_nodes, now.settings.hash)
-        later = points_then(name, now, points)
-        moves = moved(points_then(name, then, later), later)
+        later = points_at(name, now, points)
+        moves = moved(points_at(name, then, later), later)
         return Plan(then.version, now.version, 2 * later.algorithm.width, moves)
 
     def whole(self, name: str, version: int | None = None) -> Plan:
@@ -89,13 +89,13 @@ class RingReads:
 
         Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
-        then = self._past(name, version)
+        then = self._at_version(name, version)
         settings = then.settings
-        nobody = HashRing((), settings.virtual_nodes, settings.hash)
-        points = self._points.of(name, self._require(name), self._inside[name])
-        near = points if settings.hash == points.algorithm.id else nobody
-        moves = moved(nobody, points_then(name, then, near))
-        return Plan(then.version, then.version, 2 * nobody.algorithm.width, moves)
+        empty = HashRing((), settings.virtual_nodes, settings.hash)
+        points = self._points.of(name, self._require(name), self._members_by_ring[name])
+        near = points if settings.hash == points.algorithm.id else empty
+        moves = moved(empty, points_at(name, then, near))
+        return Plan(then.version, then.version, 2 * empty.algorithm.width, moves)
 
     def lookup(self, name: str, keys: tuple[str, ...], count: int | None = None) -> list[Found]:
         """Return `count` distinct members per key, by default the ring's number of replicas.
@@ -117,7 +117,7 @@ class RingReads:
         name: str,
         keys: tuple[str, ...],
         count: int | None,
-        at: Callable[[str, bytes], Part],
+        at: Callable[[str, bytes], Partition],
     ) -> Iterator[Found]:
         ring = self._require(name)
         wanted = ring.settings.replicas if count is None else count
@@ -130,7 +130,7 @@ class RingReads:
                 limit=most,
                 allowed=f"keys times n up to {bounds.LOOKUP_PLACES}",
             )
-        points = self._points.of(name, ring, self._inside[name])
+        points = self._points.of(name, ring, self._members_by_ring[name])
         if not ring.settings.handoff:
             return (Found(tuple(points.lookup(key, wanted)), ring.version) for key in keys)
         locate = points.algorithm.locate
@@ -144,10 +144,10 @@ class RingReads:
 
         return map(one, keys)
 
-    def _server(self, name: str, part: Part) -> Incarnation | None:
+    def _server(self, name: str, part: Partition) -> Incarnation | None:
         """Return the incarnation that may serve a partition now, or None."""
         owner = self.handoff.incarnations.get((name, part.owner))
-        if owner is None or part.former != NOBODY or self._sessions.live(owner.session) is None:
+        if owner is None or part.former != NO_OWNER or self._sessions.live(owner.session) is None:
             return None
         return owner
 
@@ -165,7 +165,7 @@ class RingReads:
                 field="loads",
                 allowed="a ring without handoff",
             )
-        points = self._points.of(name, ring, self._inside[name])
+        points = self._points.of(name, ring, self._members_by_ring[name])
         return Spread(points, loads, balance), ring.version
 
     def settled(self, name: str, key: str) -> str | None:
@@ -174,7 +174,7 @@ class RingReads:
         if ring is None:
             return None
         if not ring.settings.handoff:
-            return self._points.of(name, ring, self._inside[name]).owner(key)
+            return self._points.of(name, ring, self._members_by_ring[name]).owner(key)
         position = ALGORITHMS[ring.settings.hash].locate(key.encode())
         server = self._server(name, self.handoff.at(name, position))
         return None if server is None else server.member
@@ -196,14 +196,14 @@ class RingReads:
         return ring
 
     def _require_member(self, name: str, member_id: str) -> Member:
-        member = self._inside[name].get(member_id)
+        member = self._members_by_ring[name].get(member_id)
         if member is None:
             raise refuse(UnknownMember, ring=name, member=member_id)
         return member
 
     def _present(self, name: str) -> list[tuple[str, Member]]:
         # Members that left in this entry stay in the index as None until it is committed.
-        inside = self._inside[name]
+        inside = self._members_by_ring[name]
         return sorted(
             (member_id, member) for member_id, member in inside.items() if member is not None
         )

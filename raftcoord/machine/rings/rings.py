@@ -37,7 +37,7 @@ from raftcoord.hashring import (
     point_count,
 )
 from raftcoord.machine.handlers import handles
-from raftcoord.machine.rings.handoff import Followed
+from raftcoord.machine.rings.handoff import MemberChange
 from raftcoord.machine.rings.history import unknown_version
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import (
@@ -55,8 +55,8 @@ _encode = Encoder().encode
 class Rings(RingReads):
     """Handlers of the ring commands."""
 
-    def __init__(self, ledger: Store, sessions: Sessions) -> None:
-        super().__init__(ledger, sessions)
+    def __init__(self, store: Store, sessions: Sessions) -> None:
+        super().__init__(store, sessions)
         sessions.on_end("member", self.session_ended)
         sessions.on_end("former", self.former_ended)
 
@@ -70,7 +70,7 @@ class Rings(RingReads):
         virtual_nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
         settings = Settings(virtual_nodes, command.replicas, command.hash, command.handoff)
         ring = self.table.get(name)
-        self._guard(name, ring, command.if_version)
+        self._check_version(name, ring, command.if_version)
         if command.if_exists is True and ring is None:
             raise refuse(UnknownRing, ring=name)
         if command.if_exists is False and ring is not None:
@@ -81,13 +81,13 @@ class Rings(RingReads):
             return RingChanged(name, ring.version, False)
         points = sum(_point_count(settings, member.weight) for _, member in self._present(name))
         self._check_points(name, points)
-        anew = _placed_anew(ring.settings, settings)
-        if anew:
+        resets = _resets_handoff(ring.settings, settings)
+        if resets:
             self._check_unused(name, ring)
         changed = self._next(name, Ring(settings, ring.version, ring.first, points), ring, None)
-        if anew and ring.settings.handoff:
+        if resets and ring.settings.handoff:
             self.handoff.end(name)
-        if anew and settings.handoff:
+        if resets and settings.handoff:
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, changed.version)
         return RingChanged(name, changed.version, True)
 
@@ -100,8 +100,8 @@ class Rings(RingReads):
         if session is not None:
             self._sessions.require(session)
         ring = self.table.get(name)
-        self._guard(name, ring, command.if_version)
-        before = None if ring is None else self._inside[name].get(member_id)
+        self._check_version(name, ring, command.if_version)
+        before = None if ring is None else self._members_by_ring[name].get(member_id)
         if command.if_exists is True and before is None:
             raise refuse(UnknownMember, ring=name, member=member_id)
         if command.if_exists is False and before is not None:
@@ -136,7 +136,7 @@ class Rings(RingReads):
         if settings.handoff:
             self._check_handoff(name, settings, member_id, member)
         if session is not None and (before is None or before.session != session):
-            self._sessions.check_room(session)
+            self._sessions.check_capacity(session)
         if ring is None:
             made = self._make(name, settings, points)
             self._place(name, member_id, None, member)
@@ -156,8 +156,8 @@ class Rings(RingReads):
     def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
         """Remove a member."""
         ring = self._require(command.ring)
-        self._guard(command.ring, ring, command.if_version)
-        if self._inside[command.ring].get(command.member) is None:
+        self._check_version(command.ring, ring, command.if_version)
+        if self._members_by_ring[command.ring].get(command.member) is None:
             return RingChanged(command.ring, ring.version, False)
         return RingChanged(command.ring, self._remove(command.ring, command.member), True)
 
@@ -174,19 +174,19 @@ class Rings(RingReads):
         born = self.handoff.known_as(name, command.member, command.session)
         if born is None:  # not in the ring, and no acknowledgement is outstanding
             return RingChanged(name, ring.version, False)
-        member = self._inside[name].get(command.member)
+        member = self._members_by_ring[name].get(command.member)
         present = member is not None and member.born == born
         released = self.handoff.acknowledge(name, born, command.version, present=present)
         if released:
-            self._ledger.emit("ring.settled", name, ring.version)
+            self._store.emit("ring.settled", name, ring.version)
         return RingChanged(name, ring.version, released)
 
     @handles(DeleteRing)
     def delete(self, command: DeleteRing, envelope: Envelope) -> RingDeleted:
         """Delete a ring."""
-        name, ledger = command.name, self._ledger
+        name, store = command.name, self._store
         ring = self._require(name)
-        self._guard(name, ring, command.if_version)
+        self._check_version(name, ring, command.if_version)
         if ring.settings.handoff:
             self._check_unused(name, ring)
             self.handoff.end(name)
@@ -194,12 +194,12 @@ class Rings(RingReads):
         for member_id, member in self._present(name):
             self._place(name, member_id, member, None)
         for version in range(ring.first + 1, ring.version + 1):
-            ledger.delete(self.changes, (name, version))
-        ledger.delete(self.table, name)
-        ledger.unset(self._inside, name)
-        floor = max(ledger.counters.get("ring", 0), ring.version)
-        ledger.set(ledger.counters, "ring", floor)
-        ledger.emit("ring.deleted", name, ring.version)
+            store.delete(self.changes, (name, version))
+        store.delete(self.table, name)
+        store.unset(self._members_by_ring, name)
+        floor = max(store.counters.get("ring", 0), ring.version)
+        store.set(store.counters, "ring", floor)
+        store.emit("ring.deleted", name, ring.version)
         return RingDeleted(name, ring.version)
 
     def session_ended(self, name: str, member_id: str) -> None:
@@ -209,33 +209,33 @@ class Rings(RingReads):
     def former_ended(self, name: str, born: int) -> None:
         """Stop waiting for a departed member because its session has ended."""
         if self.handoff.former_ended(name, born):
-            self._ledger.emit("ring.settled", name, self.table.rows[name].version)
+            self._store.emit("ring.settled", name, self.table.rows[name].version)
 
     def fork_cluster(self, leap: int) -> None:
         """Drop the members that have a session, and raise each version by `leap`.
 
         A fork ends all sessions, and clients may have seen versions that the backup lacks.
         """
-        ledger = self._ledger
+        store = self._store
         for name, ring in list(self.table.rows.items()):
             settings, version, points = ring.settings, ring.version + leap, 0
             for member_id, member in self._present(name):
                 if member.session is None:
                     points += _point_count(settings, member.weight)
                 else:
-                    ledger.delete(self.members, (name, member_id))
+                    store.delete(self.members, (name, member_id))
             for kept in range(ring.first + 1, ring.version + 1):
-                ledger.delete(self.changes, (name, kept))
-            ledger.put(self.table, name, Ring(settings, version, version, points))
+                store.delete(self.changes, (name, kept))
+            store.put(self.table, name, Ring(settings, version, version, points))
             if settings.handoff:
                 self.handoff.end(name)
                 self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
         for incarnation in list(self.handoff.incarnations.rows):
-            ledger.delete(self.handoff.incarnations, incarnation)
+            store.delete(self.handoff.incarnations, incarnation)
 
     # Helpers.
 
-    def _guard(self, name: str, ring: Ring | None, version: int | None) -> None:
+    def _check_version(self, name: str, ring: Ring | None, version: int | None) -> None:
         """Raise unless the ring is at the expected version."""
         if version is None or (ring is not None and ring.version == version):
             return
@@ -244,30 +244,30 @@ class Rings(RingReads):
         raise refuse(VersionConflict, ring=name, version=version, current=ring.version)
 
     def _full(self, name: str) -> bool:
-        inside = self._inside[name]
+        inside = self._members_by_ring[name]
         return len(inside) >= bounds.MEMBERS and len(self._present(name)) >= bounds.MEMBERS
 
     def _make(self, name: str, settings: Settings, points: int = 0) -> Ring:
-        version = self._ledger.counters.get("ring", 0) + 1
+        version = self._store.counters.get("ring", 0) + 1
         ring = Ring(settings, version, version, points)
-        self._ledger.put(self.table, name, ring)
-        self._ledger.set(self._inside, name, {})
-        self._ledger.emit("ring.changed", name, version)
+        self._store.put(self.table, name, ring)
+        self._store.set(self._members_by_ring, name, {})
+        self._store.emit("ring.changed", name, version)
         if settings.handoff:
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
         return ring
 
     def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
         """Store `ring` as the version after `before`."""
-        ledger, version = self._ledger, before.version + 1
+        store, version = self._store, before.version + 1
         first = max(before.first, version - bounds.RING_VERSIONS + 1)
-        member = None if member_id is None else self._inside[name].get(member_id)
-        ledger.put(self.changes, (name, version), Change(member_id, member, before.settings))
+        member = None if member_id is None else self._members_by_ring[name].get(member_id)
+        store.put(self.changes, (name, version), Change(member_id, member, before.settings))
         if first > before.first:
-            ledger.delete(self.changes, (name, first))
+            store.delete(self.changes, (name, first))
         made = Ring(ring.settings, version, first, ring.points)
-        ledger.put(self.table, name, made)
-        ledger.emit("ring.changed", name, version)
+        store.put(self.table, name, made)
+        store.emit("ring.changed", name, version)
         return made
 
     def _remove(self, name: str, member_id: str, *, dead: bool = False) -> int:
@@ -292,7 +292,7 @@ class Rings(RingReads):
             points: total points of the ring after the change.
             dead: the member leaves because its session has ended.
         """
-        handoff, inside = ring.settings.handoff, self._inside[name]
+        handoff, inside = ring.settings.handoff, self._members_by_ring[name]
         before = self._points.of(name, ring, inside) if handoff else None
         made = self._next(
             name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id
@@ -300,24 +300,28 @@ class Rings(RingReads):
         self._place(name, member_id, was, member)
         if before is not None:
             after = self._points.of(name, made, inside)
-            change = Followed(made.version, member_id, was, inside, before, after, dead)
+            change = MemberChange(made.version, member_id, was, inside, before, after, dead)
             self.handoff.follow(name, change)
         return made
 
     def _place(
         self, name: str, member_id: str, before: Member | None, member: Member | None
     ) -> None:
-        ledger, inside, holding = self._ledger, self._inside[name], ("member", name, member_id)
+        store, inside, holding = (
+            self._store,
+            self._members_by_ring[name],
+            ("member", name, member_id),
+        )
         if before is not None and before.session is not None:
-            self._sessions.let_go(before.session, holding)
+            self._sessions.remove_holding(before.session, holding)
         if member is None:
-            ledger.delete(self.members, (name, member_id))
-            ledger.unset(inside, member_id)
+            store.delete(self.members, (name, member_id))
+            store.unset(inside, member_id)
             return
-        ledger.put(self.members, (name, member_id), member)
-        ledger.set(inside, member_id, member)
+        store.put(self.members, (name, member_id), member)
+        store.set(inside, member_id, member)
         if member.session is not None:
-            self._sessions.hold(member.session, holding)
+            self._sessions.add_holding(member.session, holding)
 
     def _check_settings(self, command: PutRing) -> None:
         nodes = command.virtual_nodes
@@ -391,17 +395,17 @@ class Rings(RingReads):
 
     def rebuild(self) -> None:
         """Rebuild the indexes from the tables."""
-        self._inside = {name: {} for name in self.table.rows}
+        self._members_by_ring = {name: {} for name in self.table.rows}
         for (name, member_id), member in self.members.rows.items():
-            self._inside[name][member_id] = member
+            self._members_by_ring[name][member_id] = member
             if member.session is not None:
                 self._sessions.holdings[member.session]["member", name, member_id] = True
 
         names = [name for name, ring in self.table.rows.items() if ring.settings.handoff]
-        self.handoff.rebuild(self._inside, names)
+        self.handoff.rebuild(self._members_by_ring, names)
 
 
-def _placed_anew(before: Settings, settings: Settings) -> bool:
+def _resets_handoff(before: Settings, settings: Settings) -> bool:
     """Return whether new settings toggle handoff, or move keys of a handoff ring."""
     return (before.handoff or settings.handoff) and before != Settings(
         settings.virtual_nodes, before.replicas, settings.hash, settings.handoff

@@ -22,16 +22,16 @@ class Alarm(Record, frozen=True):
 class Alarms:
     """The last hundred alarms."""
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self.table: Table[int, Alarm] = Table("alarms", int, Alarm)
 
     def raise_alarm(self, alarm: Alarm) -> None:
         """Record an alarm, dropping the oldest if the table is full."""
-        number = self._ledger.next("alarm")
-        self._ledger.put(self.table, number, alarm)
+        number = self._store.next("alarm")
+        self._store.put(self.table, number, alarm)
         if self.table.get(number - KEPT) is not None:
-            self._ledger.delete(self.table, number - KEPT)
+            self._store.delete(self.table, number - KEPT)
 
     def all(self) -> list[Alarm]:
         """Return the alarms, oldest first."""

@@ -10,7 +10,7 @@ would block a node with a million records for half a second.
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 
-from raftcoord.machine.store.tables import STEP, Store, emptied
+from raftcoord.machine.store.tables import STEP, Store, clear_in_steps
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
@@ -22,8 +22,8 @@ MOVED_PER_PUSH = 8
 class Deadlines:
     """The deadlines of all tables."""
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []
         self._former: list[Entry] = []
@@ -32,15 +32,15 @@ class Deadlines:
 
     def arm(self, key: Key, deadline: int) -> None:
         """Set or move the deadline of a key, cluster time in ms."""
-        ledger = self._ledger
-        entry = (deadline, ledger.next("sequence"), key)
-        ledger.set(self.armed, key, entry)
+        store = self._store
+        entry = (deadline, store.next("sequence"), key)
+        store.set(self.armed, key, entry)
         heappush(self.heap, entry)
         self.pushed += 1
 
     def disarm(self, key: Key) -> None:
         """Cancel the deadline of a key."""
-        self._ledger.unset(self.armed, key)
+        self._store.unset(self.armed, key)
 
     def is_armed(self, entry: Entry) -> bool:
         """Return whether this heap entry is still current."""
@@ -71,7 +71,7 @@ class Deadlines:
             heappop(heap)
         return None
 
-    def tidy(self) -> None:
+    def compact(self) -> None:
         """Do one step of heap compaction. Call this after each committed entry."""
         pushed, self.pushed = self.pushed, 0
         if self._incomplete:
@@ -89,7 +89,7 @@ class Deadlines:
             if armed.get(entry[2]) is entry:
                 heappush(self.heap, entry)
 
-    def take(self, armed: dict[Key, Entry]) -> Iterator[None]:
+    def load_in_steps(self, armed: dict[Key, Entry]) -> Iterator[None]:
         """Replace all deadlines, in steps."""
         self.armed, self.heap, self._former = armed, [], []
         for at, entry in enumerate(armed.values()):
@@ -97,9 +97,9 @@ class Deadlines:
             if not at % STEP:
                 yield
 
-    def empty(self) -> Iterator[None]:
+    def free_in_steps(self) -> Iterator[None]:
         """Free the memory in steps. The object must not be used afterwards."""
-        yield from emptied(self.armed)
+        yield from clear_in_steps(self.armed)
         for heap in (self.heap, self._former):
             while heap:
                 del heap[-STEP:]

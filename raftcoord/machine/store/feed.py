@@ -71,9 +71,9 @@ class Feed:
         self._events += shown
         self._bytes += sum(map(len, shown))
         if self._bytes > bounds.FEED_BYTES or len(self._events) - self._first > bounds.FEED:
-            self._forget()
+            self._compact()
 
-    def _forget(self) -> None:
+    def _compact(self) -> None:
         events = self._events
         first = max(self._first, len(events) - bounds.FEED)
         self._bytes -= sum(map(len, events[self._first : first]))
@@ -115,7 +115,7 @@ class Feed:
             end = at + size
             yield list(zip(self._revisions[at:end], self._events[at:end], strict=True))
 
-    def take(self, forgotten: int, rows: list[tuple[int, bytes]]) -> Iterator[None]:
+    def load_in_steps(self, forgotten: int, rows: list[tuple[int, bytes]]) -> Iterator[None]:
         """Fill an empty feed from a snapshot, in steps."""
         self.forgotten = forgotten
         for at in range(0, len(rows), LOOKED_AT_ONCE):

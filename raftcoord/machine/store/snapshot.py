@@ -146,7 +146,7 @@ class Contents:
         for number, (at, body) in enumerate(_frames(chunks)):
             offset = at
             try:
-                self._take(number, body)
+                self._read_frame(number, body)
             except (ValueError, TypeError, RecursionError) as error:
                 raise _damaged(f"a frame cannot be read ({error})", at) from error
             except _Broken as error:
@@ -155,9 +155,9 @@ class Contents:
         if not self._complete:
             raise _damaged("it ends too early", offset)
 
-    def _take(self, number: int, body: bytes) -> None:
+    def _read_frame(self, number: int, body: bytes) -> None:
         if number == 0:
-            self._take_head(body)
+            self._read_head(body)
             return
         if self._complete:
             raise _Broken("data follows its end")
@@ -181,7 +181,7 @@ class Contents:
         else:
             raise _Broken(f"the table {name} is unknown")
 
-    def _take_head(self, body: bytes) -> None:
+    def _read_head(self, body: bytes) -> None:
         start = _anything.decode(body)
         if start[:1] != [MAGIC] or len(start) < 2:
             raise UnknownFormat("this is not a state machine snapshot", format=None, known=FORMAT)

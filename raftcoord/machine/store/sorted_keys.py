@@ -20,20 +20,20 @@ RUN = 2_048
 """Keys sorted per step of `fill`."""
 SAMPLED = 96
 """Sampling interval, both for keys and for cuts within the sample: about 9,000 keys per piece."""
-NOTED = 1_024
+MAX_BUFFERED = 1_024
 """Size of the buffer of changes. Applying them takes about 2 ms."""
 
 
 class SortedKeys(Generic[K]):
     """Sorted set of keys."""
 
-    __slots__ = ("_chunks", "_lasts", "_noted")
+    __slots__ = ("_buffered", "_chunks", "_lasts")
 
     def __init__(self, keys: Iterable[K] = ()) -> None:
         ordered: list[Any] = sorted(keys)
         self._chunks = [ordered[at : at + CHUNK] for at in range(0, len(ordered), CHUNK)]
         self._lasts: list[Any] = [chunk[-1] for chunk in self._chunks]
-        self._noted: dict[Any, bool] = {}
+        self._buffered: dict[Any, bool] = {}
 
     def fill(self, keys: Iterable[K]) -> Iterator[None]:
         """Fill an empty set, in steps of a millisecond or two.
@@ -62,24 +62,24 @@ class SortedKeys(Generic[K]):
             self._chunks += chunks
             self._lasts += [chunk[-1] for chunk in chunks]
 
-    def empty(self) -> Iterator[None]:
+    def free_in_steps(self) -> Iterator[None]:
         """Remove all keys, in steps."""
         self._lasts.clear()
-        self._noted.clear()
+        self._buffered.clear()
         while self._chunks:
             self._chunks.pop()
             yield
 
-    def settle(self, key: Any, present: bool) -> None:
+    def update(self, key: Any, present: bool) -> None:
         """Add or remove a key."""
-        self._noted[key] = present
-        if len(self._noted) > NOTED:
-            self._catch_up()
+        self._buffered[key] = present
+        if len(self._buffered) > MAX_BUFFERED:
+            self._flush()
 
-    def _catch_up(self) -> None:
-        for key, present in self._noted.items():
+    def _flush(self) -> None:
+        for key, present in self._buffered.items():
             self._place(key, present)
-        self._noted.clear()
+        self._buffered.clear()
 
     def _place(self, key: Any, present: bool) -> None:
         at = bisect_left(self._lasts, key)
@@ -99,7 +99,7 @@ class SortedKeys(Generic[K]):
 
     def after(self, key: K | None) -> Iterator[K]:
         """Yield the keys greater than `key` in ascending order; all keys if it is None."""
-        self._catch_up()
+        self._flush()
         at = 0 if key is None else bisect_right(self._lasts, key)
         for number in range(at, len(self._chunks)):
             chunk = self._chunks[number]
@@ -107,7 +107,7 @@ class SortedKeys(Generic[K]):
             yield from chunk[start:]
 
     def __len__(self) -> int:
-        self._catch_up()
+        self._flush()
         return sum(map(len, self._chunks))
 
     def _append(self, key: Any) -> None:

@@ -42,7 +42,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """Base class of table rows: frozen, and encoded as an array of its fields."""
 
 
-def emptied(rows: dict[Any, Any]) -> Iterator[None]:
+def clear_in_steps(rows: dict[Any, Any]) -> Iterator[None]:
     """Empty a dict in steps. Freeing a million records at once would block the event loop."""
     while rows:
         for _ in range(min(len(rows), STEP)):
@@ -95,7 +95,7 @@ class Table(Generic[K, R]):
     def __len__(self) -> int:
         return len(self.rows)
 
-    def named(self, prefix: str, after: str | None) -> Iterator[Any]:
+    def with_prefix(self, prefix: str, after: str | None) -> Iterator[Any]:
         """Yield the sorted keys of an ordered table that have the prefix and follow `after`."""
         assert self.order is not None
         start: Any = after
@@ -114,17 +114,17 @@ class Table(Generic[K, R]):
         if self.order is not None:
             self.order = SortedKeys(rows)
 
-    def take(self, rows: dict[K, R]) -> Iterator[None]:
+    def load_in_steps(self, rows: dict[K, R]) -> Iterator[None]:
         """Fill an empty table, in steps."""
         self.rows = rows
         if self.order is not None:
             yield from self.order.fill(rows)
 
-    def empty(self) -> Iterator[None]:
+    def free_in_steps(self) -> Iterator[None]:
         """Free the memory in steps. The table must not be used afterwards."""
-        yield from emptied(self.rows)
+        yield from clear_in_steps(self.rows)
         if self.order is not None:
-            yield from self.order.empty()
+            yield from self.order.free_in_steps()
 
 
 class PackedTable(Table[K, R]):
@@ -176,7 +176,7 @@ class PackedTable(Table[K, R]):
         return [(key, bytes(row)) for key, row in self._decode(data)]
 
 
-Mark = tuple[int, int, int, int]
+Savepoint = tuple[int, int, int, int]
 """Length of the undo log, event count, digest and clock. A plain tuple: each entry makes three."""
 
 
@@ -195,9 +195,9 @@ class Store:
         self.events: list[Event] = []
         self._digest = 0
         self.changes: list[tuple[Any, ...]] = []
-        self.notes: list[tuple[dict[Any, Any], Any, Any]] = []
-        self.emptied: list[tuple[dict[Any, Any], Any]] = []
-        self.moved: list[tuple[Table[Any, Any], Any]] = []
+        self.undo_log: list[tuple[dict[Any, Any], Any, Any]] = []
+        self.tombstones: list[tuple[dict[Any, Any], Any]] = []
+        self.reordered: list[tuple[Table[Any, Any], Any]] = []
 
     @property
     def level(self) -> int:
@@ -238,44 +238,44 @@ class Store:
             self.changes.append((table.name, key, msgspec.Raw(row)))
         else:
             self.changes.append((table.name, key, record))
-        self.notes.append((rows, key, old))
+        self.undo_log.append((rows, key, old))
         rows[key] = row
         if table.order is not None and (old is MISSING or old is None):
-            self.moved.append((table, key))
+            self.reordered.append((table, key))
 
     def delete(self, table: Table[K, Any], key: K) -> None:
         """Delete an existing row."""
         rows = table.rows
-        self.notes.append((rows, key, rows[key]))
-        self.emptied.append((rows, key))
+        self.undo_log.append((rows, key, rows[key]))
+        self.tombstones.append((rows, key))
         rows[key] = None
         self.changes.append((table.name, key))
         if table.order is not None:
-            self.moved.append((table, key))
+            self.reordered.append((table, key))
 
     def set(self, rows: dict[K, Any], key: K, value: Any) -> None:
         """Set a key in an index: a dict that is derived from the tables and not in the digest.
 
         The value must not be None, which marks a deletion.
         """
-        self.notes.append((rows, key, rows.get(key, MISSING)))
+        self.undo_log.append((rows, key, rows.get(key, MISSING)))
         rows[key] = value
 
     def unset(self, rows: dict[K, Any], key: K) -> None:
         """Remove a key from an index, if it is present."""
         old = rows.get(key)
         if old is not None:
-            self.notes.append((rows, key, old))
-            self.emptied.append((rows, key))
+            self.undo_log.append((rows, key, old))
+            self.tombstones.append((rows, key))
             rows[key] = None
 
-    def enlist(self, index: Table[K, bool], key: K, present: bool) -> None:
+    def set_ordered(self, index: Table[K, bool], key: K, present: bool) -> None:
         """Add a key to an ordered index, or remove it."""
         if present:
             self.set(index.rows, key, True)
         else:
             self.unset(index.rows, key)
-        self.moved.append((index, key))
+        self.reordered.append((index, key))
 
     def next(self, counter: str) -> int:
         """Increment a counter and return it, starting at 1."""
@@ -287,38 +287,38 @@ class Store:
         """Add an event to the current entry."""
         self.events.append(Event(kind, key, data))
 
-    def mark(self) -> Mark:
+    def savepoint(self) -> Savepoint:
         """Return a savepoint that is valid until the next commit."""
-        return len(self.notes), len(self.events), self.digest, self.clock
+        return len(self.undo_log), len(self.events), self.digest, self.clock
 
-    def undo(self, mark: Mark) -> None:
+    def rollback(self, savepoint: Savepoint) -> None:
         """Restore the exact state at the savepoint."""
-        notes = self.notes
-        changes, events, self.digest, self.clock = mark
-        while len(notes) > changes:
-            rows, key, old = notes.pop()
+        undo_log = self.undo_log
+        changes, events, self.digest, self.clock = savepoint
+        while len(undo_log) > changes:
+            rows, key, old = undo_log.pop()
             if old is MISSING:
                 del rows[key]
             else:
                 rows[key] = old
         del self.events[events:]
 
-    def changed(self) -> int:
+    def change_count(self) -> int:
         """Return the number of changes that the current entry has made."""
-        return len(self.notes)
+        return len(self.undo_log)
 
-    def seal(self) -> tuple[Event, ...]:
+    def commit(self) -> tuple[Event, ...]:
         """Make the entry's changes final and return its events."""
         self.add_to_digest()
-        self.notes.clear()
-        for rows, key in self.emptied:
+        self.undo_log.clear()
+        for rows, key in self.tombstones:
             if rows.get(key, MISSING) is None:  # not reinserted since
                 del rows[key]
-        self.emptied.clear()
-        for table, key in self.moved:
+        self.tombstones.clear()
+        for table, key in self.reordered:
             if table.order is not None:
-                table.order.settle(key, key in table.rows)
-        self.moved.clear()
+                table.order.update(key, key in table.rows)
+        self.reordered.clear()
         events = tuple(self.events)
         self.events.clear()
         return events

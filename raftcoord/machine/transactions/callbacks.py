@@ -41,8 +41,8 @@ class CallbackView(Struct, frozen=True, gc=False):
 class Callbacks:
     """The table of callbacks that are not acknowledged."""
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self.table: Table[tuple[int, str], Callback] = Table("callbacks", tuple[int, str], Callback)
 
     def view(self, number: int, name: str) -> CallbackView | None:
@@ -50,28 +50,28 @@ class Callbacks:
         callback = self.table.get((number, name))
         if callback is None:
             return None
-        next_in = max(callback.due - self._ledger.time, 0)
+        next_in = max(callback.due - self._store.time, 0)
         return CallbackView(callback.url, callback.attempts, next_in, callback.error)
 
     def add(self, number: int, urls: dict[str, str]) -> None:
         """Register the callbacks of a new transaction."""
         for name, url in urls.items():
-            self._ledger.put(self.table, (number, name), Callback(url))
+            self._store.put(self.table, (number, name), Callback(url))
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the callbacks of these participants."""
         for name in names:
             if self.table.get((number, name)) is not None:
-                self._ledger.delete(self.table, (number, name))
+                self._store.delete(self.table, (number, name))
 
     def retry(self, number: int, names: list[str]) -> None:
         """Make the pending callbacks of these participants due now."""
         for name in names:
             callback = self.table.get((number, name))
             if callback is not None:
-                now = Callback(callback.url, callback.attempts, self._ledger.time, callback.error)
-                self._ledger.put(self.table, (number, name), now)
-                self._ledger.emit("transaction.retry", str(number), name)
+                now = Callback(callback.url, callback.attempts, self._store.time, callback.error)
+                self._store.put(self.table, (number, name), now)
+                self._store.emit("transaction.retry", str(number), name)
 
     @handles(NoteCallbacks)
     def note(self, command: NoteCallbacks, envelope: Envelope) -> CallbacksNoted:
@@ -81,8 +81,8 @@ class Callbacks:
             key = (note.id, note.participant)
             callback = self.table.get(key)
             if callback is not None:
-                due = self._ledger.time + note.pause
+                due = self._store.time + note.pause
                 error = note.error[: bounds.CALLBACK_ERROR]
-                self._ledger.put(self.table, key, Callback(callback.url, note.attempts, due, error))
+                self._store.put(self.table, key, Callback(callback.url, note.attempts, due, error))
                 noted += 1
         return CallbacksNoted(noted)

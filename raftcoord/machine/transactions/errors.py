@@ -41,7 +41,7 @@ def exists(key: str | None, number: int, record: Transaction) -> TransactionExis
     )
 
 
-def contrary(number: int, record: Transaction) -> TransactionDecided:
+def already_decided(number: int, record: Transaction) -> TransactionDecided:
     """Return the error for a command that contradicts the decision or comes after it."""
     fields = {} if record.failed is None else {"guard": to_builtins(record.failed)}
     return refuse(

@@ -19,7 +19,7 @@ from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 
-SHOWN = 10
+MAX_LISTED = 10
 """Holders of a lock listed in an error."""
 
 
@@ -76,7 +76,7 @@ class Guards:
     def _present(self, guard: Guard) -> dict[str, Any]:
         """Return the actual state of the guarded resource."""
         if guard.lock is not None:
-            holders = self._locks.get(guard.lock).holders[:SHOWN]
+            holders = self._locks.get(guard.lock).holders[:MAX_LISTED]
             return {
                 "holders": [
                     {

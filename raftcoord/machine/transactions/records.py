@@ -98,7 +98,7 @@ class Transaction(Record, frozen=True):
         return [participant.name for participant in self.participants if participant.vote is None]
 
 
-def begun(command: BeginTransaction, time: int) -> Transaction:
+def new_transaction(command: BeginTransaction, time: int) -> Transaction:
     """Validate the command and return the record of a new transaction.
 
     Raises:

@@ -21,8 +21,8 @@ class TransactionTable:
         lost: first id → range of ids with unknown outcomes.
     """
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self.table: Table[int, Transaction] = Table("transactions", int, Transaction, ordered=True)
         self.lists: dict[TransactionState | None, Table[int, bool]] = {
             state: Table(state, int, bool, ordered=True) for state in LISTED
@@ -65,19 +65,19 @@ class TransactionTable:
         """Insert or replace a record."""
         old = self.table.get(number)
         before, now = None if old is None else old.state, record.state
-        self._ledger.put(self.table, number, record)
+        self._store.put(self.table, number, record)
         if old is None and record.key is not None:
-            self._ledger.set(self.keys, record.key, number)
+            self._store.set(self.keys, record.key, number)
         if before != now:
             for state in (before, now):
                 if state in self.lists:
-                    self._ledger.enlist(self.lists[state], number, state == now)
+                    self._store.set_ordered(self.lists[state], number, state == now)
 
     def delete(self, number: int, record: Transaction) -> None:
         """Delete a record. Its key may already belong to a newer transaction."""
-        self._ledger.delete(self.table, number)
+        self._store.delete(self.table, number)
         if record.key is not None and self.keys.get(record.key) == number:
-            self._ledger.unset(self.keys, record.key)
+            self._store.unset(self.keys, record.key)
 
     def rebuild(self) -> None:
         """Rebuild the indexes from the table."""

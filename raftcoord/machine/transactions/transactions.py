@@ -46,7 +46,7 @@ from raftcoord.machine.handlers import handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store
-from raftcoord.machine.transactions import errors as refusals
+from raftcoord.machine.transactions import errors
 from raftcoord.machine.transactions.callbacks import Callbacks
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.records import (
@@ -55,14 +55,14 @@ from raftcoord.machine.transactions.records import (
     Participant,
     Transaction,
     TransactionView,
-    begun,
+    new_transaction,
     view_of,
 )
 from raftcoord.machine.transactions.table import TransactionTable
 
-SCANNED = 2_000
+MAX_SCANNED = 2_000
 """Transactions scanned per page, which takes a few milliseconds."""
-SHOWN = 2_000
+MAX_LISTED = 2_000
 """Participants and guards per page. Each can take a kilobyte."""
 
 
@@ -70,14 +70,14 @@ class Transactions:
     """Transaction commands and reads."""
 
     def __init__(
-        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, guards: Guards
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
         self._guards = guards
-        self.callbacks = Callbacks(ledger)
-        self._all = TransactionTable(ledger)
+        self.callbacks = Callbacks(store)
+        self._all = TransactionTable(store)
         self.table, self.lost = self._all.table, self._all.lost
         self.count = self._all.count
         self.listed = self._all.listed
@@ -95,7 +95,7 @@ class Transactions:
             OutcomeLost: the outcome is not in the backup that this cluster was restored from.
         """
         record = self.require(number)
-        return view_of(number, record, self._ledger.time, self.callbacks)
+        return view_of(number, record, self._store.time, self.callbacks)
 
     def page(
         self, state: TransactionState | None = None, after: int | None = None, limit: int = 100
@@ -108,7 +108,7 @@ class Transactions:
         found: list[TransactionView] = []
         shown = 0
         for seen, number in enumerate(self._all.after(state, after)):
-            if len(found) >= limit or seen >= SCANNED or shown >= SHOWN:
+            if len(found) >= limit or seen >= MAX_SCANNED or shown >= MAX_LISTED:
                 return found, after
             after = number
             record = self.find(number)
@@ -127,7 +127,7 @@ class Transactions:
         record = self.find(number)
         cluster = self._all.lost_with(number) if record is None else None
         if cluster is not None:
-            raise refusals.lost(number, cluster)
+            raise errors.lost(number, cluster)
         return record
 
     def find(self, number: int) -> Transaction | None:
@@ -135,7 +135,7 @@ class Transactions:
         record = self.table.get(number)
         if record is None:
             return None
-        clock = self._ledger.clock
+        clock = self._store.clock
         if record.decision is None:
             reason = self._over(record)
             return record if reason is None else self._decided(record, "abort", reason)
@@ -148,9 +148,9 @@ class Transactions:
         record = self.known(number)
         if record is not None:
             return record
-        if 0 < number <= self._ledger.counters.get("transaction", 0):
-            raise refusals.forgotten(number)
-        raise refusals.unknown(number)
+        if 0 < number <= self._store.counters.get("transaction", 0):
+            raise errors.forgotten(number)
+        raise errors.unknown(number)
 
     @property
     def ancestors(self) -> list[Lost]:
@@ -166,15 +166,15 @@ class Transactions:
     @handles(BeginTransaction)
     def begin(self, command: BeginTransaction, envelope: Envelope) -> TransactionAnswer:
         """Open a transaction."""
-        record = begun(command, self._ledger.time)
+        record = new_transaction(command, self._store.time)
         session = command.session
         if session is not None:
             self._sessions.require(session)
-            self._sessions.check_room(session)
+            self._sessions.check_capacity(session)
         self._guards.require(command.guards)
         other = None if command.key is None else self.named(command.key)
         if other is not None:
-            raise refusals.exists(command.key, other, self.require(other))
+            raise errors.exists(command.key, other, self.require(other))
         number = self.open(record)
         self.callbacks.add(number, command.callbacks)
         if not command.votes:
@@ -183,11 +183,11 @@ class Transactions:
 
     def open(self, record: Transaction) -> int:
         """Store a new open transaction and return its id."""
-        number = self._ledger.next("transaction")
+        number = self._store.next("transaction")
         self._all.put(number, record)
         self._deadlines.arm(("transaction", number), record.deadline)
         if record.session is not None:
-            self._sessions.hold(record.session, ("transaction", number))
+            self._sessions.add_holding(record.session, ("transaction", number))
         self._emit("transaction.begun", number, record)
         return number
 
@@ -203,16 +203,16 @@ class Transactions:
         given = {participant.name: participant.vote for participant in record.participants}
         for name in votes:
             if name not in given:
-                raise refusals.unknown_participant(number, name)
+                raise errors.unknown_participant(number, name)
         if record.closed(votes):
-            raise refusals.contrary(number, record)
+            raise errors.already_decided(number, record)
         if all(given[name] == vote for name, vote in votes.items()):
             return _answer(number, record)
         if record.decision is not None:
-            raise refusals.contrary(number, record)
+            raise errors.already_decided(number, record)
         for name, vote in votes.items():
             if given[name] not in (None, vote):
-                raise refusals.conflict(number, record, name, given[name])
+                raise errors.conflict(number, record, name, given[name])
         return self._count(number, record, votes)
 
     @handles(CommitTransaction)
@@ -222,10 +222,10 @@ class Transactions:
         if record.decision == "commit":
             return _answer(number, record)
         if record.decision == "abort":
-            raise refusals.contrary(number, record)
+            raise errors.already_decided(number, record)
         missing = record.missing()
         if missing:
-            raise refusals.votes_missing(number, missing)
+            raise errors.votes_missing(number, missing)
         return self._commit(number, record)
 
     @handles(RollbackTransaction)
@@ -235,7 +235,7 @@ class Transactions:
         if record.decision == "abort":
             return _answer(number, record)
         if record.decision == "commit":
-            raise refusals.contrary(number, record)
+            raise errors.already_decided(number, record)
         return self._decide(number, record, "abort", "rollback")
 
     @handles(AcknowledgeTransaction)
@@ -247,11 +247,11 @@ class Transactions:
             return self._of_mark(number, record, command.decision or "commit")
         acked = {participant.name: participant.acked for participant in record.participants}
         if name not in acked:
-            raise refusals.unknown_participant(number, name)
+            raise errors.unknown_participant(number, name)
         if record.decision is None:
-            raise refusals.undecided(number, "ack")
+            raise errors.undecided(number, "ack")
         if command.decision not in (None, record.decision):
-            raise refusals.contrary(number, record)
+            raise errors.already_decided(number, record)
         if acked[name]:
             return _answer(number, record)
         stored = self.table.rows[number]
@@ -265,7 +265,7 @@ class Transactions:
         """Retry the pending callbacks now."""
         number, record = command.id, self.require(command.id)
         if record.decision is None:
-            raise refusals.undecided(number, "retry")
+            raise errors.undecided(number, "retry")
         self.callbacks.retry(number, record.names())
         return _answer(number, record)
 
@@ -281,12 +281,12 @@ class Transactions:
             return self._forget_lost(number, lost)
         record = self.require(number)
         if record.decision is None:
-            raise refusals.undecided(number, "forget")
+            raise errors.undecided(number, "forget")
         if record.state != "committed":
             return _answer(number, record)
-        if self._ledger.counters.get("mark", 0) >= bounds.FORGOTTEN_COMMITS:
-            raise refusals.too_many_marks()
-        self._ledger.next("mark")
+        if self._store.counters.get("mark", 0) >= bounds.FORGOTTEN_COMMITS:
+            raise errors.too_many_marks()
+        self._store.next("mark")
         self.callbacks.drop(number, record.names())
         bare = replace(record, participants=(), session=None, meta=None, guards=())
         mark = replace(bare, reason="forgotten", mark=True)
@@ -314,14 +314,14 @@ class Transactions:
         self._decide(number, self.table.rows[number], "abort", "session-gone")
 
     def _forget_lost(self, number: int, lost: Lost) -> TransactionAnswer:
-        self._ledger.delete(self.lost, number)
+        self._store.delete(self.lost, number)
         if lost.key is not None:
-            self._ledger.unset(self._all.keys, lost.key)
+            self._store.unset(self._all.keys, lost.key)
         if lost.named is not None:
             self.on_forget(number, lost.named)
         return TransactionAnswer(number, "finished", None, "outcome-lost")
 
-    def lose(self, cluster: str, last: int) -> None:
+    def mark_lost(self, cluster: str, last: int) -> None:
         """Mark the open transactions, and all later ids up to `last`, as lost.
 
         The original `cluster` may have decided them after this state was forked from it.
@@ -337,9 +337,9 @@ class Transactions:
             self.callbacks.drop(number, record.names())
             self._deadlines.disarm(("transaction", number))
             lost = Lost(number, cluster, record.key, record.named)
-            self._ledger.put(self.lost, number, lost)
-        after = self._ledger.counters.get("transaction", 0) + 1
-        self._ledger.put(self.lost, after, Lost(last, cluster))
+            self._store.put(self.lost, number, lost)
+        after = self._store.counters.get("transaction", 0) + 1
+        self._store.put(self.lost, after, Lost(last, cluster))
 
     # Helpers.
 
@@ -347,12 +347,12 @@ class Transactions:
         """Return why an undecided record counts as aborted, or None if it is still open."""
         if record.session is not None and self._sessions.live(record.session) is None:
             return "session-gone"
-        return "timeout" if record.deadline <= self._ledger.clock else None
+        return "timeout" if record.deadline <= self._store.clock else None
 
     def _decided(self, record: Transaction, decision: Vote, reason: str | None) -> Transaction:
         finished = all(participant.acked for participant in record.participants)
         forget = decision == "abort" or finished
-        forget_at = self._ledger.time + record.retention if forget else None
+        forget_at = self._store.time + record.retention if forget else None
         return replace(record, decision=decision, reason=reason, forget_at=forget_at)
 
     def _decide(
@@ -365,7 +365,7 @@ class Transactions:
         else:
             self._deadlines.arm(("transaction", number), decided.forget_at)
         if record.session is not None:
-            self._sessions.let_go(record.session, ("transaction", number))
+            self._sessions.remove_holding(record.session, ("transaction", number))
         self._emit("transaction.decided", number, decided)
         return _answer(number, decided)
 
@@ -386,10 +386,10 @@ class Transactions:
             return self._decide(number, record, "commit", None)
         return self._decide(number, replace(record, failed=failed), "abort", "guard")
 
-    def _of_mark(self, number: int, record: Transaction, *said: Vote) -> TransactionAnswer:
+    def _of_mark(self, number: int, record: Transaction, *votes: Vote) -> TransactionAnswer:
         """Reply from the marker of a forgotten commit: accept any participant, but no abort."""
-        if "abort" in said:
-            raise refusals.contrary(number, record)
+        if "abort" in votes:
+            raise errors.already_decided(number, record)
         return _answer(number, record)
 
     def _voted(self, record: Transaction, votes: dict[str, Vote]) -> Transaction:
@@ -410,7 +410,7 @@ class Transactions:
         )
         record = replace(record, participants=participants)
         if record.state == "finished" and record.forget_at is None:
-            record = replace(record, forget_at=self._ledger.time + record.retention)
+            record = replace(record, forget_at=self._store.time + record.retention)
             assert record.forget_at is not None
             self._deadlines.arm(("transaction", number), record.forget_at)
         self._all.put(number, record)
@@ -421,7 +421,7 @@ class Transactions:
 
     def _emit(self, kind: str, number: int, record: Transaction) -> None:
         event = TransactionEvent(record.state, record.decision, record.reason)
-        self._ledger.emit(kind, str(number), event)
+        self._store.emit(kind, str(number), event)
 
     def rebuild(self) -> None:
         """Rebuild the indexes and the sessions' holdings."""
