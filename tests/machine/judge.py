@@ -1,7 +1,11 @@
-"""Judges a machine by what it answers and tells, knowing nothing of how it does it.
+"""Reference model that checks a machine by its replies and events alone.
 
-Keeps a reckoning of its own, slow and plain: who may hold what until when, who queued when, what
-was voted. Every grant, release, end of a wait and decision must be allowed by it.
+It tracks holders, queues and votes in the simplest way. Every grant, release, end of a wait and
+decision must be allowed by the model.
+
+The simulation's lock model cannot replace it. That one assumes a leader that expires deadlines
+promptly, and owners that are unique across identities; the logs here have neither. This model also
+checks that tokens are consecutive and that reentrant counts change by one.
 """
 
 from dataclasses import dataclass, field, replace
@@ -42,14 +46,14 @@ HolderId = tuple[int | None, str, str]
 
 
 ALL = 10**9
-"""What an exclusive holder takes, as this judge counts."""
+"""Permits of an exclusive holder in this model."""
 
 UNKNOWN = 0
 
 
 @dataclass
-class Wish:
-    """How a lock is wanted."""
+class Options:
+    """Options of an acquire, which `takes` some `of` the lock's permits."""
 
     takes: int
     of: int
@@ -60,12 +64,12 @@ class Wish:
 
 
 @dataclass
-class Hold:
-    """A grant: until when by its own lease, and how long that is (None: as long as the session)."""
+class Grant:
+    """A grant. `ends` is the end of its lease, or None if it depends only on its session."""
 
     token: int
     holder: HolderId
-    wish: Wish
+    options: Options
     since: int
     ends: int | None
     closed: int | None = None
@@ -73,43 +77,41 @@ class Hold:
 
 
 @dataclass
-class Place:
-    """A place in a queue."""
+class Waiter:
+    """Position in a queue, with the timeout of each request."""
 
     holder: HolderId
-    wish: Wish
+    options: Options
     ends: dict[RequestId, int]
     names: tuple[str, ...] = ()
-    """Of the locks that are wanted together; () where it is one."""
+    """All locks of a multi-lock request; empty for a single lock."""
 
 
 @dataclass
 class Judge:
-    """What must be so, by the replies and events so far."""
+    """Expected state, derived from the replies and events so far."""
 
     clock: int = 0
     time: int = 0
     last_token: int = 0
     sessions: dict[int, int] = field(default_factory=dict)
     ttls: dict[int, int] = field(default_factory=dict)
-    holds: dict[str, dict[int, Hold]] = field(default_factory=dict)
-    queues: dict[str, list[Place]] = field(default_factory=dict)
+    grants: dict[str, dict[int, Grant]] = field(default_factory=dict)
+    queues: dict[str, list[Waiter]] = field(default_factory=dict)
     decisions: dict[int, str] = field(default_factory=dict)
     participants: dict[int, tuple[str, ...]] = field(default_factory=dict)
     votes: dict[tuple[int, str], str] = field(default_factory=dict)
     answers: dict[RequestId, Reply | RaftcoordError] = field(default_factory=dict)
     gone: set[int] = field(default_factory=set)
-    seen: list[str] = field(default_factory=list)
 
-    def see(self, applied: Applied, stamp: int, clock: int) -> None:
-        """Look at what became of an entry; what begins with it begins at its stamp."""
+    def check(self, applied: Applied, stamp: int, clock: int) -> None:
+        """Check the result of an entry, given its time stamp and the machine's new clock."""
         self.time = max(self.clock, stamp)
         late = applied.envelope is not None and applied.envelope.command.priority
-        # An empty entry of another term is ignored.
+        # An AdvanceClock from another term is ignored.
         assert clock in (self.clock, max(self.clock, self.time - 1_000 * late))
         self.clock = clock
         self.gone = set()
-        self.seen = [kind for kind, _, _ in applied.events]
         envelope, reply = applied.envelope, applied.reply
         repeated = envelope is not None and self._repeated(envelope, reply)
         self._fresh = not repeated and isinstance(reply, AllGranted)
@@ -122,27 +124,27 @@ class Judge:
             self._reply(envelope, reply)
         if repeated and envelope is not None and not isinstance(reply, Stale):
             assert _same(reply, self.answers[_request(envelope)])
-        for name, hold in self._all():
-            assert hold.holder[0] not in self.gone or hold.closed, f"{name} outlives its session"
+        for name, grant in self._all():
+            assert grant.holder[0] not in self.gone or grant.closed, f"{name} outlives its session"
 
-    def nothing_late(self) -> None:
-        """Where nothing is due any more, nothing may be left that is over."""
-        for _, hold in self._all():
-            assert hold.closed or hold.ends is None or hold.ends > self.clock
-        for name, places in self.queues.items():
-            if places:
-                first = places[0]
+    def check_nothing_overdue(self) -> None:
+        """Check that nothing expired is left. Call this only if no deadline is overdue."""
+        for _, grant in self._all():
+            assert grant.closed or grant.ends is None or grant.ends > self.clock
+        for name, waiters in self.queues.items():
+            if waiters:
+                first = waiters[0]
                 assert not all(
-                    self._taken(one) + first.wish.takes <= first.wish.of
+                    self._taken(one) + first.options.takes <= first.options.of
                     and self.queues[one][0].holder == first.holder
                     for one in first.names or (name,)
-                ), f"{name} has room and somebody waits"
-            for place in places:
-                assert all(ends > self.clock for ends in place.ends.values())
+                ), f"{name} is available but has a waiter"
+            for waiter in waiters:
+                assert all(ends > self.clock for ends in waiter.ends.values())
         assert all(expires > self.clock for expires in self.sessions.values())
 
-    def _all(self) -> list[tuple[str, Hold]]:
-        return [(name, hold) for name, holds in self.holds.items() for hold in holds.values()]
+    def _all(self) -> list[tuple[str, Grant]]:
+        return [(name, grant) for name, grants in self.grants.items() for grant in grants.values()]
 
     # Requests.
 
@@ -150,17 +152,17 @@ class Judge:
         return isinstance(reply, Stale) or _request(envelope) in self.answers
 
     def _before_events(self, envelope: Envelope) -> None:
-        """What the events of this entry rest on."""
+        """Record the parts of the command that its events depend on."""
         command = envelope.command
         if isinstance(command, ForceRelease):
-            holds = self.holds.get(command.name, {})
+            grants = self.grants.get(command.name, {})
             self._opened = [
-                hold.token
-                for hold in holds.values()
-                if (hold.closed or 0) > self.clock and command.token in (None, hold.token)
+                grant.token
+                for grant in grants.values()
+                if (grant.closed or 0) > self.clock and command.token in (None, grant.token)
             ]
             for token in self._opened:
-                del holds[token]
+                del grants[token]
         if isinstance(command, VoteTransaction):
             for name, vote in command.votes.items():
                 self.votes.setdefault((command.id, name), vote)
@@ -191,46 +193,46 @@ class Judge:
                     one = command.single(name)
                     self._queued(one, name, command.names, envelope, request)
                 first = self.queues[command.names[0]]
-                ends = next(place.ends for place in first if request in place.ends)
+                ends = next(waiter.ends for waiter in first if request in waiter.ends)
                 for name in command.names:
-                    for place in self.queues[name]:
-                        if request in place.ends:
-                            place.ends = ends  # one wait in several queues
+                    for waiter in self.queues[name]:
+                        if request in waiter.ends:
+                            waiter.ends = ends  # one wait in several queues
             case AcquireLocks(), AllGranted():
                 assert reply.tokens.keys() == set(command.names)
             case ReleaseLocks(), AllReleased():
                 assert reply.tokens == command.tokens
             case CancelAcquire(), AcquireCancelled() if reply.was == "granted":
-                for hold in self.holds.get(command.name, {}).values():
-                    hold.times = UNKNOWN  # one of several, or one of those who joined
+                for grant in self.grants.get(command.name, {}).values():
+                    grant.times = UNKNOWN  # it may have been a reentrant or a joined request
                 cancelled = (command.gateway, command.boot, command.seq)
                 if cancelled in self.answers:
                     self.answers[cancelled] = WaitCancelled(
                         f"the acquire of lock {command.name} was cancelled", name=command.name
                     )
             case RefreshLock(), Refreshed():
-                hold = self.holds[command.name][command.token]
-                assert self._lives(hold)
-                hold.wish = replace(hold.wish, ttl=command.ttl or hold.wish.ttl)
-                hold.ends = _end(hold.wish, hold.since, self.time)
+                grant = self.grants[command.name][command.token]
+                assert self._lives(grant)
+                grant.options = replace(grant.options, ttl=command.ttl or grant.options.ttl)
+                grant.ends = _end(grant.options, grant.since, self.time)
             case ReleaseLock(), Released():
-                hold_left = self.holds.get(command.name, {}).get(command.token)
+                remaining = self.grants.get(command.name, {}).get(command.token)
                 if reply.count:
-                    assert hold_left is not None
-                    assert hold_left.times in (reply.count + 1, UNKNOWN)
-                    hold_left.times = reply.count
+                    assert remaining is not None
+                    assert remaining.times in (reply.count + 1, UNKNOWN)
+                    remaining.times = reply.count
                 else:
-                    assert hold_left is None or hold_left.closed
+                    assert remaining is None or remaining.closed
             case ForceRelease(), ForceReleased():
                 for token in self._opened:
                     assert token in reply.tokens
             case AcquireLock(), Granted() if reply.count:
-                hold = self.holds[command.name][reply.token]
-                assert self._lives(hold)
-                assert hold.holder == _holder(command.session, envelope.identity, command.owner)
+                grant = self.grants[command.name][reply.token]
+                assert self._lives(grant)
+                assert grant.holder == _holder(command.session, envelope.identity, command.owner)
                 assert command.reentrant
-                assert hold.times in (reply.count - 1, UNKNOWN)
-                hold.times = reply.count
+                assert grant.times in (reply.count - 1, UNKNOWN)
+                grant.times = reply.count
             case AcquireLock() | SimpleLock(), LockHeld():
                 name = command.name if isinstance(command, AcquireLock) else command.key
                 assert self._taken(name) or self._awaited(name), f"{name} was refused and is free"
@@ -249,29 +251,32 @@ class Judge:
     _counted: set[tuple[int, str]] = field(default_factory=set)
 
     def _taken(self, name: str) -> int:
-        """What is taken of a lock; what is over counts until it was collected, but for who had
-        the lock alone and left nothing closed."""
+        """Return the permits in use.
+
+        An expired grant counts until it is collected, unless it is exclusive and does not keep the
+        lock closed.
+        """
         taken = 0
-        for hold in self.holds.get(name, {}).values():
-            over = hold.closed <= self.clock if hold.closed else not self._lives(hold)
-            closes = hold.wish.delay or hold.since + hold.wish.at_least > self.time
-            if not over or hold.wish.takes != ALL or (closes and not hold.closed):
-                taken += hold.wish.takes
+        for grant in self.grants.get(name, {}).values():
+            over = grant.closed <= self.clock if grant.closed else not self._lives(grant)
+            closes = grant.options.delay or grant.since + grant.options.at_least > self.time
+            if not over or grant.options.takes != ALL or (closes and not grant.closed):
+                taken += grant.options.takes
         return taken
 
     def _awaited(self, name: str) -> bool:
-        return any(self._waits(place) for place in self.queues.get(name, ()))
+        return any(self._waits(waiter) for waiter in self.queues.get(name, ()))
 
-    def _lives(self, hold: Hold) -> bool:
-        if hold.closed is not None:
+    def _lives(self, grant: Grant) -> bool:
+        if grant.closed is not None:
             return False
-        if hold.ends is not None and hold.ends <= self.clock:
+        if grant.ends is not None and grant.ends <= self.clock:
             return False
-        return self._session_lives(hold.holder)
+        return self._session_lives(grant.holder)
 
-    def _waits(self, place: Place) -> bool:
-        alive = any(ends > self.clock for ends in place.ends.values())
-        return alive and self._session_lives(place.holder)
+    def _waits(self, waiter: Waiter) -> bool:
+        alive = any(ends > self.clock for ends in waiter.ends.values())
+        return alive and self._session_lives(waiter.holder)
 
     def _session_lives(self, holder: HolderId) -> bool:
         return holder[0] is None or self.sessions.get(holder[0], 0) > self.clock
@@ -286,15 +291,15 @@ class Judge:
     ) -> None:
         holder = _holder(command.session, envelope.identity, command.owner)
         assert names or self._taken(name) or self._awaited(name)
-        for hold in self.holds.get(command.name, {}).values():
-            assert not self._lives(hold) or hold.holder != holder
+        for grant in self.grants.get(command.name, {}).values():
+            assert not self._lives(grant) or grant.holder != holder
         ends = self.time + command.wait
-        places = self.queues.setdefault(command.name, [])
-        for place in places:
-            if place.holder == holder:
-                place.ends[request] = ends
+        waiters = self.queues.setdefault(command.name, [])
+        for waiter in waiters:
+            if waiter.holder == holder:
+                waiter.ends[request] = ends
                 return
-        places.append(Place(holder, _wish(command), {request: ends}, names))
+        waiters.append(Waiter(holder, _options_of(command), {request: ends}, names))
 
     # Events.
 
@@ -325,58 +330,66 @@ class Judge:
         assert reply.token == self.last_token + 1
         self.last_token = reply.token
         requests = {(item.gateway, item.boot, item.seq) for item in data.requests}
-        places = self.queues.get(name, [])
+        waiters = self.queues.get(name, [])
         command = None if envelope is None else envelope.command
-        waited = [place for place in places if self._is_for(name, place, requests, reply, command)]
+        waited = [
+            waiter for waiter in waiters if self._is_for(name, waiter, requests, reply, command)
+        ]
         if waited:
-            place = waited[0]
-            holder, wish = place.holder, place.wish
-            ahead = places[: places.index(place)]
-            places.remove(place)
-            assert not requests or requests == place.ends.keys()
-            assert all(place.ends[request] > self.clock for request in requests)
+            waiter = waited[0]
+            holder, options = waiter.holder, waiter.options
+            ahead = waiters[: waiters.index(waiter)]
+            waiters.remove(waiter)
+            assert not requests or requests == waiter.ends.keys()
+            assert all(waiter.ends[request] > self.clock for request in requests)
         else:
             assert envelope is not None
-            ahead = places
+            ahead = waiters
             if isinstance(command, SimpleLock):
                 holder = _holder(None, envelope.identity, command.value)
-                wish = _wish(command)
+                options = _options_of(command)
             else:
                 assert isinstance(command, AcquireLock | AcquireLocks)
                 holder = _holder(command.session, envelope.identity, command.owner)
                 single = isinstance(command, AcquireLock)
-                wish = _wish(command if single else command.single(name))
+                options = _options_of(command if single else command.single(name))
         for other in ahead:
             passes = not self._waits(other) or self._has_one_of(holder, other)
-            assert passes, f"{name}: somebody passed the head"
-        assert self._session_lives(holder), f"{name} was granted to the dead"
-        others = self.holds.setdefault(name, {})
-        for token in [hold.token for hold in others.values() if (hold.closed or ALL) <= self.clock]:
+            assert passes, f"{name}: a grant overtook the queue"
+        assert self._session_lives(holder), f"{name} was granted to an ended session"
+        others = self.grants.setdefault(name, {})
+        for token in [
+            grant.token for grant in others.values() if (grant.closed or ALL) <= self.clock
+        ]:
             del others[token]
-        assert sum(hold.wish.takes for hold in others.values()) + wish.takes <= wish.of, name
-        assert all(hold.wish.of == wish.of for hold in others.values()), name
-        ends = _end(wish, self.time, self.time)
-        others[reply.token] = Hold(reply.token, holder, wish, self.time, ends)
+        assert (
+            sum(grant.options.takes for grant in others.values()) + options.takes <= options.of
+        ), name
+        assert all(grant.options.of == options.of for grant in others.values()), name
+        ends = _end(options, self.time, self.time)
+        others[reply.token] = Grant(reply.token, holder, options, self.time, ends)
         for request in requests:
             if request in self.answers:
                 self.answers[request] = reply
 
     def _is_for(
-        self, name: str, place: Place, requests: set[RequestId], reply: Granted, command: Any
+        self, name: str, waiter: Waiter, requests: set[RequestId], reply: Granted, command: Any
     ) -> bool:
-        """Whether the grant is that of who waits at the place."""
+        """Return whether the grant goes to this waiter."""
         if requests:
-            return bool(requests & place.ends.keys())
-        who = (reply.session, reply.owner)
+            return bool(requests & waiter.ends.keys())
+        grantee = (reply.session, reply.owner)
         takes = self._fresh and isinstance(command, AcquireLocks) and name in command.names
-        asked = takes and (command.session, command.owner) == who
-        return bool(place.names) and (place.holder[0], place.holder[2]) == who and not asked
+        immediate = takes and (command.session, command.owner) == grantee
+        return (
+            bool(waiter.names) and (waiter.holder[0], waiter.holder[2]) == grantee and not immediate
+        )
 
-    def _has_one_of(self, holder: HolderId, place: Place) -> bool:
+    def _has_one_of(self, holder: HolderId, waiter: Waiter) -> bool:
         return any(
-            hold.holder == holder and self._lives(hold)
-            for name in place.names
-            for hold in self.holds.get(name, {}).values()
+            grant.holder == holder and self._lives(grant)
+            for name in waiter.names
+            for grant in self.grants.get(name, {}).values()
         )
 
     def _all_granted(self, data: Any) -> None:
@@ -386,12 +399,12 @@ class Judge:
                 self.answers[request] = data.reply
 
     def _released(self, name: str, data: Any, envelope: Envelope | None) -> None:
-        hold = self.holds[name].pop(data.token)
-        assert hold.closed is None
+        grant = self.grants[name].pop(data.token)
+        assert grant.closed is None
         if data.reason == "expired":
-            assert not self._lives(hold), f"{name} was taken away before its time"
+            assert not self._lives(grant), f"{name} was taken away before its time"
         elif data.reason == "session-gone":
-            assert hold.holder[0] in self.gone or not self._session_lives(hold.holder)
+            assert grant.holder[0] in self.gone or not self._session_lives(grant.holder)
         elif data.reason == "cancelled":
             assert envelope is not None
             assert isinstance(envelope.command, CancelAcquire)
@@ -403,29 +416,29 @@ class Judge:
             assert envelope is not None
             command = envelope.command
             assert getattr(command, "token", data.token) == data.token
-        delay = 0 if data.reason == "released" else hold.wish.delay
-        closed = max(self.time + delay, hold.since + hold.wish.at_least)
+        delay = 0 if data.reason == "released" else grant.options.delay
+        closed = max(self.time + delay, grant.since + grant.options.at_least)
         at_once = data.reason in ("cancelled", "forced") or data.token in self._forced
         if not at_once and closed > self.time:
-            hold.closed = closed
-            self.holds[name][hold.token] = hold
+            grant.closed = closed
+            self.grants[name][grant.token] = grant
 
     def _wait_ended(self, name: str, data: Any, envelope: Envelope | None) -> None:
         for item in data.requests:
             request = (item.gateway, item.boot, item.seq)
-            place = next(place for place in self.queues[name] if request in place.ends)
-            ends = place.ends.pop(request)
+            waiter = next(waiter for waiter in self.queues[name] if request in waiter.ends)
+            ends = waiter.ends.pop(request)
             if isinstance(data.error, WaitCancelled):
                 assert envelope is not None
                 assert isinstance(envelope.command, CancelAcquire | CancelWait)
             elif isinstance(data.error, SessionGone):
-                assert not self._session_lives(place.holder)
+                assert not self._session_lives(waiter.holder)
             else:
                 assert ends <= self.clock
-            if not place.ends:
-                for one in place.names or (name,):
+            if not waiter.ends:
+                for one in waiter.names or (name,):
                     self.queues[one] = [
-                        other for other in self.queues[one] if other.ends is not place.ends
+                        other for other in self.queues[one] if other.ends is not waiter.ends
                     ]
             if request in self.answers:
                 self.answers[request] = data.error
@@ -449,26 +462,26 @@ class Judge:
 
 
 def _same(reply: Reply | RaftcoordError, first: Reply | RaftcoordError) -> bool:
-    """Whether a retry got the first answer; feature level 1 stores fewer fields of an error."""
+    """Return whether a retry got the first reply. Feature level 1 stores fewer error fields."""
     if isinstance(reply, RaftcoordError) and isinstance(first, RaftcoordError):
         return reply.slug == first.slug and reply.fields.items() <= first.fields.items()
     return reply == first
 
 
-def _wish(command: AcquireLock | SimpleLock) -> Wish:
+def _options_of(command: AcquireLock | SimpleLock) -> Options:
     if isinstance(command, SimpleLock):
-        return Wish(ALL, ALL, command.expire)
+        return Options(ALL, ALL, command.expire)
     takes, of = command.permits or 1, command.limit
     if of is None:
         takes, of = 1 if command.mode == "shared" else ALL, ALL
-    return Wish(takes, of, command.ttl, command.delay, command.hold_at_least, command.max_hold)
+    return Options(takes, of, command.ttl, command.delay, command.hold_at_least, command.max_hold)
 
 
-def _end(wish: Wish, since: int, now: int) -> int | None:
-    """When a lease ends that begins now."""
-    ends = [] if wish.ttl is None else [now + wish.ttl]
-    if wish.at_most is not None:
-        ends.append(since + wish.at_most)
+def _end(options: Options, since: int, now: int) -> int | None:
+    """Return the end of a lease that starts now."""
+    ends = [] if options.ttl is None else [now + options.ttl]
+    if options.at_most is not None:
+        ends.append(since + options.at_most)
     return min(ends, default=None)
 
 

@@ -175,7 +175,7 @@ class Story:
             "digest": machine.digest,
             "alarms": lambda: machine.alarms,
             "answers": lambda: sorted(machine.dedup.replies.rows),
-            "keys": lambda: [kept_text(kept) for kept in machine.keys.table.rows.values()],
+            "keys": lambda: [key_text(record) for record in machine.keys.table.rows.values()],
         }
         yield from self._read(reads[kind])
 
@@ -206,7 +206,7 @@ class Story:
             yield f"= {reply_text(error)}"
             return
         for item in found if isinstance(found, list) else [found]:
-            yield f"= {plain(item)}"
+            yield f"= {format_value(item)}"
 
     def _watch(self, words: list[str]) -> Iterator[str]:
         feed, since, prefix = self.machine.feed, int(words[0]), "".join(words[1:])
@@ -216,7 +216,7 @@ class Story:
             for since, events in groups:
                 for change in filter(None, map(shown, events)):
                     if change["path"].startswith(prefix):
-                        yield f"= {since} {change['kind']} {change['path']} {plain(change['data'])}"
+                        yield f"= {since} {change['kind']} {change['path']} {format_value(change['data'])}"
 
     def _state(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
@@ -226,7 +226,7 @@ class Story:
                 continue
             for key, record in table.items():
                 name = " ".join(map(str, key)) if isinstance(key, tuple) else key
-                yield f"{table.name} {name}: {plain(record)}"
+                yield f"{table.name} {name}: {format_value(record)}"
         for deadline, _, (kind, which) in machine._deadlines.armed.values():
             if kind != "gateway":
                 yield f"due {deadline} {kind} {which}"
@@ -268,27 +268,27 @@ def _value(text: str) -> Any:
         return text
 
 
-def plain(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format structs as `Name field=value`, omitting fields that are None, empty or false."""
     if isinstance(value, msgspec.Struct):
         fields = [
-            f"{name}={plain(item)}"
+            f"{name}={format_value(item)}"
             for name, item in msgspec.structs.asdict(value).items()
             if item is not None and item != () and item is not False and item != ""
         ]
         return f"({' '.join([type(value).__name__, *fields])})"
     if isinstance(value, tuple | list):
-        return f"[{', '.join(map(plain, value))}]"
+        return f"[{', '.join(map(format_value, value))}]"
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{key}: {plain(item)}' for key, item in value.items())}}}"
+        return f"{{{', '.join(f'{key}: {format_value(item)}' for key, item in value.items())}}}"
     return str(value)
 
 
-def kept_text(kept: KeyRecord) -> str:
+def key_text(record: KeyRecord) -> str:
     """Format the record of an idempotency key."""
-    answer = reply_text(decode_reply(kept.answer)) if kept.answer else "waits"
-    attempts = f" for {_names(kept.attempts)}" if kept.attempts else ""
-    return f"{kept.identity} [{kept.name}] until {kept.ends}{attempts}: {answer}".strip()
+    answer = reply_text(decode_reply(record.answer)) if record.answer else "waits"
+    attempts = f" for {_names(record.attempts)}" if record.attempts else ""
+    return f"{record.identity} [{record.name}] until {record.ends}{attempts}: {answer}".strip()
 
 
 def reply_text(reply: Reply | RaftcoordError) -> str:
@@ -298,7 +298,7 @@ def reply_text(reply: Reply | RaftcoordError) -> str:
     if isinstance(reply, RaftcoordError):
         fields = [f"{name}={_json(value)}" for name, value in reply.fields.items()]
         return " ".join(["refused", reply.slug, str(reply.status), *fields])
-    return plain(reply)[1:-1]
+    return format_value(reply)[1:-1]
 
 
 def event_text(data: Any) -> str:
@@ -309,7 +309,7 @@ def event_text(data: Any) -> str:
         return f" for {_names(data.requests)}: {reply_text(data.error)}"
     if isinstance(data, AlarmRaised):
         return f" index={data.index} error={data.error}"
-    return f" {plain(data)}"
+    return f" {format_value(data)}"
 
 
 def _names(requests: Any) -> str:

@@ -34,7 +34,7 @@ class Counted(dict[str, Any]):
         return super().items()
 
 
-def test_a_page_of_identities_goes_through_the_credentials_once() -> None:
+def test_listing_identities_scans_credentials_once() -> None:
     """There can be 80,000 credentials, and a page has a thousand identities."""
     machine = Machine()
     commands: list[Any] = [BeginAccess("root", "c", b"d")]
@@ -53,7 +53,7 @@ def test_a_page_of_identities_goes_through_the_credentials_once() -> None:
     assert machine.access.credentials.rows.passes == 1
 
 
-def test_waits_that_lost_their_right_are_found_a_few_in_an_entry(
+def test_revocation_scan_is_spread_over_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """There can be a million waiters, and every node scans them."""
@@ -62,12 +62,12 @@ def test_waits_that_lost_their_right_are_found_a_few_in_an_entry(
 
     def do(command: Any, identity: str) -> int:
         """Apply a command and return the number of permission checks."""
-        index, asked = machine.applied + 1, len(looked)
+        index, before = machine.applied + 1, len(checks)
         envelope = Envelope("n", 1, index, 1, identity, command)
         machine.apply(index, 1, 10 * index, encode(envelope))
-        return len(looked) - asked
+        return len(checks) - before
 
-    looked: list[Any] = []
+    checks: list[Any] = []
     do(BeginAccess("root", "c", b"d"), OPERATOR)
     do(PutRole("worker", (Rule("write", "locks", "x/"),)), "root")
     do(PutIdentity("ann", ("worker",)), "root")
@@ -78,7 +78,7 @@ def test_waits_that_lost_their_right_are_found_a_few_in_an_entry(
     assert places == 160
     allows = machine.access.allows
     monkeypatch.setattr(
-        machine.access, "allows", lambda *need: looked.append(need) or allows(*need)
+        machine.access, "allows", lambda *need: checks.append(need) or allows(*need)
     )
     assert do(PutIdentity("ann", ()), "root") < places / 4
     for _ in range(100):
@@ -93,12 +93,12 @@ RULES = st.builds(Rule, st.sampled_from(VERBS), KINDS, WORDS)
 
 
 @given(st.lists(RULES, max_size=6), st.builds(Need, st.sampled_from(VERBS), KINDS, WORDS))
-def test_what_is_looked_up_is_what_the_rules_say(rules: list[Rule], need: Need) -> None:
+def test_rule_index_matches_the_rules(rules: list[Rule], need: Need) -> None:
     allowed = any(covers(rule, need) for rule in rules)
     assert index_rules(Role(tuple(rules))).covers(need) is allowed
 
 
-def test_a_name_is_not_held_against_each_rule() -> None:
+def test_rule_index_probes_once_per_prefix_length() -> None:
     """An identity can have 16,384 rules, and an entry can check 64 names."""
     reach = index_rules(
         Role(tuple(Rule("write", "locks", f"customer-{n:03}/") for n in range(256)))

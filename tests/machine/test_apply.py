@@ -9,7 +9,6 @@ import pytest
 from raftcoord.commands import (
     AcquireLock,
     AcquireLocks,
-    AnyCommand,
     BeginTransaction,
     CommitTransaction,
     Envelope,
@@ -37,28 +36,9 @@ from raftcoord.errors import (
     SessionGone,
     TransactionDecided,
 )
-from raftcoord.machine import Applied, Machine, execution
+from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.feed import Feed
-from tests.machine.test_properties import check_indexes, packed
-
-
-class Log:
-    """A machine and where its log is."""
-
-    def __init__(self) -> None:
-        self.machine = Machine()
-        self.time = 0
-        self.seq = 0
-
-    def apply(self, payload: bytes) -> Applied:
-        return self.machine.apply(self.machine.applied + 1, 1, self.time, payload)
-
-    def do(self, command: AnyCommand) -> Any:
-        self.seq += 1
-        return self.apply(encode(Envelope("n1", 1, self.seq, self.seq, "", command))).reply
-
-    def tick(self) -> Applied:
-        return self.apply(b"")
+from tests.machine.helpers import Driver, check_indexes, packed
 
 
 @pytest.mark.parametrize(
@@ -76,38 +56,38 @@ class Log:
     ],
     ids=["empty", "no msgpack", "cut", "no command", "version", "tag", "field", "tail", "deep"],
 )
-def test_what_is_unknown_stops_before_anything_changed(payload: bytes) -> None:
-    log = Log()
-    log.do(AcquireLock("a", "w", ttl=1_000))
-    before = packed(log.machine)
-    log.time = 5_000
+def test_undecodable_entry_changes_nothing(payload: bytes) -> None:
+    driver = Driver()
+    driver.do(AcquireLock("a", "w", ttl=1_000))
+    before = packed(driver.machine)
+    driver.time = 5_000
     with pytest.raises(CannotApply):
-        log.apply(payload)
-    assert packed(log.machine) == before
+        driver.apply(payload)
+    assert packed(driver.machine) == before
 
 
 def test_an_entry_is_applied_once() -> None:
-    log = Log()
-    log.tick()
+    driver = Driver()
+    driver.tick()
     with pytest.raises(CannotApply):
-        log.machine.apply(1, 1, 0, b"")
+        driver.machine.apply(1, 1, 0, b"")
 
 
 def test_at_most_256_expiries_an_entry_and_the_rest_counts_as_gone() -> None:
-    log = Log()
-    sessions = [log.do(OpenSession(2_000)).id for _ in range(600)]
+    driver = Driver()
+    sessions = [driver.do(OpenSession(2_000)).id for _ in range(600)]
     for number in sessions:
-        log.do(AcquireLock(f"lock/{number}", "w", number))
+        driver.do(AcquireLock(f"lock/{number}", "w", number))
     last = sessions[-1]
-    log.do(BeginTransaction(("p",), 60_000, session=last))
-    log.do(BeginTransaction(("p",), 2_000))
-    log.do(VoteTransaction(2, {"p": "commit"}))
-    log.do(AcquireLock(f"lock/{sessions[-2]}", "next", ttl=60_000, wait=60_000))
-    log.do(AcquireLock(f"lock/{sessions[-3]}", "w", last, wait=60_000))
-    log.time = 2_000
-    ended = [kind for kind, _, _ in log.tick().events].count("session.ended")
+    driver.do(BeginTransaction(("p",), 60_000, session=last))
+    driver.do(BeginTransaction(("p",), 2_000))
+    driver.do(VoteTransaction(2, {"p": "commit"}))
+    driver.do(AcquireLock(f"lock/{sessions[-2]}", "next", ttl=60_000, wait=60_000))
+    driver.do(AcquireLock(f"lock/{sessions[-3]}", "w", last, wait=60_000))
+    driver.time = 2_000
+    ended = [kind for kind, _, _ in driver.tick().events].count("session.ended")
     assert ended == 256
-    machine = log.machine
+    machine = driver.machine
     assert machine.next_deadline() == 2_000
     # Sessions that are not collected yet already count as ended.
     assert len(machine.sessions.table) == 344
@@ -118,57 +98,57 @@ def test_at_most_256_expiries_an_entry_and_the_rest_counts_as_gone() -> None:
     assert machine.transactions.get(2).reason == "timeout"
 
 
-def test_who_comes_again_for_several_locks_while_his_last_wait_is_being_collected() -> None:
-    log, names = Log(), tuple(f"a{number:02}" for number in range(64))
-    held = {name: log.do(AcquireLock(name, "holder", ttl=60_000)).token for name in names}
-    log.do(AcquireLock("a00", "before", ttl=60_000, wait=5_000))
+def test_multi_lock_requeues_while_its_expired_wait_is_collected() -> None:
+    driver, names = Driver(), tuple(f"a{number:02}" for number in range(64))
+    held = {name: driver.do(AcquireLock(name, "holder", ttl=60_000)).token for name in names}
+    driver.do(AcquireLock("a00", "before", ttl=60_000, wait=5_000))
     for number in range(4):  # 256 expiries leave one of the last request's 64 waiters
-        log.do(AcquireLocks(names, f"w{number}", ttl=60_000, wait=5_000))
-    log.time = 5_000
-    again = log.do(AcquireLocks(names[::-1], "w3", ttl=60_000, wait=50_000))
+        driver.do(AcquireLocks(names, f"w{number}", ttl=60_000, wait=5_000))
+    driver.time = 5_000
+    again = driver.do(AcquireLocks(names[::-1], "w3", ttl=60_000, wait=50_000))
     assert isinstance(again, Queued)
-    log.tick()
-    log.do(ReleaseLocks(held, "holder"))
-    log.tick()
-    assert {log.machine.locks.get(name).holders[0].owner for name in names} == {"w3"}
+    driver.tick()
+    driver.do(ReleaseLocks(held, "holder"))
+    driver.tick()
+    assert {driver.machine.locks.get(name).holders[0].owner for name in names} == {"w3"}
 
 
-def test_what_is_over_and_not_collected_cannot_be_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_resources_are_unusable_before_collection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 0)
-    log = Log()
-    machine = log.machine
+    driver = Driver()
+    machine = driver.machine
     for _ in range(3):
-        log.do(OpenSession(2_000))
-    log.do(AcquireLock("a", "w", 1))
-    log.do(AcquireLock("b", "w", ttl=2_000))
-    log.do(AcquireLock("b", "first", 2, wait=60_000))
-    log.do(AcquireLock("b", "second", ttl=9_000, wait=2_000))
-    log.do(BeginTransaction(("p",), 60_000, session=1))
-    log.do(BeginTransaction(("p",), 2_000))
-    log.do(VoteTransaction(2, {"p": "commit"}))
-    log.do(SimpleLock("s", 2_000, "v"))
-    log.do(SimplePrepare("s", 2_000, "v"))
-    log.time = 2_000
-    log.tick()
-    assert isinstance(log.do(ReleaseLock("a", "w", 1, 1)), SessionGone)
-    assert log.do(KeepAlive((1,))) == KeptAlive((None,), (1,))
-    assert isinstance(log.do(VoteTransaction(1, {"p": "commit"})), TransactionDecided)
-    assert isinstance(log.do(CommitTransaction(2)), TransactionDecided)
-    assert log.do(RollbackTransaction(2)).reason == "timeout"
+        driver.do(OpenSession(2_000))
+    driver.do(AcquireLock("a", "w", 1))
+    driver.do(AcquireLock("b", "w", ttl=2_000))
+    driver.do(AcquireLock("b", "first", 2, wait=60_000))
+    driver.do(AcquireLock("b", "second", ttl=9_000, wait=2_000))
+    driver.do(BeginTransaction(("p",), 60_000, session=1))
+    driver.do(BeginTransaction(("p",), 2_000))
+    driver.do(VoteTransaction(2, {"p": "commit"}))
+    driver.do(SimpleLock("s", 2_000, "v"))
+    driver.do(SimplePrepare("s", 2_000, "v"))
+    driver.time = 2_000
+    driver.tick()
+    assert isinstance(driver.do(ReleaseLock("a", "w", 1, 1)), SessionGone)
+    assert driver.do(KeepAlive((1,))) == KeptAlive((None,), (1,))
+    assert isinstance(driver.do(VoteTransaction(1, {"p": "commit"})), TransactionDecided)
+    assert isinstance(driver.do(CommitTransaction(2)), TransactionDecided)
+    assert driver.do(RollbackTransaction(2)).reason == "timeout"
     # Expired holders and waiters do not block the locks.
-    assert isinstance(log.do(AcquireLock("a", "x", ttl=5_000)), Granted)
-    assert isinstance(log.do(AcquireLock("b", "x", ttl=5_000)), Granted)
-    assert isinstance(log.do(SimpleLock("s", 2_000, "v")), Granted)
-    assert log.do(SimplePrepare("s", 2_000, "w")).state == "prepared"
+    assert isinstance(driver.do(AcquireLock("a", "x", ttl=5_000)), Granted)
+    assert isinstance(driver.do(AcquireLock("b", "x", ttl=5_000)), Granted)
+    assert isinstance(driver.do(SimpleLock("s", 2_000, "v")), Granted)
+    assert driver.do(SimplePrepare("s", 2_000, "w")).state == "prepared"
     # A holder that queues again after its timeout goes to the end.
-    assert isinstance(log.do(AcquireLock("b", "third", ttl=5_000, wait=1_000)), Queued)
-    log.time = 3_000
-    assert isinstance(log.do(AcquireLock("b", "fourth", ttl=5_000, wait=1_000)), Queued)
-    assert isinstance(log.do(AcquireLock("b", "third", ttl=5_000, wait=1_000)), Queued)
-    log.do(ReleaseLock("b", "x", machine.locks.get("b").holders[0].token))
+    assert isinstance(driver.do(AcquireLock("b", "third", ttl=5_000, wait=1_000)), Queued)
+    driver.time = 3_000
+    assert isinstance(driver.do(AcquireLock("b", "fourth", ttl=5_000, wait=1_000)), Queued)
+    assert isinstance(driver.do(AcquireLock("b", "third", ttl=5_000, wait=1_000)), Queued)
+    driver.do(ReleaseLock("b", "x", machine.locks.get("b").holders[0].token))
     assert machine.locks.get("b").holders[0].owner == "fourth"
     monkeypatch.undo()
-    log.tick()
+    driver.tick()
     check_indexes(machine)
     assert not machine.alarms
 
@@ -177,37 +157,37 @@ def test_the_head_gets_its_turn_though_the_holder_was_not_collected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 0)
-    log = Log()
-    log.do(OpenSession(2_000))
-    log.do(AcquireLock("a", "w", 1))
-    log.do(AcquireLock("a", "first", ttl=9_000, wait=60_000))
-    log.time = 2_000
-    refused = log.do(AcquireLock("a", "second", ttl=9_000))
+    driver = Driver()
+    driver.do(OpenSession(2_000))
+    driver.do(AcquireLock("a", "w", 1))
+    driver.do(AcquireLock("a", "first", ttl=9_000, wait=60_000))
+    driver.time = 2_000
+    refused = driver.do(AcquireLock("a", "second", ttl=9_000))
     assert refused.fields["reason"] == "queued"
-    assert isinstance(log.do(AcquireLock("a", "second", ttl=9_000, wait=60_000)), Queued)
-    view = log.machine.locks.get("a")
+    assert isinstance(driver.do(AcquireLock("a", "second", ttl=9_000, wait=60_000)), Queued)
+    view = driver.machine.locks.get("a")
     assert view.holders[0].owner == "first"
     assert view.queue == 1
 
 
 def test_a_heavy_expiry_leaves_the_rest_for_the_next_entry() -> None:
-    log = Log()
+    driver = Driver()
     for _ in range(5):
-        number = log.do(OpenSession(2_000)).id
+        number = driver.do(OpenSession(2_000)).id
         for lock in range(1_000):
-            log.do(AcquireLock(f"{number}/{lock}", "w", number))
-    log.time = 2_000
-    log.tick()
-    assert 0 < len(log.machine.sessions.table) < 5
-    log.tick()
-    log.tick()
-    assert len(log.machine.sessions.table) == 0
-    assert len(log.machine.locks.table) == 0
+            driver.do(AcquireLock(f"{number}/{lock}", "w", number))
+    driver.time = 2_000
+    driver.tick()
+    assert 0 < len(driver.machine.sessions.table) < 5
+    driver.tick()
+    driver.tick()
+    assert len(driver.machine.sessions.table) == 0
+    assert len(driver.machine.locks.table) == 0
 
 
 def test_a_refusal_after_a_change_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    log = Log()
-    machine = log.machine
+    driver = Driver()
+    machine = driver.machine
     before = packed(machine)
 
     def late(command: Any, envelope: Any) -> Any:
@@ -215,7 +195,7 @@ def test_a_refusal_after_a_change_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> N
         raise LimitReached("too late", field="x", limit=0)
 
     monkeypatch.setitem(machine._handlers, OpenSession, late)
-    reply = log.do(OpenSession(2_000))
+    reply = driver.do(OpenSession(2_000))
     assert isinstance(reply, InternalError)
     assert reply.fields == {"index": 1}
     assert machine.alarms[0].error == "LateRefusalError"
@@ -224,8 +204,8 @@ def test_a_refusal_after_a_change_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_bug_in_keeping_the_answer_undoes_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    log = Log()
-    machine = log.machine
+    driver = Driver()
+    machine = driver.machine
     remember = machine.dedup.remember
 
     def broken(*arguments: Any) -> None:
@@ -233,65 +213,65 @@ def test_a_bug_in_keeping_the_answer_undoes_the_command(monkeypatch: pytest.Monk
         raise ZeroDivisionError
 
     monkeypatch.setattr(machine.dedup, "remember", broken)
-    assert isinstance(log.do(OpenSession(2_000)), InternalError)
+    assert isinstance(driver.do(OpenSession(2_000)), InternalError)
     assert len(machine.sessions.table) == 0
     monkeypatch.undo()
-    assert not isinstance(log.do(OpenSession(2_000)), RaftcoordError)
+    assert not isinstance(driver.do(OpenSession(2_000)), RaftcoordError)
 
 
 def test_no_more_than_a_hundred_alarms_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    log = Log()
+    driver = Driver()
 
     def broken(command: Any, envelope: Any) -> Any:
         raise KeyError("x")
 
-    monkeypatch.setitem(log.machine._handlers, OpenSession, broken)
+    monkeypatch.setitem(driver.machine._handlers, OpenSession, broken)
     for _ in range(130):
-        log.do(OpenSession(2_000))
-    assert [alarm.index for alarm in log.machine.alarms] == list(range(31, 131))
+        driver.do(OpenSession(2_000))
+    assert [alarm.index for alarm in driver.machine.alarms] == list(range(31, 131))
 
 
 def test_the_queue_of_a_lock_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "QUEUE", 5)
     monkeypatch.setattr(bounds, "JOINED_REQUESTS", 3)
-    log = Log()
-    log.do(AcquireLock("a", "w", ttl=60_000))
+    driver = Driver()
+    driver.do(AcquireLock("a", "w", ttl=60_000))
     for number in range(5):
-        assert isinstance(log.do(AcquireLock("a", f"q{number}", ttl=1, wait=9_000)), Queued)
-    full = log.do(AcquireLock("a", "more", ttl=1, wait=9_000))
+        assert isinstance(driver.do(AcquireLock("a", f"q{number}", ttl=1, wait=9_000)), Queued)
+    full = driver.do(AcquireLock("a", "more", ttl=1, wait=9_000))
     assert isinstance(full, LimitReached)
     assert full.fields == {"field": "queue", "limit": 5, "reason": "queue", "name": "a"}
     # A limited number of requests may join an existing wait.
-    assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
-    assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
-    assert isinstance(log.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), LimitReached)
+    assert isinstance(driver.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
+    assert isinstance(driver.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), Queued)
+    assert isinstance(driver.do(AcquireLock("a", "q1", ttl=1, wait=9_000)), LimitReached)
 
 
-def test_what_a_session_holds_is_bounded() -> None:
-    log = Log()
-    number = log.do(OpenSession(60_000)).id
+def test_session_resources_are_limited() -> None:
+    driver = Driver()
+    number = driver.do(OpenSession(60_000)).id
     for lock in range(1_021):
-        assert isinstance(log.do(AcquireLock(f"l{lock}", "w", number)), Granted)
-    log.do(JoinRing("r", "m", session=number))
-    log.do(BeginTransaction(("p",), 60_000, session=number))
-    log.do(AcquireLock("other", "x", ttl=60_000))
-    assert isinstance(log.do(AcquireLock("other", "w", number, wait=60_000)), Queued)
+        assert isinstance(driver.do(AcquireLock(f"l{lock}", "w", number)), Granted)
+    driver.do(JoinRing("r", "m", session=number))
+    driver.do(BeginTransaction(("p",), 60_000, session=number))
+    driver.do(AcquireLock("other", "x", ttl=60_000))
+    assert isinstance(driver.do(AcquireLock("other", "w", number, wait=60_000)), Queued)
     for command in (
         AcquireLock("l-more", "w", number),
         AcquireLock("other", "w2", number, wait=60_000),
         JoinRing("r", "m2", session=number),
         BeginTransaction(("p",), 60_000, session=number),
     ):
-        refused = log.do(command)
+        refused = driver.do(command)
         assert isinstance(refused, LimitReached)
         assert refused.fields["field"] == refused.fields["reason"] == "holdings"
     # Updating a member does not count as another resource.
-    assert not isinstance(log.do(JoinRing("r", "m", 2.0, session=number)), RaftcoordError)
+    assert not isinstance(driver.do(JoinRing("r", "m", 2.0, session=number)), RaftcoordError)
     # A granted wait still counts as one resource; ending a resource frees capacity.
-    log.do(ReleaseLock("other", "x", log.machine.locks.get("other").holders[0].token))
-    assert isinstance(log.do(AcquireLock("l-more", "w", number)), LimitReached)
-    log.do(RollbackTransaction(1))
-    assert isinstance(log.do(AcquireLock("l-more", "w", number)), Granted)
+    driver.do(ReleaseLock("other", "x", driver.machine.locks.get("other").holders[0].token))
+    assert isinstance(driver.do(AcquireLock("l-more", "w", number)), LimitReached)
+    driver.do(RollbackTransaction(1))
+    assert isinstance(driver.do(AcquireLock("l-more", "w", number)), Granted)
 
 
 def test_a_gateway_with_too_many_bytes_of_answers_is_refused(
@@ -312,14 +292,14 @@ def test_a_gateway_with_too_many_bytes_of_answers_is_refused(
 
 
 def test_names_that_were_used_leave_nothing() -> None:
-    log = Log()
-    machine = log.machine
+    driver = Driver()
+    machine = driver.machine
     for number in range(4_000):
         name = f"name-{number}"
-        log.do(AcquireLock(name, "w", ttl=86_400_000))
-        log.do(AcquireLock(name, "x", ttl=86_400_000, wait=3_600_000))
-        log.do(ReleaseLock(name, "w", 2 * number + 1))
-        log.do(ReleaseLock(name, "x", 2 * number + 2))
+        driver.do(AcquireLock(name, "w", ttl=86_400_000))
+        driver.do(AcquireLock(name, "x", ttl=86_400_000, wait=3_600_000))
+        driver.do(ReleaseLock(name, "w", 2 * number + 1))
+        driver.do(ReleaseLock(name, "x", 2 * number + 2))
     machine.feed = Feed()  # it has a bound of its own
     assert len(packed(machine)) < 700
     assert machine._deadlines.heap_size() < 3_000
@@ -330,7 +310,7 @@ def test_names_that_were_used_leave_nothing() -> None:
 def test_a_lock_costs_the_same_among_few_and_many() -> None:
     """Count calls instead of measuring time."""
 
-    def calls(log: Log) -> int:
+    def calls(driver: Driver) -> int:
         count = 0
 
         def profile(frame: object, event: str, argument: object) -> None:
@@ -340,20 +320,20 @@ def test_a_lock_costs_the_same_among_few_and_many() -> None:
         name = "one-more"
         sys.setprofile(profile)
         try:
-            granted = log.do(AcquireLock(name, "w", ttl=60_000))
-            log.do(ReleaseLock(name, "w", granted.token))
-            log.do(ReleaseLock("q", "w", 1))
+            granted = driver.do(AcquireLock(name, "w", ttl=60_000))
+            driver.do(ReleaseLock(name, "w", granted.token))
+            driver.do(ReleaseLock("q", "w", 1))
         finally:
             sys.setprofile(None)
         return count
 
-    def filled(count: int) -> Log:
-        log = Log()
-        log.do(AcquireLock("q", "w", ttl=60_000))
+    def filled(count: int) -> Driver:
+        driver = Driver()
+        driver.do(AcquireLock("q", "w", ttl=60_000))
         for number in range(count):
-            log.do(AcquireLock(f"l{number}", "w", ttl=60_000))
-            log.do(OpenSession(60_000))
-            log.do(AcquireLock("q", f"w{number}", ttl=60_000, wait=60_000))
-        return log
+            driver.do(AcquireLock(f"l{number}", "w", ttl=60_000))
+            driver.do(OpenSession(60_000))
+            driver.do(AcquireLock("q", f"w{number}", ttl=60_000, wait=60_000))
+        return driver
 
     assert calls(filled(3_000)) <= calls(filled(30)) + 10

@@ -24,13 +24,14 @@ from raftcoord.commands import (
     encode,
     encode_batch,
     encode_part,
+    keyed,
 )
 from raftcoord.errors import InternalError, LockHeld, Stale, WaitCancelled
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.locks.grants import Grants
 from raftcoord.machine.requests.dedup import RequestDedup
+from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import LogMaker
-from tests.machine.test_properties import check_indexes, packed
 
 
 def rows(machine: Machine) -> dict[str, Any]:
@@ -41,7 +42,7 @@ def rows(machine: Machine) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_batch_does_what_its_commands_do_one_by_one(seed: int) -> None:
+def test_batch_equals_its_commands_applied_separately(seed: int) -> None:
     machine, other = Machine(), Machine()
     maker = LogMaker(Random(seed), machine)
     raised = maker.raised()
@@ -111,7 +112,7 @@ def test_revisions_go_on_in_a_restored_machine() -> None:
     assert copy.revision == caller.machine.revision == 3
 
 
-def test_a_batch_that_comes_again_is_answered_and_not_carried_out() -> None:
+def test_duplicate_batch_is_replayed() -> None:
     caller = Caller()
     commands = AcquireLock("a", "x", ttl=5_000), AcquireLock("a", "y", ttl=5_000, wait=9_000)
     first = caller.send(*commands, seq=1)
@@ -138,7 +139,7 @@ def test_a_cancel_that_overtook_its_acquire_forbids_it() -> None:
     assert not caller.machine.locks.get("a").holders
 
 
-def test_a_command_whose_caller_was_told_already_is_not_carried_out() -> None:
+def test_command_below_low_is_stale() -> None:
     caller = Caller()
     caller.send(AcquireLock("c", "x", ttl=5_000), seq=9, low=2)
     late, taken = replies(
@@ -148,7 +149,7 @@ def test_a_command_whose_caller_was_told_already_is_not_carried_out() -> None:
     assert isinstance(taken, Granted)
 
 
-def test_a_release_in_time_comes_before_what_expired_meanwhile() -> None:
+def test_release_precedes_recent_expiries() -> None:
     """Releases skip the deadlines of the last second; the other commands of the batch do not."""
     caller = Caller()
     held = replies(caller.send(AcquireLock("a", "x", ttl=500), seq=1))[0]
@@ -180,7 +181,7 @@ def test_a_bug_undoes_its_own_command_alone(monkeypatch: pytest.MonkeyPatch) -> 
     check_indexes(caller.machine)
 
 
-def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_rolls_back_if_its_replies_cannot_be_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
     caller.send(AcquireLock("old", "x", ttl=100), seq=1)
     before = rows(caller.machine)
@@ -201,7 +202,35 @@ def test_nothing_is_done_where_the_answers_cannot_be_kept(monkeypatch: pytest.Mo
     check_indexes(caller.machine)
 
 
-def test_what_the_log_holds_is_read_back() -> None:
+def test_batch_round_trip() -> None:
     part = Part(4, AcquireLock("a", "x", ttl=5), "eve", credential="c")
     envelope = decode(encode_batch("n1", 2, 5, 3, [encode_part(part)]))
     assert envelope == Envelope("n1", 2, 5, 3, "", Batch((part,)))
+
+
+HELD = AcquireLock("x", "a", ttl=60_000)
+WAITS = AcquireLock("x", "b", ttl=60_000, wait=500)
+
+
+def batch(gateway: str, *parts: Part) -> bytes:
+    """Return the entry with these commands, numbered from 1 by their gateway."""
+    encoded = [encode_part(part) for part in parts]
+    return encode_batch(gateway, 1, len(parts) + 1, 1, encoded)
+
+
+@pytest.mark.parametrize(("release", "expected"), [(True, Granted), (False, LockHeld)])
+def test_duplicate_batch_with_a_key_gets_the_outcome_of_its_wait(
+    release: bool, expected: type
+) -> None:
+    machine = Machine()
+    key = keyed("k", WAITS)
+    first = batch("n1", Part(1, HELD), Part(2, WAITS, key=key))
+    again = batch("n2", Part(1, WAITS, key=key))
+    machine.apply(1, 1, 1, first)
+    machine.apply(2, 1, 2, again)
+    over = ReleaseLock("x", "a", 1) if release else AcquireLock("y", "c", ttl=60_000)
+    machine.apply(3, 1, 400 if release else 900, batch("n3", Part(1, over)))
+    for entry, place in ((first, 1), (again, 0)):
+        reply: Any = machine.apply(machine.applied + 1, 1, 901, entry).reply
+        assert isinstance(reply, BatchDone)
+        assert isinstance(reply.replies[place], expected)

@@ -33,14 +33,14 @@ HOUR = 3_600_000
 
 
 class Caller:
-    """Gives a machine one command after the other."""
+    """Sender of one command per entry."""
 
     def __init__(self) -> None:
         self.machine = Machine()
         self._count = 0
 
     def do(self, command: AnyCommand) -> Any:
-        """The reply."""
+        """Apply a command and return its reply."""
         self._count = count = self._count + 1
         envelope = Envelope("n1", 1, count, max(1, count - 50), "", command)
         return self.machine.apply(count, 1, 0, encode(envelope)).reply
@@ -76,11 +76,11 @@ def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
     return seen
 
 
-def test_a_grant_costs_the_same_whoever_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_grant_cost_is_independent_of_queue_length(monkeypatch: pytest.MonkeyPatch) -> None:
     assert changes_of_a_grant(3_000, monkeypatch) == changes_of_a_grant(3, monkeypatch)
 
 
-def test_a_refusal_costs_the_same_however_much_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejection_cost_is_independent_of_closed_grants(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, seen, most = Caller(), 0, 2_000
 
     def take(owner: str) -> Any:
@@ -107,7 +107,7 @@ def test_a_refusal_costs_the_same_however_much_is_closed(monkeypatch: pytest.Mon
     assert seen < 500
 
 
-def test_the_end_of_a_session_lets_in_a_crowd_bit_by_bit() -> None:
+def test_grants_after_a_session_ends_are_spread_over_entries() -> None:
     caller = Caller()
     session = caller.do(OpenSession(HOUR)).id
     names = [f"a{number}" for number in range(40)]
@@ -144,7 +144,7 @@ def test_a_semaphore_is_released_by_force_at_once() -> None:
     assert revoke.call_count == 1, "each call copies the session's whole list"
 
 
-def test_a_search_for_deadlocks_looks_once_at_those_who_share(
+def test_deadlock_search_scans_shared_waiters_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     caller, seen = Caller(), 0
@@ -165,7 +165,7 @@ def test_a_search_for_deadlocks_looks_once_at_those_who_share(
     assert 500 <= seen < 2_000
 
 
-def test_a_large_circle_is_no_large_answer() -> None:
+def test_deadlock_error_truncates_a_long_cycle() -> None:
     caller = Caller()
     for number in range(500):
         caller.do(AcquireLock(f"a{number}", f"w{number}", ttl=HOUR))

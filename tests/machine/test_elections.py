@@ -12,37 +12,22 @@ from raftcoord.commands import (
     AcquireLock,
     AnyCommand,
     CloseSession,
-    Envelope,
     Granted,
     OpenSession,
     Proclaimed,
     ProclaimValue,
     ReleaseLock,
     bounds,
-    encode,
 )
 from raftcoord.commands.locks import ELECTION_PREFIX, candidacy
 from raftcoord.errors import RaftcoordError
-from raftcoord.machine import Applied, Machine
+from raftcoord.machine import Machine
+from tests.machine.helpers import Driver
 
 NAMES = st.sampled_from(["a", "b"])
 OWNERS = st.sampled_from(["w1", "w2", "w3"])
 VALUES = st.sampled_from([None, "v1", {"v": 2}])
 SESSION_TTL = 3_000
-
-
-class Told:
-    """A machine that is told commands, one an entry."""
-
-    def __init__(self) -> None:
-        self.machine = Machine()
-        self.time = 0
-
-    def tell(self, command: AnyCommand | None = None) -> Applied:
-        index = self.machine.applied + 1
-        envelope = None if command is None else Envelope("n1", 1, index, index, "", command)
-        payload = b"" if envelope is None else encode(envelope)
-        return self.machine.apply(index, 1, self.time, payload)
 
 
 def campaign(name: str, owner: str, **fields: Any) -> AcquireLock:
@@ -62,7 +47,7 @@ class Candidate:
 
 
 @dataclass
-class Plain:
+class Model:
     """Reference model of an election."""
 
     leader: Candidate | None = None
@@ -70,71 +55,71 @@ class Plain:
     value: Any = None
 
 
-class AgainstAPlainModel(RuleBasedStateMachine):
+class ElectionsAgainstModel(RuleBasedStateMachine):
     """Campaigns, resignations, proclamations, ends of sessions and time, in any order."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.told = Told()
+        self.driver = Driver()
         self.sessions: dict[int, int] = {}
-        self.plain: dict[str, Plain] = {"a": Plain(), "b": Plain()}
-        self.heard: dict[str, tuple[int | None, Any]] = {"a": (None, None), "b": (None, None)}
+        self.model: dict[str, Model] = {"a": Model(), "b": Model()}
+        self.observed: dict[str, tuple[int | None, Any]] = {"a": (None, None), "b": (None, None)}
         self.last_token = 0
 
-    def tell(self, command: AnyCommand | None = None) -> Any:
+    def send(self, command: AnyCommand | None = None) -> Any:
         """Apply a command, and track its events as a watcher would."""
-        applied = self.told.tell(command)
+        applied = self.driver.tick() if command is None else self.driver.send(command)
         for kind, key, data in applied.events:
-            leader, value = self.heard.get(key, (None, None))
+            leader, value = self.observed.get(key, (None, None))
             if kind == "election.elected":
                 assert data.token > self.last_token
                 self.last_token = data.token
-                self.heard[key] = (data.token, data.value)
+                self.observed[key] = (data.token, data.value)
             elif kind == "election.proclaimed":
                 assert data.token == leader
-                self.heard[key] = (leader, data.value)
+                self.observed[key] = (leader, data.value)
             elif kind == "election.vacant":
                 assert data.token == leader
-                self.heard[key] = (None, value)
+                self.observed[key] = (None, value)
         return applied.reply
 
     def lives(self, candidate: Candidate) -> bool:
-        now = self.told.time
+        now = self.driver.time
         if candidate.session is not None and self.sessions.get(candidate.session, 0) <= now:
             return False
         return candidate.ends is None or candidate.ends > now
 
     def follow(self) -> None:
         """Drop expired candidates and elect the first live one."""
-        for plain in self.plain.values():
-            if plain.leader is not None and not self.lives(plain.leader):
-                plain.leader = None
-            plain.queue = [candidate for candidate in plain.queue if self.lives(candidate)]
-            if plain.leader is None and plain.queue:
-                self.elect(plain, plain.queue.pop(0))
+        for model in self.model.values():
+            if model.leader is not None and not self.lives(model.leader):
+                model.leader = None
+            model.queue = [candidate for candidate in model.queue if self.lives(candidate)]
+            if model.leader is None and model.queue:
+                self.elect(model, model.queue.pop(0))
 
-    def elect(self, plain: Plain, candidate: Candidate) -> None:
-        candidate.ends = None if candidate.ttl is None else self.told.time + candidate.ttl
-        plain.leader = candidate
+    def elect(self, model: Model, candidate: Candidate) -> None:
+        candidate.ends = None if candidate.ttl is None else self.driver.time + candidate.ttl
+        model.leader = candidate
         if candidate.value is not None:
-            plain.value = candidate.value
+            model.value = candidate.value
 
     @rule(milliseconds=st.sampled_from([1, 400, 1_000, 2_999]))
     def time_passes(self, milliseconds: int) -> None:
-        self.told.time += milliseconds
-        self.tell()
+        self.driver.time += milliseconds
+        self.send()
         self.follow()
 
     @rule()
     def open_session(self) -> None:
-        reply = self.tell(OpenSession(SESSION_TTL))
-        self.sessions[reply.id] = self.told.time + SESSION_TTL
+        reply = self.send(OpenSession(SESSION_TTL))
+        self.sessions[reply.id] = self.driver.time + SESSION_TTL
 
     @rule(data=st.data())
     def close_session(self, data: st.DataObject) -> None:
         if self.sessions:
             number = data.draw(st.sampled_from(sorted(self.sessions)))
-            self.tell(CloseSession(number))
+            self.send(CloseSession(number))
             self.sessions[number] = 0
             self.follow()
 
@@ -146,104 +131,104 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         with_session=st.booleans(),
     )
     def campaign(self, name: str, owner: str, wait: int, value: Any, with_session: bool) -> None:
-        plain, now = self.plain[name], self.told.time
+        model, now = self.model[name], self.driver.time
         alive = [number for number, ends in self.sessions.items() if ends > now]
         session = alive[-1] if alive and with_session else None
         ttl = None if session is not None else 2_000
-        there = [plain.leader, *plain.queue] if plain.leader is not None else []
-        reply = self.tell(campaign(name, owner, session=session, ttl=ttl, wait=wait, value=value))
+        there = [model.leader, *model.queue] if model.leader is not None else []
+        reply = self.send(campaign(name, owner, session=session, ttl=ttl, wait=wait, value=value))
         mine = any(item and (item.owner, item.session) == (owner, session) for item in there)
         assert isinstance(reply, Granted) == (not there)
         if isinstance(reply, RaftcoordError) and reply.slug == "deadlock":
             return  # each leads an election that the other waits for
         if not there:
-            self.elect(plain, Candidate(owner, session, ttl, None, value))
+            self.elect(model, Candidate(owner, session, ttl, None, value))
         elif wait and not mine:
-            plain.queue.append(Candidate(owner, session, ttl, now + wait, value))
+            model.queue.append(Candidate(owner, session, ttl, now + wait, value))
         elif wait:  # a retry joins the wait, which ends at the later timeout
-            for item in plain.queue:
+            for item in model.queue:
                 if (item.owner, item.session) == (owner, session):
                     item.ends = max(item.ends or 0, now + wait)
 
     @rule(name=NAMES, owner=OWNERS, token_off=st.sampled_from([0, 0, 0, 1]), value=VALUES)
     def proclaim(self, name: str, owner: str, token_off: int, value: Any) -> None:
-        plain = self.plain[name]
-        leader = plain.leader
+        model = self.model[name]
+        leader = model.leader
         session = None if leader is None else leader.session
-        token = (self.heard[name][0] or self.last_token) + token_off
-        reply = self.tell(ProclaimValue(name, owner, token, value, session))
+        token = (self.observed[name][0] or self.last_token) + token_off
+        reply = self.send(ProclaimValue(name, owner, token, value, session))
         leads = leader is not None and leader.owner == owner and not token_off
         assert isinstance(reply, Proclaimed) == leads
         if leads:
-            plain.value = value
+            model.value = value
 
     @rule(name=NAMES)
     def resign(self, name: str) -> None:
-        plain, token = self.plain[name], self.heard[name][0]
-        if plain.leader is not None and token is not None:
-            self.tell(
-                ReleaseLock(ELECTION_PREFIX + name, plain.leader.owner, token, plain.leader.session)
+        model, token = self.model[name], self.observed[name][0]
+        if model.leader is not None and token is not None:
+            self.send(
+                ReleaseLock(ELECTION_PREFIX + name, model.leader.owner, token, model.leader.session)
             )
-            plain.leader = None
+            model.leader = None
             self.follow()
 
     @invariant()
-    def all_say_the_same(self) -> None:
-        for name, plain in self.plain.items():
-            view = self.told.machine.elections.get(name)
-            leader = plain.leader
+    def state_matches_model(self) -> None:
+        for name, model in self.model.items():
+            view = self.driver.machine.elections.get(name)
+            leader = model.leader
             assert (view.leader is None) == (leader is None)
             if view.leader is not None and leader is not None:
                 assert (view.leader.owner, view.leader.session) == (leader.owner, leader.session)
-            assert view.queue == len(plain.queue)
-            assert view.value == plain.value
+            assert view.queue == len(model.queue)
+            assert view.value == model.value
             token = None if view.leader is None else view.leader.token
-            assert self.heard[name] == (token, plain.value)
+            assert self.observed[name] == (token, model.value)
 
     @invariant()
-    def a_copy_says_it_too(self) -> None:
+    def restored_copy_matches(self) -> None:
         copy = Machine()
-        copy.restore(self.told.machine.pack())
-        for name in self.plain:
-            assert copy.elections.get(name) == self.told.machine.elections.get(name)
+        copy.restore(self.driver.machine.pack())
+        for name in self.model:
+            assert copy.elections.get(name) == self.driver.machine.elections.get(name)
 
 
-AgainstAPlainModel.TestCase.settings = settings(
+ElectionsAgainstModel.TestCase.settings = settings(
     max_examples=60, stateful_step_count=40, deadline=None
 )
-TestAgainstAPlainModel = AgainstAPlainModel.TestCase
+TestElections = ElectionsAgainstModel.TestCase
 
 
-def test_those_without_a_leader_for_the_longest_are_forgotten_first(
+def test_longest_vacant_election_is_evicted_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bounds, "ELECTIONS", 3)
-    told = Told()
+    driver = Driver()
     for name in ("e1", "e2", "e3", "e4", "e5"):
-        token = told.tell(campaign(name, "w", ttl=60_000, value=name)).reply
+        token = driver.send(campaign(name, "w", ttl=60_000, value=name)).reply
         assert isinstance(token, Granted)
         if name != "e1":
-            told.tell(ReleaseLock(ELECTION_PREFIX + name, "w", token.token))
-    machine = told.machine
+            driver.send(ReleaseLock(ELECTION_PREFIX + name, "w", token.token))
+    machine = driver.machine
     assert [view.name for view in machine.elections.page()] == ["e1", "e3", "e4", "e5"]
     assert machine.elections.get("e1").leader is not None
     # An election that gets a new leader moves to the end of the eviction order.
-    told.tell(campaign("e3", "w", ttl=1_000))
-    told.tell(campaign("e6", "w", ttl=1_000))
-    told.time = 1_000
-    told.tell()
+    driver.send(campaign("e3", "w", ttl=1_000))
+    driver.send(campaign("e6", "w", ttl=1_000))
+    driver.time = 1_000
+    driver.tick()
     assert [view.name for view in machine.elections.page()] == ["e1", "e3", "e5", "e6"]
     assert machine.elections.get("e3").value == "e3"
 
 
-def test_what_is_kept_of_names_once_used_is_bounded() -> None:
-    told = Told()
+def test_vacant_elections_are_limited() -> None:
+    driver = Driver()
     for number in range(3):
         for _ in range(bounds.ELECTIONS // 2):
-            name = f"{number}/{told.machine.applied}"
-            reply = told.tell(campaign(name, "w", ttl=60_000)).reply
+            name = f"{number}/{driver.machine.applied}"
+            reply = driver.send(campaign(name, "w", ttl=60_000)).reply
             assert isinstance(reply, Granted)
-            told.tell(ReleaseLock(ELECTION_PREFIX + name, "w", reply.token))
-    assert len(told.machine.elections.table) == bounds.ELECTIONS
-    assert len(told.machine.elections.vacancies) == bounds.ELECTIONS
-    assert len(told.machine.locks.table) == 0
+            driver.send(ReleaseLock(ELECTION_PREFIX + name, "w", reply.token))
+    assert len(driver.machine.elections.table) == bounds.ELECTIONS
+    assert len(driver.machine.elections.vacancies) == bounds.ELECTIONS
+    assert len(driver.machine.locks.table) == 0

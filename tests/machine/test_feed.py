@@ -51,7 +51,9 @@ def test_a_reader_finds_all_that_came_after_its_revision() -> None:
     assert feed.after(0)[0] == (1, (released(1), released(1)))
 
 
-def test_the_oldest_are_forgotten_and_it_is_known_which(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_drops_oldest_events_and_records_the_revision(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(bounds, "FEED", 1_000)
     feed = Feed()
     for revision in range(1, 3 * DROPPED_AT_ONCE):
@@ -91,7 +93,7 @@ def test_one_event_that_is_too_large_is_forgotten(monkeypatch: pytest.MonkeyPatc
     assert revisions(feed, 7) == [8]
 
 
-def test_events_that_nobody_is_shown_take_no_room() -> None:
+def test_hidden_events_are_not_stored() -> None:
     feed = Feed()
     feed.add(1, (hidden(), Event("lock.released", "\x01e", released(1).data)))
     assert len(feed) == 0

@@ -28,7 +28,7 @@ BYTES = 500
 """Memory allowed per held lock, with a 15-character name and a hundred locks per session."""
 
 
-class House:
+class LoadedMachine:
     """Machine filled with sessions and locks."""
 
     def __init__(self, locks: int, sessions: int) -> None:
@@ -36,7 +36,7 @@ class House:
         self._count = 0
         self._sessions = [self.do(OpenSession(HOUR)).id for _ in range(sessions)]
         for number in range(locks):
-            self.take(f"orders/{number:08}", number)
+            self.acquire(f"orders/{number:08}", number)
 
     def do(self, command: AnyCommand) -> Any:
         """Apply a command and return its reply."""
@@ -44,7 +44,7 @@ class House:
         envelope = Envelope("n1", 1, count, max(1, count - 50), "team", command)
         return self.machine.apply(count, 1, count // 10, encode(envelope)).reply
 
-    def take(self, name: str, number: int) -> Granted:
+    def acquire(self, name: str, number: int) -> Granted:
         """Acquire a lock for one of the sessions."""
         at = number % len(self._sessions)
         reply = self.do(AcquireLock(name, f"worker-{at}", session=self._sessions[at]))
@@ -53,7 +53,7 @@ class House:
 
     def cycle(self, number: int) -> None:
         """Acquire and release one more lock."""
-        held = self.take("one/more", number)
+        held = self.acquire("one/more", number)
         self.do(ReleaseLock(held.name, held.owner, held.token, held.session))
 
 
@@ -73,11 +73,11 @@ def calls_in(action: Callable[[], object]) -> int:
     return calls
 
 
-def test_an_operation_does_not_grow_with_what_is_held() -> None:
-    few, many = House(300, 10), House(6_000, 60)
+def test_operation_cost_is_independent_of_state_size() -> None:
+    few, many = LoadedMachine(300, 10), LoadedMachine(6_000, 60)
 
-    def cycles(house: House) -> int:
-        return calls_in(lambda: [house.cycle(number) for number in range(200)])
+    def cycles(loaded: LoadedMachine) -> int:
+        return calls_in(lambda: [loaded.cycle(number) for number in range(200)])
 
     cycles(few), cycles(many)
     assert cycles(many) <= 1.05 * cycles(few)
@@ -85,29 +85,29 @@ def test_an_operation_does_not_grow_with_what_is_held() -> None:
 
 def test_a_held_lock_is_small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "FEED", 0)  # it has a bound of its own
-    House(10, 1)
+    LoadedMachine(10, 1)
     tracemalloc.start()
     try:
-        before = taken()
-        house = House(8_000, 80)
-        assert taken() - before < 8_000 * BYTES
-        chunks = list(house.machine.pack())
-        before, copy = taken(), Machine()
+        before = allocated()
+        loaded = LoadedMachine(8_000, 80)
+        assert allocated() - before < 8_000 * BYTES
+        chunks = list(loaded.machine.pack())
+        before, copy = allocated(), Machine()
         copy.restore(chunks)
-        assert taken() - before < 8_000 * BYTES
+        assert allocated() - before < 8_000 * BYTES
     finally:
         tracemalloc.stop()
 
 
-def taken() -> int:
+def allocated() -> int:
     """Return the allocated bytes."""
     gc.collect()
     return tracemalloc.get_traced_memory()[0]
 
 
 def test_no_step_of_an_install_grows_with_the_state() -> None:
-    house = House(10 * STEP, 20)
-    chunks = list(house.machine.pack())
+    loaded = LoadedMachine(10 * STEP, 20)
+    chunks = list(loaded.machine.pack())
     copy = Machine()
     steps = copy.prepare(chunks)
     most, prepared = 0, None
@@ -118,7 +118,7 @@ def test_no_step_of_an_install_grows_with_the_state() -> None:
         assert copy.applied == 0, "it stays as it is"
     assert most < 10 * STEP
     copy.become(prepared)
-    assert copy.digest() == house.machine.digest()
+    assert copy.digest() == loaded.machine.digest()
     assert b"".join(copy.pack()) == b"".join(chunks)
     former = copy.become(Machine())
     assert copy.applied == 0
@@ -142,23 +142,23 @@ def counted(steps: Iterator[None]) -> Iterator[int]:
 def test_a_hundred_thousand_locks_of_a_thousand_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "FEED", 0)
 
-    def cost(house: House) -> float:
-        begun = time.process_time()
+    def cost(loaded: LoadedMachine) -> float:
+        started = time.process_time()
         for number in range(2_000):
-            house.cycle(number)
-        return time.process_time() - begun
+            loaded.cycle(number)
+        return time.process_time() - started
 
-    few, before = House(1_000, 100), resident()
-    house = House(100_000, 1_000)
+    few, before = LoadedMachine(1_000, 100), resident()
+    loaded = LoadedMachine(100_000, 1_000)
     assert resident() - before < 100_000 * BYTES
     # Interleave the runs and take the best, because other processes share the CPU.
-    both = [(cost(few), cost(house)) for _ in range(20)]
+    both = [(cost(few), cost(loaded)) for _ in range(20)]
     assert min(many for _, many in both) < 1.3 * min(few for few, _ in both)
-    chunks, copy = list(house.machine.pack()), Machine()
-    begun = time.process_time()
+    chunks, copy = list(loaded.machine.pack()), Machine()
+    started = time.process_time()
     copy.restore(chunks)
-    assert time.process_time() - begun < 15 / 10, "a million in 15 seconds"
-    assert copy.digest() == house.machine.digest()
+    assert time.process_time() - started < 15 / 10, "a million in 15 seconds"
+    assert copy.digest() == loaded.machine.digest()
 
 
 def resident() -> int:

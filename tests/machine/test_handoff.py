@@ -87,7 +87,7 @@ class Handover(RuleBasedStateMachine):
         envelope = Envelope("n", 1, 0, 0, "", command)
         reply = self.machine.apply(self.index, 1, self.time, encode(envelope)).reply
         assert not self.machine.alarms, self.machine.alarms
-        self.reckon()
+        self.update_model()
         return reply
 
     def end(self, session: int) -> None:
@@ -106,7 +106,7 @@ class Handover(RuleBasedStateMachine):
         session = active[order[0]].session if order else None
         return None if session is None else (order[0], session)
 
-    def reckon(self) -> None:
+    def update_model(self) -> None:
         sessions = self.machine.sessions.table.rows
         for version in range(self.version + 1, self.machine.rings.get("r").version + 1):
             for key, known in self.keys.items():
@@ -216,7 +216,7 @@ class Handover(RuleBasedStateMachine):
                 known.former = None
 
     @rule()
-    def everybody_catches_up(self) -> None:
+    def all_catch_up(self) -> None:
         """Check that every key is served once all members have acknowledged."""
         self.do(AdvanceClock(1))
         for owner in sorted(self.processes):
@@ -252,13 +252,13 @@ class Handover(RuleBasedStateMachine):
     # Invariants.
 
     @invariant()
-    def no_key_has_two_who_serve_it(self) -> None:
+    def no_key_is_served_twice(self) -> None:
         for key in KEYS:
             serving = [owner for owner, process in self.processes.items() if key in process.serving]
             assert len(serving) <= 1, f"{key} is served by {serving}"
 
     @invariant()
-    def the_reckoning_agrees(self) -> None:
+    def state_matches_model(self) -> None:
         incarnations = self.machine.rings.handoff.incarnations.rows
         locate = self.machine.rings._points.of(
             "r", self.machine.rings.table.rows["r"], self.machine.rings._members_by_ring["r"]
@@ -279,7 +279,7 @@ TestHandover = Handover.TestCase
 TestHandover.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
 
 
-def test_a_collection_does_not_look_at_the_parts() -> None:
+def test_garbage_collector_does_not_track_partitions() -> None:
     """There is a partition per point: scanning 100,000 would block a node for half a second."""
     machine = Machine()
     commands: tuple[AnyCommand, ...] = (
@@ -298,7 +298,7 @@ def test_a_collection_does_not_look_at_the_parts() -> None:
         assert not any(map(gc.is_tracked, parts))
 
 
-def test_a_session_has_few_members_that_hand_over() -> None:
+def test_handoff_members_per_session_are_limited() -> None:
     """All leave in the entry that ends the session. Departed members count until they
     acknowledge."""
     machine, index = Machine(), 0
@@ -321,7 +321,7 @@ def test_a_session_has_few_members_that_hand_over() -> None:
     assert do(JoinRing("advice", "more", session=1)).changed
 
 
-def test_members_that_hand_over_weigh_the_same_where_weights_are_relative() -> None:
+def test_ketama_handoff_requires_weight_1() -> None:
     """A member of weight 100 among light ones would hand off 100,000 points in one entry."""
     machine = Machine()
     commands: tuple[AnyCommand, ...] = (
@@ -338,7 +338,7 @@ def test_members_that_hand_over_weigh_the_same_where_weights_are_relative() -> N
     assert isinstance(replies[3], RingChanged)
 
 
-def test_an_acknowledgement_costs_the_same_however_much_it_is_for() -> None:
+def test_acknowledgement_rewrites_no_partitions() -> None:
     """All partitions that other members took from the first one await its acknowledgement."""
     machine, index = Machine(), 0
 

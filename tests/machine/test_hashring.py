@@ -115,7 +115,7 @@ def test_lookups_are_exact(members: dict[str, float], nodes: int, key: str, coun
 
 
 @given(MEMBERS, st.lists(st.tuples(st.text("aé1日", min_size=1, max_size=3), st.booleans())))
-def test_joining_and_leaving_is_as_if_made_anew(
+def test_incremental_changes_equal_a_rebuild(
     members: dict[str, float], changes: list[tuple[str, bool]]
 ) -> None:
     ring = HashRing(members, 20)
@@ -178,7 +178,7 @@ def test_ketama_is_that_of_libmemcached(ring: dict[str, Any]) -> None:
     st.dictionaries(st.text(alphabet="abc", min_size=1, max_size=3), st.integers(1, 9)),
     st.lists(st.tuples(st.text(alphabet="abc", min_size=1, max_size=3), st.integers(0, 9))),
 )
-def test_ketama_rings_change_as_if_made_anew(
+def test_incremental_ketama_changes_equal_a_rebuild(
     members: dict[str, int], changes: list[tuple[str, int]]
 ) -> None:
     ring = HashRing(members, algorithm="ketama")
@@ -280,7 +280,7 @@ def test_equal_points_belong_to_the_lowest_id() -> None:
         assert HashRing(members, 20).owner(key) == "a"
 
 
-def test_rounding_is_half_up_and_never_nothing() -> None:
+def test_point_count_rounds_half_up_to_at_least_one() -> None:
     assert point_count(128, 1) == 128
     assert point_count(1, 0.5) == 1
     assert point_count(1, 1.5) == 2
@@ -315,7 +315,7 @@ def test_shares_follow_weights() -> None:
     assert 0.70 < owners.count("three") / len(owners) < 0.80
 
 
-def test_many_changes_between_lookups_are_caught_up_with() -> None:
+def test_point_cache_follows_many_changes() -> None:
     """Lookups are exact whether the cached points are updated or rebuilt."""
     machine = Machine()
     index = 0
@@ -361,7 +361,7 @@ def apply(machine: Machine, *commands: AnyCommand) -> list[Any]:
     ]
 
 
-def test_a_ring_has_no_more_points_than_are_made_at_once() -> None:
+def test_ring_points_are_limited() -> None:
     machine = Machine()
     joins = [JoinRing("r", f"m{number}", 100.0) for number in range(11)]
     *made, refused = apply(machine, PutRing("r", 128), *joins)
@@ -388,7 +388,7 @@ def test_the_points_kept_for_all_rings_are_bounded(monkeypatch: pytest.MonkeyPat
     assert (kept.size, kept._cached) == (0, {})
 
 
-def test_one_lookup_gives_so_many_members_at_most() -> None:
+def test_lookup_size_is_limited() -> None:
     machine = Machine()
     apply(machine, PutRing("r", 1, 1000), JoinRing("r", "m"))
     assert len(machine.rings.lookup("r", ("key",) * 100)) == 100
@@ -403,9 +403,7 @@ def test_one_lookup_gives_so_many_members_at_most() -> None:
     keys=st.lists(st.text(max_size=8), max_size=40),
     algorithm=st.sampled_from(sorted(ALGORITHMS)),
 )
-def test_a_table_knows_what_its_ring_knows(
-    members: dict[str, float], keys: list[str], algorithm: str
-) -> None:
+def test_table_matches_its_ring(members: dict[str, float], keys: list[str], algorithm: str) -> None:
     ring = HashRing(members, 16, algorithm)
     table = Table(ring)
     expected = {key: ring.owner(key) for key in keys}
@@ -414,7 +412,7 @@ def test_a_table_knows_what_its_ring_knows(
 
 
 @pytest.mark.parametrize("key", [7, b"7", None, "t\udce4glich"])
-def test_a_key_that_is_no_text_is_named(key: Any) -> None:
+def test_invalid_key_error_names_the_argument(key: Any) -> None:
     ring = HashRing(["a", "b"])
     calls: list[Any] = [
         *(

@@ -36,9 +36,9 @@ from raftcoord.commands import (
 from raftcoord.errors import GrantOver, KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.requests.idempotency import UNTRACKED
-from tests.machine.test_properties import check_indexes, packed
+from tests.machine.helpers import check_indexes, packed
 
-ROOM = 4
+MAX_KEYS = 4
 COMMANDS: tuple[AnyCommand, ...] = (
     OpenSession(3_000),
     OpenSession(50_000, {"a": 1, "b": 2}),
@@ -60,7 +60,7 @@ Sent = tuple[str, int, str, AnyCommand]
 
 
 @dataclass
-class Plain:
+class KeyModel:
     """Model of a key. `attempts` has the (gateway, seq) of requests that await or have the
     grant."""
 
@@ -74,16 +74,16 @@ class Plain:
 class KeysAgainstModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.machine, self.plain = Machine(), Machine()
-        self.keys: dict[tuple[str, str], Plain] = {}
-        self.past: list[Plain] = []
+        self.machine, self.reference = Machine(), Machine()
+        self.keys: dict[tuple[str, str], KeyModel] = {}
+        self.past: list[KeyModel] = []
         self.sent: list[Sent] = []
         self.time = 0
         self.seqs = {"n1": 0, "n2": 0, "n3": 0}
-        self.room, bounds.KEYS = bounds.KEYS, ROOM  # type: ignore[misc]
+        self.original_limit, bounds.KEYS = bounds.KEYS, MAX_KEYS  # type: ignore[misc]
 
     def teardown(self) -> None:
-        bounds.KEYS = self.room  # type: ignore[misc]
+        bounds.KEYS = self.original_limit  # type: ignore[misc]
 
     # Both machines.
 
@@ -93,15 +93,15 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def tick(self) -> None:
         self.apply(self.machine, None)
-        self.note(self.apply(self.plain, None))
-        for key, plain in list(self.keys.items()):
-            if plain.until <= self.time:
-                assert plain.reply is not None, "an event ends a wait"
+        self.note(self.apply(self.reference, None))
+        for key, model in list(self.keys.items()):
+            if model.until <= self.time:
+                assert model.reply is not None, "an event ends a wait"
                 self.past.append(self.keys.pop(key))  # its grant may outlive it
 
     def execute(self, envelope: Envelope) -> Reply | RaftcoordError:
         """Execute the command on the reference machine."""
-        applied = self.apply(self.plain, structs.replace(envelope, key=None))
+        applied = self.apply(self.reference, structs.replace(envelope, key=None))
         self.note(applied)
         assert applied.reply is not None
         return applied.reply
@@ -113,14 +113,14 @@ class KeysAgainstModel(RuleBasedStateMachine):
             if kind not in ("lock.granted", "lock.wait-ended"):
                 continue
             for request in data.requests:
-                for key, plain in list(self.keys.items()):
-                    if (request.gateway, request.seq) not in plain.attempts or plain.reply:
+                for key, model in list(self.keys.items()):
+                    if (request.gateway, request.seq) not in model.attempts or model.reply:
                         continue
                     if kind == "lock.granted":
-                        plain.reply, plain.until = data.reply, self.time + bounds.KEY_MEMORY
+                        model.reply, model.until = data.reply, self.time + bounds.KEY_MEMORY
                     else:
-                        plain.attempts.remove((request.gateway, request.seq))
-                        if not plain.attempts:
+                        model.attempts.remove((request.gateway, request.seq))
+                        if not model.attempts:
                             del self.keys[key]
 
     # Actions.
@@ -163,10 +163,10 @@ class KeysAgainstModel(RuleBasedStateMachine):
         if isinstance(joined, RaftcoordError):
             return joined
         known.attempts.add(attempt)
-        return _Again(joined)
+        return _Replay(joined)
 
     def first(self, envelope: Envelope, key: tuple[str, str], attempt: tuple[str, int]) -> Any:
-        if sum(identity == key[0] for identity, _ in self.keys) >= ROOM:
+        if sum(identity == key[0] for identity, _ in self.keys) >= MAX_KEYS:
             return _Refusal(LimitReached)
         reply = self.execute(envelope)
         if isinstance(reply, RaftcoordError):
@@ -174,25 +174,25 @@ class KeysAgainstModel(RuleBasedStateMachine):
         waits = isinstance(reply, Queued)
         ends = reply.ends_in if isinstance(reply, Queued) else bounds.KEY_MEMORY
         attempts = {attempt} if isinstance(reply, Queued | Granted) else set()
-        self.keys[key] = Plain(
+        self.keys[key] = KeyModel(
             envelope.command, None if waits else reply, self.time + ends, attempts
         )
         return reply
 
-    def again(self, known: Plain, attempt: tuple[str, int]) -> Any:
+    def again(self, known: KeyModel, attempt: tuple[str, int]) -> Any:
         reply = known.reply
         if hasattr(reply, "token") and hasattr(reply, "expires_in"):
-            holder = self.plain.locks.check(reply.name, reply.token)  # type: ignore[union-attr]
+            holder = self.reference.locks.check(reply.name, reply.token)  # type: ignore[union-attr]
             if holder is None:
                 return _Refusal(GrantOver)
             reply = structs.replace(reply, expires_in=holder.expires_in)  # type: ignore[type-var]
         if known.attempts:
             known.attempts.add(attempt)
-        return _Again(reply)
+        return _Replay(reply)
 
     @precondition(lambda self: self.sent)
     @rule(back=st.integers(0, 5))
-    def take_back(self, back: int) -> None:
+    def cancel_request(self, back: int) -> None:
         """Cancel a request, as if its caller had disconnected."""
         self.tick()
         sent = self.sent.pop(max(0, len(self.sent) - 1 - back))
@@ -212,7 +212,9 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def lives(self, reply: Reply | None) -> bool:
         """Return whether the reply is a live grant."""
-        return isinstance(reply, Granted) and bool(self.plain.locks.check(reply.name, reply.token))
+        return isinstance(reply, Granted) and bool(
+            self.reference.locks.check(reply.name, reply.token)
+        )
 
     def cancel(self, sent: Sent) -> Envelope:
         gateway, seq, identity, command = sent
@@ -236,8 +238,8 @@ class KeysAgainstModel(RuleBasedStateMachine):
     # Invariants.
 
     @invariant()
-    def both_look_alike(self) -> None:
-        one, other = self.machine, self.plain
+    def states_match(self) -> None:
+        one, other = self.machine, self.reference
         assert one.locks.page() == other.locks.page()
         for table in ("sessions", "transactions"):
             assert getattr(one, table).table.rows == getattr(other, table).table.rows
@@ -247,7 +249,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
     def the_keys_are_those_of_the_model(self) -> None:
         rows = self.machine.keys.table.rows.values()
         found = {(kept.identity, kept.name): bool(kept.answer) for kept in rows}
-        assert found == {key: plain.reply is not None for key, plain in self.keys.items()}
+        assert found == {key: model.reply is not None for key, model in self.keys.items()}
         check_indexes(self.machine)
 
 
@@ -263,7 +265,7 @@ class _Refusal:
     __hash__ = None  # type: ignore[assignment]
 
 
-class _Again:
+class _Replay:
     """Matcher for a replay of one reply."""
 
     def __init__(self, reply: Any) -> None:
@@ -289,25 +291,25 @@ def test_the_model_knows_a_grant_that_outlives_its_key() -> None:
     acquire = AcquireLock("a", "y", ttl=900_000, wait=50_000)
     for _ in range(2):
         state.send(command=acquire, gateway="n1", identity="", name="k1", usual=False)
-    state.take_back(back=1)
+    state.cancel_request(back=1)
     state.wait(milliseconds=600_000)
-    state.take_back(back=0)
-    state.both_look_alike()
+    state.cancel_request(back=0)
+    state.states_match()
     assert state.machine.locks.page() == []
     state.teardown()
 
 
-def told(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
+def send_keyed(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
     """Send a command with a key from gateway n1, and return its reply."""
     envelope = Envelope("n1", 1, seq, 1, "", command, key=keyed(name, command))
     return machine.apply(machine.applied + 1, 1, 0, encode(envelope)).reply
 
 
-def test_an_answer_that_is_too_large_to_keep_is_not_given(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_reply_rolls_back_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEY_ANSWER_BYTES", 80)
     machine = Machine()
-    assert isinstance(told(machine, 1, AcquireLock("a", "w", ttl=9), "k"), Granted)
-    refused = told(machine, 2, AcquireLock("b" * 80, "w", ttl=9), "k2")
+    assert isinstance(send_keyed(machine, 1, AcquireLock("a", "w", ttl=9), "k"), Granted)
+    refused = send_keyed(machine, 2, AcquireLock("b" * 80, "w", ttl=9), "k2")
     assert isinstance(refused, LimitReached)
     assert (refused.fields["reason"], refused.fields["limit"]) == ("answer-size", 80)
     assert [lock.name for lock in machine.locks.page()] == ["a"]
@@ -318,37 +320,37 @@ def test_an_answer_that_is_too_large_to_keep_is_not_given(monkeypatch: pytest.Mo
 def test_all_keys_together_have_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEYS_BYTES", 5_000)
     machine = Machine()
-    replies = [told(machine, seq, OpenSession(2_000), f"k{seq}") for seq in range(1, 9)]
+    replies = [send_keyed(machine, seq, OpenSession(2_000), f"k{seq}") for seq in range(1, 9)]
     kinds = [type(reply) for reply in replies]
     assert kinds[-1] is LimitReached
     assert kinds == sorted(kinds, key=lambda kind: kind is LimitReached)
     assert replies[-1].fields["limit"] == 5_000
-    assert isinstance(told(machine, 9, OpenSession(2_000), "k1"), Replayed)
+    assert isinstance(send_keyed(machine, 9, OpenSession(2_000), "k1"), Replayed)
 
 
-def test_a_grant_that_very_many_fetched_is_nobodys_to_give_back() -> None:
+def test_grant_with_too_many_attempts_cannot_be_cancelled() -> None:
     machine, command = Machine(), AcquireLock("a", "w", ttl=9_000)
     count = bounds.JOINED_REQUESTS + 2
     for seq in range(1, count + 1):
-        told(machine, seq, command, "k")
+        send_keyed(machine, seq, command, "k")
     assert machine.locks.grants.table[1].requests == (UNTRACKED,)
     for seq in range(1, count + 1):
         cancel = Envelope("n1", 1, count + seq, 1, "", CancelAcquire("a", "w", "n1", 1, seq))
         machine.apply(machine.applied + 1, 1, 0, encode(cancel))
     assert machine.locks.check("a", 1) is not None
-    assert isinstance(told(machine, 3 * count, command, "k"), Replayed)
+    assert isinstance(send_keyed(machine, 3 * count, command, "k"), Replayed)
     check_indexes(machine)
 
 
-def test_the_digest_of_a_command_is_of_what_it_says() -> None:
-    plain = keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1, "d": 2}}))
-    assert keyed("k", OpenSession(2_000, {"b": {"d": 2, "c": 1}, "a": 1})) == plain
-    assert keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1}})) != plain
+def test_command_digest_ignores_order_and_defaults() -> None:
+    model = keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1, "d": 2}}))
+    assert keyed("k", OpenSession(2_000, {"b": {"d": 2, "c": 1}, "a": 1})) == model
+    assert keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1}})) != model
     # Fields at their default do not affect the digest.
     assert keyed("k", AcquireLock("a", "w", ttl=1)) == keyed("k", AcquireLock("a", "w", None, 1, 0))
     assert keyed("k", ReleaseLock("a", "w", 1)) != keyed("k", RefreshLock("a", "w", 1))
 
 
-def test_an_envelope_without_a_key_has_no_room_for_one() -> None:
+def test_absent_key_is_not_encoded() -> None:
     envelope = Envelope("n1", 1, 1, 1, "", OpenSession(2_000))
     assert b"key" not in encode(envelope)

@@ -26,7 +26,7 @@ from raftcoord.commands import (
 from raftcoord.consensus.rules.levels import COMPARED
 from raftcoord.errors import NodeTooOld
 from raftcoord.machine import Machine
-from tests.machine.test_properties import packed
+from tests.machine.helpers import packed
 
 TODAY = Levels({})
 LATER = Levels(
@@ -86,7 +86,7 @@ def is_array(struct: type[Struct]) -> bool:
     return struct.__struct_config__.array_like
 
 
-def test_an_older_build_stops_at_what_it_does_not_know() -> None:
+def test_older_build_stops_at_an_unknown_level() -> None:
     machine = Machine(TODAY)
     machine.apply(1, 1, 0, entry(PLAIN))
     before = packed(machine)
@@ -113,7 +113,7 @@ def test_the_level_rises_and_never_falls_and_is_in_the_snapshot() -> None:
     assert packed(untouched) == packed(Machine(TODAY))
 
 
-def settle(machine: Machine, index: int, command: Any, seq: int = 0) -> Any:
+def send(machine: Machine, index: int, command: Any, seq: int = 0) -> Any:
     """Apply a command from gateway n1, with a request id unless `seq` is 0."""
     envelope = Envelope("n1", 1, seq, 1, "", command)
     return machine.apply(index, 1, 1_000, encode(envelope)).reply
@@ -135,11 +135,11 @@ def test_sentences_are_not_in_the_state_from_level_2_on(reword: Any) -> None:
     digests = []
     for _ in range(2):
         machine = Machine()
-        settle(machine, 1, wrong, 1)
-        settle(machine, 2, RaiseLevel(2))
-        settle(machine, 3, wrong, 2)
+        send(machine, 1, wrong, 1)
+        send(machine, 2, RaiseLevel(2))
+        send(machine, 3, wrong, 2)
         digests.append((machine.digest(), packed(machine)))
-        again = [settle(machine, 4 + seq, wrong, seq) for seq in (1, 2)]
+        again = [send(machine, 4 + seq, wrong, seq) for seq in (1, 2)]
         reword()
     assert digests[0] == digests[1], "two builds that word it differently agree"
     old, new = again
@@ -153,9 +153,9 @@ def test_the_digest_starts_anew_at_level_2() -> None:
     digests = set()
     for name in "ab":
         machine = Machine()
-        settle(machine, 1, ReleaseLock(name, "w", 7), 1)
+        send(machine, 1, ReleaseLock(name, "w", 7), 1)
         digests.add(machine.digest())
-        settle(machine, 2, RaiseLevel(2))
+        send(machine, 2, RaiseLevel(2))
         digests.add(machine.digest())
     assert len(digests) == 3
     assert COMPARED == versions.COMPARED == 2

@@ -23,27 +23,27 @@ def test_a_slot_has_one_claimant_until_its_retention_is_over(
     claims: list[tuple[int, str, str, str, str, int]],
 ) -> None:
     machine, time = Machine(), 0
-    plain: dict[tuple[str, str], tuple[str, str, int]] = {}
+    model: dict[tuple[str, str], tuple[str, str, int]] = {}
     for number, (passed, name, slot, owner, identity, retention) in enumerate(claims, start=1):
         time += passed
         command = ClaimSlot(name, slot, owner, retention)
         payload = encode(Envelope("n1", 1, number, number, identity, command))
         applied = machine.apply(number, 1, time, payload)
-        reply, there = applied.reply, plain.get((name, slot))
-        told = any(event.kind == "once.claimed" for event in applied.events)
-        if there is None or there[2] <= time:
-            plain[name, slot] = (identity, owner, time + retention)
-            assert told
+        reply, existing = applied.reply, model.get((name, slot))
+        emitted = any(event.kind == "once.claimed" for event in applied.events)
+        if existing is None or existing[2] <= time:
+            model[name, slot] = (identity, owner, time + retention)
+            assert emitted
             assert reply == SlotClaimed(name, slot, owner, retention)
-        elif there[:2] == (identity, owner):
-            assert not told
+        elif existing[:2] == (identity, owner):
+            assert not emitted
             assert isinstance(reply, SlotClaimed)
         else:
-            assert not told
+            assert not emitted
             assert isinstance(reply, SlotTaken)
-            assert reply.fields["owner"] == there[1]
+            assert reply.fields["owner"] == existing[1]
         if number % 7 == 0:
             machine.restore(list(machine.pack()))
         for wanted in ("a", "b", "a b"):
-            alive = sorted(key[1] for key, it in plain.items() if key[0] == wanted and it[2] > time)
+            alive = sorted(key[1] for key, it in model.items() if key[0] == wanted and it[2] > time)
             assert [view.slot for view in machine.once.page(wanted)] == alive

@@ -119,7 +119,7 @@ def test_equal_deadlines_come_in_the_order_of_arming() -> None:
 
 
 @given(st.integers(0, 2**32))
-def test_undo_gives_back_rows_order_and_digest(seed: int) -> None:
+def test_rollback_restores_rows_order_and_digest(seed: int) -> None:
     random, store = Random(seed), Store()
     table: Table[int, Item] = Table("t", int, Item, ordered=True)
     index: dict[int, int] = {}

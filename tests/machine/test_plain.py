@@ -22,9 +22,9 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import OPERATOR, BeginAccess, PutIdentity, PutRole, Rule
 from raftcoord.machine import Machine, execution, fast_path
+from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import OWNERS, Entry, LogMaker
 from tests.machine.test_batches import Caller, replies
-from tests.machine.test_properties import check_indexes, packed
 
 TTLS = (None, 50, 300, 300, 5_000, 5_000, 5_000, 0, bounds.LOCK_TTL + 1)
 OPTIONS = (

@@ -222,7 +222,7 @@ def test_every_new_command_has_a_feature_level() -> None:
     assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(PRINT_TAGS), *new}
 
 
-def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
+def test_limits_and_defaults_match_the_release() -> None:
     """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
     was = run_released(PRINT_BOUNDS)
     assert len(was) > 50

@@ -51,7 +51,7 @@ def expected() -> list[str]:
     return results
 
 
-def told_to(python: str, hash_seed: str, packages: str = "") -> list[str]:
+def states_under(python: str, hash_seed: str, packages: str = "") -> list[str]:
     lines = [
         " ".join(f"{index},{term},{time},{payload.hex()}" for index, term, time, payload in log)
         for log in logs()
@@ -110,7 +110,7 @@ def install(python: str, minor: int) -> None:
 
 @pytest.mark.parametrize("hash_seed", ["0", "1", "4242"])
 def test_hash_seeds_do_not_matter(hash_seed: str) -> None:
-    assert told_to(sys.executable, hash_seed) == expected()
+    assert states_under(sys.executable, hash_seed) == expected()
 
 
 @pytest.mark.parametrize("minor", [11, 12, 13, 14, 15])
@@ -122,7 +122,7 @@ def test_other_pythons_agree(minor: int) -> None:
             install(python, minor)
             problem = problem_of(python, minor)
         if problem is None:
-            assert told_to(python, "7", packages(minor)) == expected()
+            assert states_under(python, "7", packages(minor)) == expected()
             return
         problems.append(f"{python}: {problem}")
     pytest.skip("; ".join(problems) or f"no Python 3.{minor} is present")

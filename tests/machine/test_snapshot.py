@@ -10,6 +10,7 @@ import pytest
 from raftcoord.errors import DataDamaged, UnknownFormat
 from raftcoord.machine import Machine
 from raftcoord.machine.store import snapshot
+from tests.machine.helpers import packed
 from tests.machine.logs import make
 
 
@@ -18,10 +19,6 @@ def machine_of(seed: int, length: int = 300) -> Machine:
     for entry in make(seed, length):
         machine.apply(*entry)
     return machine
-
-
-def packed(machine: Machine) -> bytes:
-    return b"".join(machine.pack())
 
 
 def reframed(data: bytes, change: dict[int, bytes]) -> bytes:
@@ -57,7 +54,7 @@ def test_loaded_indexes_are_those_of_the_machine_that_wrote_them(seed: int) -> N
     assert indexes(copy) == indexes(machine)
 
 
-def test_a_grant_that_is_none_is_found_when_it_is_loaded() -> None:
+def test_invalid_grant_record_is_detected() -> None:
     machine = machine_of(1)
     rows: dict[int, Any] = machine.locks.grants.table.rows
     rows[next(iter(rows))] = msgspec.msgpack.encode(["no grant"])
@@ -134,7 +131,7 @@ def test_a_newer_format_is_named() -> None:
         Machine().restore([reframed(packed(Machine()), {0: head})])
 
 
-def test_something_else_is_no_snapshot() -> None:
+def test_foreign_data_is_rejected() -> None:
     other = msgspec.msgpack.encode(["another-product", 1])
     with pytest.raises(UnknownFormat):
         Machine().restore([reframed(packed(Machine()), {0: other})])

@@ -18,11 +18,11 @@ STORIES = sorted(Path(__file__).with_name("stories").glob("*.txt"))
 @pytest.mark.parametrize("restoring", [False, True], ids=["plain", "restored"])
 def test_story(path: Path, restoring: bool) -> None:
     expected = path.read_text()
-    told = Story(restoring=restoring).run(expected)
+    actual = Story(restoring=restoring).run(expected)
     if os.environ.get("RAFTCOORD_REWRITE_STORIES") and not restoring:
-        path.write_text(told)
+        path.write_text(actual)
         return
-    assert told == expected
+    assert actual == expected
 
 
 def test_there_are_stories() -> None:

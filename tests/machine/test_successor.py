@@ -9,22 +9,22 @@ from hypothesis import strategies as st
 from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
 from raftcoord.machine.fork import LEAP, Successor
+from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import LogMaker
-from tests.machine.test_properties import check_indexes, packed
 
 
 def successor_of(
     machine: Machine, name: str = "former", *, certain: Machine | None = None
 ) -> Machine:
-    on_the_way, before, made = Successor(), Successor(), Machine()
-    on_the_way.restore(machine.pack())
+    successor, before, made = Successor(), Successor(), Machine()
+    successor.restore(machine.pack())
     before.restore((certain or machine).pack())
-    made.restore(on_the_way.fork_cluster(name, None if certain is None else before))
-    assert made.applied == on_the_way.applied
+    made.restore(successor.fork_cluster(name, None if certain is None else before))
+    assert made.applied == successor.applied
     return made
 
 
-def ran(random: Random, length: int, machine: Machine) -> Machine:
+def run_random(random: Random, length: int, machine: Machine) -> Machine:
     """Apply more random entries."""
     maker, index, clock = LogMaker(random, machine), machine.applied, machine.clock
     for _ in range(length):
@@ -35,8 +35,8 @@ def ran(random: Random, length: int, machine: Machine) -> Machine:
 
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
-def test_of_any_state(random: Random, length: int) -> None:
-    old = ran(random, length, Machine())
+def test_fork_of_a_random_state(random: Random, length: int) -> None:
+    old = run_random(random, length, Machine())
     new = successor_of(old)
     check_indexes(new)
     assert packed(new) == packed(successor_of(old)), "every member makes the same"
@@ -58,19 +58,17 @@ def test_of_any_state(random: Random, length: int) -> None:
         assert view.leader is None
         assert view.value == (None if election.value is None else election.value.value)
     assert list(new.once.table.rows) == list(old.once.table.rows)
-    check_indexes(ran(random, 60, new))
+    check_indexes(run_random(random, 60, new))
 
 
 @settings(max_examples=25, deadline=None)
 @given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
-def test_of_a_state_whose_last_entries_may_not_have_been_committed(
-    random: Random, length: int
-) -> None:
+def test_fork_with_uncommitted_entries(random: Random, length: int) -> None:
     """Transactions ignore the uncommitted entries; all other state includes them."""
-    certain = ran(random, length, Machine())
+    certain = run_random(random, length, Machine())
     whole = Machine()
     whole.restore(certain.pack())
-    ran(random, 30, whole)
+    run_random(random, 30, whole)
     new = successor_of(whole, certain=certain)
     check_indexes(new)
     for number in range(1, whole._store.counters.get("transaction", 0) + 2):
@@ -85,7 +83,7 @@ def test_of_a_state_whose_last_entries_may_not_have_been_committed(
         mine, theirs = getattr(new, table), getattr(other, table)
         rows = (it.credentials if table == "access" else it.table for it in (mine, theirs))
         assert len({repr(it.rows) for it in rows}) == 1
-    check_indexes(ran(random, 60, new))
+    check_indexes(run_random(random, 60, new))
 
 
 def decision(machine: Machine, number: int) -> str | None:
@@ -98,7 +96,7 @@ def decision(machine: Machine, number: int) -> str | None:
         return error.slug.removesuffix("-transaction")
 
 
-def test_of_a_successor() -> None:
+def test_fork_of_a_fork() -> None:
     """Each range of lost ids names the cluster that may have issued them."""
     third = successor_of(successor_of(Machine(), "first"), "second")
     names = []
@@ -111,10 +109,10 @@ def test_of_a_successor() -> None:
     assert third.applied == 2 * LEAP
 
 
-def test_of_a_state_that_was_taken_before() -> None:
+def test_second_fork_of_one_backup() -> None:
     """A second restore of one backup starts above all numbers of the first restore."""
-    old = ran(Random(7), 100, Machine())
-    second = ran(Random(8), 100, successor_of(old, "first"))
+    old = run_random(Random(7), 100, Machine())
+    second = run_random(Random(8), 100, successor_of(old, "first"))
     made, third = Successor(), Machine()
     made.restore(old.pack())
     begun = made.fork_after(("first", "second"))

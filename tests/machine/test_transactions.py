@@ -11,10 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from raftcoord.commands import (
     AcknowledgeTransaction,
     AcquireLock,
-    AnyCommand,
     BeginTransaction,
     CommitTransaction,
-    Envelope,
     ForgetTransaction,
     Guard,
     JoinRing,
@@ -23,11 +21,11 @@ from raftcoord.commands import (
     TransactionAnswer,
     VoteTransaction,
     bounds,
-    encode,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.machine import Machine, execution
+from raftcoord.machine import execution
 from raftcoord.machine.transactions import transactions
+from tests.machine.helpers import Driver
 
 NAMES = ("p", "q")
 VOTES: tuple[dict[str, Any], ...] = (
@@ -40,23 +38,8 @@ VOTES: tuple[dict[str, Any], ...] = (
 RETENTION = 5_000
 
 
-class Told:
-    """A machine that is told commands at a time."""
-
-    def __init__(self) -> None:
-        self.machine = Machine()
-        self.index = 0
-        self.time = 0
-
-    def tell(self, command: AnyCommand | None) -> Any:
-        """What it answers."""
-        self.index += 1
-        payload = b"" if command is None else encode(Envelope("", 0, 0, 0, "", command))
-        return self.machine.apply(self.index, 1, self.time, payload).reply
-
-
 @dataclass
-class Plain:
+class Model:
     """Reference model of a transaction."""
 
     names: tuple[str, ...]
@@ -81,31 +64,31 @@ class Transactions(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.told = Told()
-        self.known: dict[int, Plain] = {}
+        self.driver = Driver()
+        self.known: dict[int, Model] = {}
         self.token: int | None = None
 
     @initialize()
     def lock(self) -> None:
-        self.token = self.told.tell(AcquireLock("l", "w", ttl=86_400_000)).token
+        self.token = self.driver.do(AcquireLock("l", "w", ttl=86_400_000)).token
 
     @rule(milliseconds=st.sampled_from((1, 900, 1_000, 5_000)))
     def time_passes(self, milliseconds: int) -> None:
-        self.told.time += milliseconds
-        self.told.tell(None)
-        now = self.told.time
-        for number, plain in list(self.known.items()):
-            if plain.decision is None and plain.deadline <= now:
-                plain.decide("abort", now)
-            elif plain.forget_at is not None and plain.forget_at <= now:
+        self.driver.time += milliseconds
+        self.driver.tick()
+        now = self.driver.time
+        for number, model in list(self.known.items()):
+            if model.decision is None and model.deadline <= now:
+                model.decide("abort", now)
+            elif model.forget_at is not None and model.forget_at <= now:
                 del self.known[number]
 
     @rule()
     def lock_changes_hands(self) -> None:
         """Reacquire the lock, so that guards on the old token fail."""
         assert self.token is not None
-        self.told.tell(ReleaseLock("l", "w", self.token))
-        self.token = self.told.tell(AcquireLock("l", "w", ttl=86_400_000)).token
+        self.driver.do(ReleaseLock("l", "w", self.token))
+        self.token = self.driver.do(AcquireLock("l", "w", ttl=86_400_000)).token
 
     @rule(
         names=st.sampled_from((("p",), ("p", "q"))),
@@ -127,132 +110,134 @@ class Transactions(RuleBasedStateMachine):
         command = BeginTransaction(
             names, timeout, decide, votes=votes, retention=RETENTION, guards=guards
         )
-        reply = self.told.tell(command)
+        reply = self.driver.do(command)
         if not set(votes) <= set(names):
             assert reply.slug == "unknown-participant"
             return
-        plain = Plain(names, auto, self.token if guarded else None, self.told.time + timeout)
-        self.known[reply.id] = plain
-        self._vote(plain, votes)
-        assert reply.decision == plain.decision
+        model = Model(names, auto, self.token if guarded else None, self.driver.time + timeout)
+        self.known[reply.id] = model
+        self._vote(model, votes)
+        assert reply.decision == model.decision
 
     @rule(back=st.integers(0, 3), votes=st.sampled_from(VOTES))
     def vote(self, back: int, votes: dict[str, Any]) -> None:
-        number, plain = self._some(back)
-        reply = self.told.tell(VoteTransaction(number, votes))
-        if plain is None:
+        number, model = self._some(back)
+        reply = self.driver.do(VoteTransaction(number, votes))
+        if model is None:
             assert reply.slug in ("forgotten", "unknown-transaction")
-        elif plain.given_up:
-            self._expect(reply, plain, "transaction-decided" if "abort" in votes.values() else None)
-        elif not set(votes) <= set(plain.names):
+        elif model.given_up:
+            self._expect(reply, model, "transaction-decided" if "abort" in votes.values() else None)
+        elif not set(votes) <= set(model.names):
             assert reply.slug == "unknown-participant"
-        elif plain.decision == "abort" and plain.acked & set(votes):
-            self._expect(reply, plain, "transaction-decided")
-        elif votes.items() <= plain.votes.items():
-            self._expect(reply, plain, None)
-        elif plain.decision is not None:
-            self._expect(reply, plain, "transaction-decided")
-        elif any(plain.votes.get(name, vote) != vote for name, vote in votes.items()):
-            self._expect(reply, plain, "vote-conflict")
+        elif model.decision == "abort" and model.acked & set(votes):
+            self._expect(reply, model, "transaction-decided")
+        elif votes.items() <= model.votes.items():
+            self._expect(reply, model, None)
+        elif model.decision is not None:
+            self._expect(reply, model, "transaction-decided")
+        elif any(model.votes.get(name, vote) != vote for name, vote in votes.items()):
+            self._expect(reply, model, "vote-conflict")
         else:
-            self._vote(plain, votes)
-            self._expect(reply, plain, None)
+            self._vote(model, votes)
+            self._expect(reply, model, None)
 
     @rule(back=st.integers(0, 3))
     def commit(self, back: int) -> None:
-        number, plain = self._some(back)
-        reply = self.told.tell(CommitTransaction(number))
-        if plain is None:
+        number, model = self._some(back)
+        reply = self.driver.do(CommitTransaction(number))
+        if model is None:
             assert reply.slug in ("forgotten", "unknown-transaction")
-        elif plain.decision is not None:
-            self._expect(reply, plain, "transaction-decided" if plain.decision == "abort" else None)
-        elif set(plain.votes) < set(plain.names):
-            self._expect(reply, plain, "votes-missing")
+        elif model.decision is not None:
+            self._expect(reply, model, "transaction-decided" if model.decision == "abort" else None)
+        elif set(model.votes) < set(model.names):
+            self._expect(reply, model, "votes-missing")
         else:
-            self._all_voted(plain)
-            self._expect(reply, plain, None)
+            self._all_voted(model)
+            self._expect(reply, model, None)
 
     @rule(back=st.integers(0, 3))
     def rollback(self, back: int) -> None:
-        number, plain = self._some(back)
-        reply = self.told.tell(RollbackTransaction(number))
-        if plain is None:
+        number, model = self._some(back)
+        reply = self.driver.do(RollbackTransaction(number))
+        if model is None:
             assert reply.slug in ("forgotten", "unknown-transaction")
             return
-        if plain.decision is None:
-            plain.decide("abort", self.told.time)
-        wrong = plain.decision == "commit"
-        self._expect(reply, plain, "transaction-decided" if wrong else None)
+        if model.decision is None:
+            model.decide("abort", self.driver.time)
+        wrong = model.decision == "commit"
+        self._expect(reply, model, "transaction-decided" if wrong else None)
 
     @rule(
-        back=st.integers(0, 3), name=st.sampled_from(NAMES), said=st.sampled_from((None, "commit"))
+        back=st.integers(0, 3),
+        name=st.sampled_from(NAMES),
+        decision=st.sampled_from((None, "commit")),
     )
-    def acknowledge(self, back: int, name: str, said: Any) -> None:
-        number, plain = self._some(back)
-        reply = self.told.tell(AcknowledgeTransaction(number, name, said))
-        if plain is None:
+    def acknowledge(self, back: int, name: str, decision: Any) -> None:
+        number, model = self._some(back)
+        reply = self.driver.do(AcknowledgeTransaction(number, name, decision))
+        if model is None:
             assert reply.slug in ("forgotten", "unknown-transaction")
-        elif plain.given_up:
-            self._expect(reply, plain, None)
-        elif name not in plain.names:
+        elif model.given_up:
+            self._expect(reply, model, None)
+        elif name not in model.names:
             assert reply.slug == "unknown-participant"
-        elif plain.decision is None:
+        elif model.decision is None:
             assert reply.slug == "transaction-open"
-        elif said not in (None, plain.decision):
-            self._expect(reply, plain, "transaction-decided")
+        elif decision not in (None, model.decision):
+            self._expect(reply, model, "transaction-decided")
         else:
-            plain.acked.add(name)
-            if plain.acked == set(plain.names) and plain.forget_at is None:
-                plain.forget_at = self.told.time + RETENTION
-            self._expect(reply, plain, None)
+            model.acked.add(name)
+            if model.acked == set(model.names) and model.forget_at is None:
+                model.forget_at = self.driver.time + RETENTION
+            self._expect(reply, model, None)
 
     @rule(back=st.integers(0, 3))
     def give_up(self, back: int) -> None:
         """Forget a transaction, as an operator would."""
-        number, plain = self._some(back)
-        reply = self.told.tell(ForgetTransaction(number))
-        if plain is None:
+        number, model = self._some(back)
+        reply = self.driver.do(ForgetTransaction(number))
+        if model is None:
             assert reply.slug in ("forgotten", "unknown-transaction")
-        elif plain.decision is None:
+        elif model.decision is None:
             assert reply.slug == "transaction-open"
         else:
-            plain.given_up |= plain.forget_at is None
-            self._expect(reply, plain, None)
+            model.given_up |= model.forget_at is None
+            self._expect(reply, model, None)
 
     @invariant()
-    def the_tables_say_the_same(self) -> None:
+    def state_matches_model(self) -> None:
         """Compare the set of transactions, their decisions and their votes."""
-        machine = self.told.machine
+        machine = self.driver.machine
         assert set(machine.transactions.table.rows) == set(self.known)
-        for number, plain in self.known.items():
+        for number, model in self.known.items():
             view = machine.transactions.get(number)
-            assert view.decision == plain.decision
-            if not plain.given_up:
+            assert view.decision == model.decision
+            if not model.given_up:
                 shown = {name: item.vote for name, item in view.participants.items() if item.vote}
-                assert shown == plain.votes
+                assert shown == model.votes
                 assert {name for name, item in view.participants.items() if item.acked} == (
-                    plain.acked
+                    model.acked
                 )
 
-    def _some(self, back: int) -> tuple[int, Plain | None]:
-        number = self.told.machine._store.counters.get("transaction", 0) + 1 - back
+    def _some(self, back: int) -> tuple[int, Model | None]:
+        number = self.driver.machine._store.counters.get("transaction", 0) + 1 - back
         return number, self.known.get(number)
 
-    def _vote(self, plain: Plain, votes: dict[str, str]) -> None:
-        plain.votes.update(votes)
+    def _vote(self, model: Model, votes: dict[str, str]) -> None:
+        model.votes.update(votes)
         if "abort" in votes.values():
-            plain.decide("abort", self.told.time)
-        elif votes and plain.auto and set(plain.votes) == set(plain.names):
-            self._all_voted(plain)
+            model.decide("abort", self.driver.time)
+        elif votes and model.auto and set(model.votes) == set(model.names):
+            self._all_voted(model)
 
-    def _all_voted(self, plain: Plain) -> None:
-        holds = plain.guard in (None, self.token)
-        plain.decide("commit" if holds else "abort", self.told.time)
+    def _all_voted(self, model: Model) -> None:
+        holds = model.guard in (None, self.token)
+        model.decide("commit" if holds else "abort", self.driver.time)
 
-    def _expect(self, reply: Any, plain: Plain, slug: str | None) -> None:
+    def _expect(self, reply: Any, model: Model, slug: str | None) -> None:
         if slug is None:
             assert isinstance(reply, TransactionAnswer), reply
-            assert reply.decision == plain.decision
+            assert reply.decision == model.decision
         else:
             assert isinstance(reply, RaftcoordError), reply
             assert reply.slug == slug
@@ -267,57 +252,57 @@ TestTransactions.settings = settings(
 )
 
 
-def test_a_lease_that_is_over_guards_nothing_before_it_is_collected(
+def test_expired_lease_fails_its_guard_before_collection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(execution, "EXPIRIES_PER_ENTRY", 1)
-    told = Told()
-    told.tell(AcquireLock("other", "w", ttl=999))
-    token = told.tell(AcquireLock("l", "w", ttl=1_000)).token
+    driver = Driver()
+    driver.do(AcquireLock("other", "w", ttl=999))
+    token = driver.do(AcquireLock("l", "w", ttl=1_000)).token
     guards = (Guard(lock="l", token=token),)
-    told.tell(BeginTransaction(("p",), 9_000, votes={"p": "commit"}, guards=guards))
-    told.time = 2_000
-    reply = told.tell(CommitTransaction(1))
-    assert token in told.machine.locks.grants.table.rows, "it was to be there still"
+    driver.do(BeginTransaction(("p",), 9_000, votes={"p": "commit"}, guards=guards))
+    driver.time = 2_000
+    reply = driver.do(CommitTransaction(1))
+    assert token in driver.machine.locks.grants.table.rows, "the grant is not collected yet"
     assert (reply.decision, reply.reason, reply.guard) == ("abort", "guard", guards[0])
 
 
-def test_what_is_not_finished_is_found_among_any_number() -> None:
-    told = Told()
+def test_unfinished_transactions_are_indexed() -> None:
+    driver = Driver()
     for number in range(1, 3 * transactions.MAX_SCANNED):
         vote: Any = "abort" if number % 1_500 else "commit"
-        told.tell(BeginTransaction(("p",), 9_000, "auto", votes={"p": vote}))
-    told.tell(BeginTransaction(("p",), 9_000))
-    table = told.machine.transactions
+        driver.do(BeginTransaction(("p",), 9_000, "auto", votes={"p": vote}))
+    driver.do(BeginTransaction(("p",), 9_000))
+    table = driver.machine.transactions
     committed = [1_500, 3_000, 4_500]
     assert [view.id for view in table.page("committed")[0]] == committed
     assert [view.id for view in table.page("committed", after=1_500)[0]] == committed[1:]
     assert [view.id for view in table.page("open")[0]] == [3 * transactions.MAX_SCANNED]
-    told.tell(AcknowledgeTransaction(3_000, "p"))
+    driver.do(AcknowledgeTransaction(3_000, "p"))
     assert [view.id for view in table.page("committed")[0]] == [1_500, 4_500]
     found, after = table.page("finished")
-    assert (found, after) == ([], transactions.MAX_SCANNED), "others are looked at by parts"
+    assert (found, after) == ([], transactions.MAX_SCANNED), "other states are scanned in pages"
 
 
-def test_as_many_commits_are_given_up_as_marks_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forgotten_commits_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "FORGOTTEN_COMMITS", 1)
-    told = Told()
+    driver = Driver()
     for _ in range(2):
-        told.tell(BeginTransaction(("p",), 9_000, "auto", votes={"p": "commit"}))
-    assert told.tell(ForgetTransaction(1)).reason == "forgotten"
-    refused = told.tell(ForgetTransaction(2))
+        driver.do(BeginTransaction(("p",), 9_000, "auto", votes={"p": "commit"}))
+    assert driver.do(ForgetTransaction(1)).reason == "forgotten"
+    refused = driver.do(ForgetTransaction(2))
     assert refused.slug == "limit-reached"
     assert (refused.fields["field"], refused.fields["limit"]) == ("marks", 1)
-    assert told.machine.transactions.get(2).state == "committed"
+    assert driver.machine.transactions.get(2).state == "committed"
 
 
 def test_a_page_ends_after_many_participants() -> None:
     """A thousand transactions with 64 callback URLs each would make a 64 MB response."""
-    told = Told()
+    driver = Driver()
     names = tuple([f"p{number}" for number in range(bounds.PARTICIPANTS)])
     for _ in range(100):
-        told.tell(BeginTransaction(names, 60_000))
-    table, after = told.machine.transactions, None
+        driver.do(BeginTransaction(names, 60_000))
+    table, after = driver.machine.transactions, None
     pages: list[list[int]] = []
     while not pages or after is not None:
         found, after = table.page(after=after, limit=1_000)
@@ -326,13 +311,13 @@ def test_a_page_ends_after_many_participants() -> None:
     assert [number for page in pages for number in page] == list(range(1, 101))
 
 
-def test_keys_of_few_rings_are_guarded() -> None:
+def test_guarded_rings_are_limited() -> None:
     """Computing the points of 64 large rings in one entry would block every node for ten
     seconds."""
-    told = Told()
+    driver = Driver()
     for number in range(bounds.GUARDED_RINGS + 1):
-        told.tell(JoinRing(f"r{number}", "a"))
+        driver.do(JoinRing(f"r{number}", "a"))
     guards = [Guard(ring=f"r{number}", key="k", member="a") for number in range(5)]
-    assert isinstance(told.tell(BeginTransaction(("p",), 9_000, guards=tuple(guards))), Malformed)
+    assert isinstance(driver.do(BeginTransaction(("p",), 9_000, guards=tuple(guards))), Malformed)
     few = (*guards[:4], Guard(ring="r0", key="other", member="a"), Guard(ring="r4", version=1))
-    assert isinstance(told.tell(BeginTransaction(("p",), 9_000, guards=few)), TransactionAnswer)
+    assert isinstance(driver.do(BeginTransaction(("p",), 9_000, guards=few)), TransactionAnswer)

@@ -52,7 +52,7 @@ def test_the_table_has_every_error_once() -> None:
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.slug)
-def test_the_tree_drawn_at_the_top_is_true(cls: type[RaftcoordError]) -> None:
+def test_error_tree_in_the_docstring_is_accurate(cls: type[RaftcoordError]) -> None:
     assert errors.__doc__ is not None
     line = next(line for line in errors.__doc__.splitlines() if f" {cls.__name__} " in line)
     words = line.split()
@@ -63,7 +63,7 @@ def test_the_tree_drawn_at_the_top_is_true(cls: type[RaftcoordError]) -> None:
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.slug)
-def test_errors_come_back_whole(cls: type[RaftcoordError]) -> None:
+def test_error_round_trip(cls: type[RaftcoordError]) -> None:
     error = cls("what happened", field="x", limit=3, holders=[{"owner": None}])
     for back in (RaftcoordError.from_wire(error.to_wire()), copy.deepcopy(error)):
         assert type(back) is cls
@@ -84,24 +84,24 @@ def test_an_error_of_a_newer_node_is_not_lost() -> None:
     assert back.fields == {"a": 1, "slug": "new"}
 
 
-def test_errors_differ_by_what_they_say() -> None:
+def test_errors_compare_by_slug_and_fields() -> None:
     assert LockHeld("x", name="a") == LockHeld("x", name="a")
     assert LockHeld("x", name="a") != LockHeld("x", name="b")
     assert LockHeld("x") != Malformed("x")
 
 
-def test_envelopes_come_back_whole() -> None:
+def test_envelope_round_trip() -> None:
     command = AcquireLock("ü/1", "w", 3, 1_000, 5_000, {"é": [1, None, 2.5, {"x": True}]})
     envelope = Envelope("n1", 7, 8, 6, "alice", command)
     assert decode(encode(envelope)) == envelope
 
 
-def test_replies_come_back_whole() -> None:
+def test_reply_round_trip() -> None:
     for reply in (Granted("a", 1, "w", None, 5), KeptAlive((1, None))):
         assert decode_reply(encode_reply(reply)) == reply
 
 
-def test_tags_are_the_words_of_the_product() -> None:
+def test_tags_are_unique_and_name_a_resource() -> None:
     tags = [command.__struct_config__.tag for command in get_args(AnyCommand)]
     assert len(set(tags)) == len(tags)
     resources = {str(tag).partition(".")[0] for tag in tags}
@@ -130,13 +130,13 @@ def test_tags_are_the_words_of_the_product() -> None:
     [{"x": 2**64}, {"x": -(2**63) - 1}, {"x": "\ud800"}, {"\udfff": 1}],
     ids=["large", "small", "half a pair", "half a pair as a name"],
 )
-def test_what_cannot_be_stored_is_malformed(meta: dict[str, Any]) -> None:
+def test_unencodable_meta_is_malformed(meta: dict[str, Any]) -> None:
     with pytest.raises(Malformed):
         encode(Envelope("n1", 1, 1, 1, "", OpenSession(5_000, meta)))
     assert bounds.meta_problem(meta) is not None
 
 
-def test_what_could_not_be_decoded_never_gets_into_the_log() -> None:
+def test_undecodable_command_is_rejected_on_encoding() -> None:
     wrong: Any = 5.5
     with pytest.raises(Malformed):
         encode(Envelope("n1", 1, 1, 1, "", OpenSession(wrong)))
@@ -161,14 +161,14 @@ def test_meta_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "ü" * 128, "a/b c", "...", "\u2028"])
-def test_names_that_are_fine(name: str) -> None:
+def test_valid_names(name: str) -> None:
     assert bounds.name_problem(name) is None
 
 
 @pytest.mark.parametrize(
     "name", ["", "ü" * 129, ".", "..", "a\n", "\x00", "\x7f", "\x85", "\ud800"]
 )
-def test_names_that_are_not(name: str) -> None:
+def test_invalid_names(name: str) -> None:
     assert bounds.name_problem(name) is not None
 
 
