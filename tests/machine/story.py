@@ -206,7 +206,7 @@ class Story:
             yield f"= {reply_text(error)}"
             return
         for item in found if isinstance(found, list) else [found]:
-            yield f"= {format_value(item)}"
+            yield f"= {render(item)}"
 
     def _watch(self, words: list[str]) -> Iterator[str]:
         feed, since, prefix = self.machine.feed, int(words[0]), "".join(words[1:])
@@ -216,7 +216,8 @@ class Story:
             for since, events in groups:
                 for change in filter(None, map(shown, events)):
                     if change["path"].startswith(prefix):
-                        yield f"= {since} {change['kind']} {change['path']} {format_value(change['data'])}"
+                        data = render(change["data"])
+                        yield f"= {since} {change['kind']} {change['path']} {data}"
 
     def _state(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
@@ -226,7 +227,7 @@ class Story:
                 continue
             for key, record in table.items():
                 name = " ".join(map(str, key)) if isinstance(key, tuple) else key
-                yield f"{table.name} {name}: {format_value(record)}"
+                yield f"{table.name} {name}: {render(record)}"
         for deadline, _, (kind, which) in machine._deadlines.armed.values():
             if kind != "gateway":
                 yield f"due {deadline} {kind} {which}"
@@ -268,19 +269,19 @@ def _value(text: str) -> Any:
         return text
 
 
-def format_value(value: Any) -> str:
+def render(value: Any) -> str:
     """Format structs as `Name field=value`, omitting fields that are None, empty or false."""
     if isinstance(value, msgspec.Struct):
         fields = [
-            f"{name}={format_value(item)}"
+            f"{name}={render(item)}"
             for name, item in msgspec.structs.asdict(value).items()
             if item is not None and item != () and item is not False and item != ""
         ]
         return f"({' '.join([type(value).__name__, *fields])})"
     if isinstance(value, tuple | list):
-        return f"[{', '.join(map(format_value, value))}]"
+        return f"[{', '.join(map(render, value))}]"
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{key}: {format_value(item)}' for key, item in value.items())}}}"
+        return f"{{{', '.join(f'{key}: {render(item)}' for key, item in value.items())}}}"
     return str(value)
 
 
@@ -298,7 +299,7 @@ def reply_text(reply: Reply | RaftcoordError) -> str:
     if isinstance(reply, RaftcoordError):
         fields = [f"{name}={_json(value)}" for name, value in reply.fields.items()]
         return " ".join(["refused", reply.slug, str(reply.status), *fields])
-    return format_value(reply)[1:-1]
+    return render(reply)[1:-1]
 
 
 def event_text(data: Any) -> str:
@@ -309,7 +310,7 @@ def event_text(data: Any) -> str:
         return f" for {_names(data.requests)}: {reply_text(data.error)}"
     if isinstance(data, AlarmRaised):
         return f" index={data.index} error={data.error}"
-    return f" {format_value(data)}"
+    return f" {render(data)}"
 
 
 def _names(requests: Any) -> str:

@@ -17,7 +17,7 @@ import pytest
 from raftcoord.machine import Machine
 from tests.machine.logs import Entry, make
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SEEDS = (11, 12, 13)
 LENGTH = 500
 PACKAGES = ("msgspec", "xxhash")

@@ -77,7 +77,7 @@ def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
             timeout=60,
             check=True,
         ).stdout.splitlines()
-        for folder in (released_build(), REPLAY.parents[2])
+        for folder in (released_build(), REPLAY.parents[3])
     ]
 
 

@@ -18,7 +18,7 @@ class Item(Record, frozen=True):
     value: int
 
 
-@pytest.savepoint.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(20))
 def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "CHUNK", 8)
     random = Random(seed)
@@ -39,7 +39,7 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
     assert list(SortedKeys(reference).after(None)) == sorted(reference)
 
 
-@pytest.savepoint.parametrize("count", [0, 1, 7, 8, 9, 500])
+@pytest.mark.parametrize("count", [0, 1, 7, 8, 9, 500])
 def test_sorted_keys_are_filled_by_steps(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """No step sorts all keys: with a million of them the loop would stop for a second."""
     for name, value in {"CHUNK": 8, "RUN": 16, "SAMPLED": 4}.items():

@@ -1,0 +1,1 @@
+"""Tests of encoding, feature levels and determinism across builds."""

@@ -1,0 +1,1 @@
+"""Tests of locks, rings, transactions and the other resources."""
