@@ -1,35 +1,44 @@
-"""Sessions: leases that carry what a client holds.
+"""Commands for sessions: leases that cover all resources of a client.
+
+They need no permission: a session belongs to its identity and grants nothing by itself.
 
 Source: Chubby (OSDI 2006) §2.8, sessions and keepalives.
 """
 
+from collections.abc import Iterable
 from typing import ClassVar
 
-from raftcoord.commands.base import Command, Meta, Reply
+from raftcoord.commands.base import Command, Meta, Need, Reply
 
 
 class OpenSession(Command, frozen=True, tag="session.open"):
-    """Open a session.
+    """Command to open a session.
 
     Args:
-        ttl: milliseconds it lives without a keepalive.
-        meta: what others see of it.
+        ttl: milliseconds that the session lasts without a keepalive.
+        meta: metadata, visible to other clients.
     """
 
     ttl: int
     meta: Meta | None = None
 
+    def needs(self) -> Iterable[Need]:
+        return ()
+
 
 class KeepAlive(Command, frozen=True, tag="session.keepalive"):
-    """Extend many sessions in one entry; ids that are unknown or over are answered as such."""
+    """Command to renew many sessions in one entry. The reply marks unknown and expired ids."""
 
     priority: ClassVar[bool] = True
     gather: ClassVar[bool] = True
     ids: tuple[int | str, ...]
 
+    def needs(self) -> Iterable[Need]:
+        return ()
+
 
 class CloseSession(Command, frozen=True, tag="session.close"):
-    """End a session and all it holds.
+    """Command to end a session and release its resources.
 
     Errors: unknown-session.
     """
@@ -37,18 +46,23 @@ class CloseSession(Command, frozen=True, tag="session.close"):
     priority: ClassVar[bool] = True
     id: int
 
+    def needs(self) -> Iterable[Need]:
+        return ()
+
 
 class SessionOpened(Reply, frozen=True, tag="session.opened"):
-    """The session lives for `ttl` milliseconds from this entry."""
+    """New session, valid for `ttl` milliseconds from this entry."""
 
     id: int
     ttl: int
 
 
 class KeptAlive(Reply, frozen=True, tag="session.kept-alive"):
-    """Milliseconds left; None where the session is gone.
+    """Result of a keepalive.
 
-    ids: whose, in the same order: the entry may have answered for others too.
+    Args:
+        expires_in: remaining milliseconds per session; None if the session has ended.
+        ids: the sessions, in the same order. A merged entry includes those of other callers.
     """
 
     expires_in: tuple[int | None, ...]
@@ -56,6 +70,6 @@ class KeptAlive(Reply, frozen=True, tag="session.kept-alive"):
 
 
 class SessionClosed(Reply, frozen=True, tag="session.closed"):
-    """The session is over, and what it held is free."""
+    """Confirmation that a session has ended and its resources are released."""
 
     id: int

@@ -1,14 +1,14 @@
-"""A ring of members, and who is responsible for a key.
+"""The hash ring and its lookups.
 
-With zones, n members for a key are the first ones of n different zones; where there are fewer
-zones, the members that were passed over follow, in their order from the key on. A member without a
-zone has one of its own.
+With zones, a lookup for n members returns the first member in each of n zones. If there are fewer
+zones, the skipped members follow in clockwise order. A member without a zone counts as its own
+zone.
 """
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from math import inf
+from math import ceil, fsum, inf
 from numbers import Real
 from typing import Any, TypeVar
 
@@ -17,28 +17,42 @@ from raftcoord.errors import Malformed
 from raftcoord.hashring.algorithms import UNENCODABLE, algorithm_of
 from raftcoord.hashring.circle import Circle
 
+DEFAULT_BALANCE = 1.25
+_ROUNDING = 1e-9
+"""Tolerance for floating-point error when a capacity is rounded up."""
+
+
 _T = TypeVar("_T")
 _NONE: list[bytes] = []
-_PATIENCE = 8
-"""Points looked at for each member wanted before `HashRing.met` goes on by member."""
+_SCAN_POINTS = 8
+"""Points to scan per requested member before `HashRing.met` searches member by member."""
 
 
 class HashRing:
-    """A ring that does not change; `joined` and `left` give new ones, which share what stayed.
+    """Immutable hash ring. `joined` and `left` return new rings that share unchanged points.
 
     Args:
-        members: id → weight, or ids, each of weight 1.
-        virtual_nodes: points of a member of weight 1; by default what the algorithm says.
+        members: id → weight, or ids with weight 1.
+        virtual_nodes: points per member of weight 1; the default depends on the algorithm.
         algorithm: `md5`, `xxh64` or `ketama`.
-        zones: id → zone, of the members that have one.
+        zones: id → zone, for members that have one.
 
-    Raises Malformed for an id that is no `str`, a weight that is no number, an unknown algorithm.
+    Raises:
+        Malformed: an id is not a `str`, a weight is not a number, or the algorithm is unknown.
 
     Attributes:
-        circle: the points, each followed by its member's id: so equal ones are in the order of ids.
+        circle: the points, each with its member's id appended so that equal points sort by id.
     """
 
-    __slots__ = ("_kinds", "_own", "_weights", "_zones", "algorithm", "circle", "virtual_nodes")
+    __slots__ = (
+        "_own",
+        "_weights",
+        "_zone_count",
+        "_zones",
+        "algorithm",
+        "circle",
+        "virtual_nodes",
+    )
 
     def __init__(
         self,
@@ -51,38 +65,37 @@ class HashRing:
         self.virtual_nodes = virtual_nodes or self.algorithm.virtual_nodes
         self._weights = _weights(members)
         self._zones = {name: z for name, z in (zones or {}).items() if name in self._weights}
-        self._kinds = _kinds(self._weights, self._zones)
+        self._zone_count = _zone_count(self._weights, self._zones)
         counts = self.algorithm.counts(self._weights, self.virtual_nodes)
-        self._own = {m: self._made(m, 0, count) for m, count in counts.items() if count}
+        self._own = {m: self._make_points(m, 0, count) for m, count in counts.items() if count}
         self.circle = Circle(point for own in self._own.values() for point in own)
 
     @property
     def members(self) -> dict[str, float]:
-        """id → weight."""
+        """Member id → weight."""
         return dict(self._weights)
 
     @property
     def size(self) -> int:
-        """How many points it has."""
+        """Number of points."""
         return self.circle.size
 
     def __len__(self) -> int:
         return len(self._weights)
 
     def joined(self, member: str, weight: float = 1.0, zone: str | None = None) -> "HashRing":
-        """This ring with the member in it at that weight, in that zone."""
+        """Return a ring with the member added or updated."""
         zones = _without(self._zones, member)
         if zone is not None:
             zones[member] = zone
         return self.changed({**self._weights, **_weights({member: weight})}, zones)
 
     def left(self, member: str) -> "HashRing":
-        """This ring without the member."""
+        """Return a ring without the member."""
         return self.changed(_without(self._weights, member), _without(self._zones, member))
 
     def changed(self, members: Mapping[str, float], zones: Mapping[str, str]) -> "HashRing":
-        """A ring with these members and the settings of this one, from which it takes the points
-        that stay."""
+        """Return a ring with the same settings and these members, reusing unchanged points."""
         own = self._own.copy()
         gone: list[bytes] = []
         come: list[bytes] = []
@@ -93,20 +106,20 @@ class HashRing:
             if count == 0:
                 gone += own.pop(member)
                 continue
-            new = self._made(member, len(there), count)
-            old = self._made(member, count, len(there))
+            new = self._make_points(member, len(there), count)
+            old = self._make_points(member, count, len(there))
             own[member] = _replaced(there, old, new)
             come += new
             gone += old
         result = HashRing((), self.virtual_nodes, self.algorithm.id)
         result._weights, result._zones = dict(members), dict(zones)
-        result._kinds = _kinds(result._weights, result._zones)
+        result._zone_count = _zone_count(result._weights, result._zones)
         result._own = own
         result.circle = self.circle.changed(gone, come)
         return result
 
     def _counts(self, members: Mapping[str, float]) -> dict[str, int]:
-        """How many points members shall have, of those that may have another number now."""
+        """Return the new point counts of the members that the change may affect."""
         before, now = self._weights, members
         left = [member for member in before if member not in members]
         if not self.algorithm.relative:
@@ -114,25 +127,24 @@ class HashRing:
         return dict.fromkeys(left, 0) | self.algorithm.counts(now, self.virtual_nodes)
 
     def lookup(self, key: str, count: int = 1) -> list[str]:
-        """The first `count` different members from the key's position on, of different zones
-        first; fewer if it has fewer."""
+        """Return up to `count` distinct members for a key, preferring different zones."""
         if not self.circle.size or count < 1:
             return []
         if count == 1:
             return [self._name(self.circle.first(self._position(key)))]
         wanted = min(count, len(self._weights))
-        walk = _Walk(self._zones, self._kinds, wanted)
-        for member in self.met(key, wanted * _PATIENCE):
+        walk = _Walk(self._zones, self._zone_count, wanted)
+        for member in self.met(key, wanted * _SCAN_POINTS):
             if walk.meet(member):
                 break
         return walk.found()
 
-    def met(self, key: str, patience: int = _PATIENCE) -> Iterator[str]:
-        """All members with points in the order in which they are met from a key on, some of them
-        more than once.
+    def met(self, key: str, patience: int = _SCAN_POINTS) -> Iterator[str]:
+        """Yield all members that have points, clockwise from a key. Members may repeat.
 
         Args:
-            patience: points looked at before going on by member: the rest may have few points.
+            patience: points to scan before searching member by member, since the remaining members
+                may have few points.
         """
         width, position = self.algorithm.width, self._position(key)
         for point in islice(self.circle.turn(position), patience):
@@ -140,7 +152,7 @@ class HashRing:
         yield from self._from(position)
 
     def owner(self, key: str) -> str | None:
-        """The member a key belongs to; None in a ring without points."""
+        """Return the owner of a key, or None if the ring has no points."""
         return self.owner_at(self._position(key))
 
     def _position(self, key: str) -> bytes:
@@ -151,22 +163,22 @@ class HashRing:
             raise
 
     def owner_at(self, position: bytes) -> str | None:
-        """The member that a position belongs to; behind the last one is before the first."""
+        """Return the owner of a position, wrapping around after the last point."""
         return self._name(self.circle.first(position)) if self.circle.size else None
 
     def points_of(self, member: str) -> list[bytes]:
-        """A member's entries of `circle`, ascending; the same list as long as it keeps them."""
+        """Return a member's sorted entries in `circle`: the same list object until they change."""
         return self._own.get(member, _NONE)
 
     def _name(self, point: bytes) -> str:
         return point[self.algorithm.width :].decode()
 
-    def _made(self, member: str, first: int, end: int) -> list[bytes]:
+    def _make_points(self, member: str, first: int, end: int) -> list[bytes]:
         name = member.encode()
         return sorted([point + name for point in self.algorithm.points(name, first, end)])
 
     def _from(self, position: bytes) -> list[str]:
-        """All members with points, in the order in which they are met from a position on."""
+        """Return all members that have points, clockwise from a position."""
         nexts = []
         for member, own in self._own.items():
             at = bisect_left(own, position)
@@ -194,7 +206,7 @@ def _weights(
 
 
 def _pair(member: Any) -> tuple[str, float]:
-    """Return a member and its weight; any object that is no pair counts as a member."""
+    """Return a member and its weight. Anything but a pair is a member of weight 1."""
     return (member[0], member[1]) if isinstance(member, tuple | list) else (member, 1.0)
 
 
@@ -203,7 +215,7 @@ def _without(rows: Mapping[str, _T], member: str) -> dict[str, _T]:
 
 
 def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list[bytes]:
-    """Sorted points with others in place of some, each taken out once."""
+    """Return the sorted points with `come` added and one copy of each in `gone` removed."""
     left = points + come
     left.sort()
     for point in gone:
@@ -211,31 +223,31 @@ def _replaced(points: list[bytes], gone: list[bytes], come: list[bytes]) -> list
     return left
 
 
-def _kinds(weights: dict[str, float], zones: dict[str, str]) -> int:
-    """How many different zones the members have; who has none counts as one."""
+def _zone_count(weights: dict[str, float], zones: dict[str, str]) -> int:
+    """Return the number of zones. A member without a zone counts as one."""
     return len(weights) - len(zones) + len(set(zones.values()))
 
 
 class _Walk:
-    """Chooses `wanted` members among those that are met, of different zones first.
+    """Selection of `wanted` members during a walk around the ring, preferring different zones.
 
     Args:
-        zones: member → zone, of those that have one.
-        kinds: how many different zones there are to meet.
+        zones: member → zone, for members that have one.
+        zone_count: number of zones in the ring.
     """
 
     __slots__ = ("_chosen", "_different", "_passed", "_taken", "_wanted", "_zones")
 
-    def __init__(self, zones: Mapping[str, str], kinds: int, wanted: int) -> None:
+    def __init__(self, zones: Mapping[str, str], zone_count: int, wanted: int) -> None:
         self._zones = zones
         self._wanted = wanted
-        self._different = min(kinds, wanted)
+        self._different = min(zone_count, wanted)
         self._chosen: dict[str, None] = {}
         self._passed: dict[str, None] = {}
         self._taken: set[str] = set()
 
     def meet(self, member: str) -> bool:
-        """Take note of the next member, new or not; whether it is decided who is found."""
+        """Consider the next member, which may be a repeat. Return whether the result is final."""
         if member in self._chosen or member in self._passed:
             return False
         zone = self._zones.get(member)
@@ -251,5 +263,44 @@ class _Walk:
         )
 
     def found(self) -> list[str]:
-        """Those chosen, and as many as are still wanted of those passed over."""
+        """Return the chosen members, filled up with skipped ones."""
         return [*self._chosen, *self._passed][: self._wanted]
+
+
+class Spread:
+    """Consistent hashing with bounded loads: no member gets much more than its share.
+
+    A key goes to the first member clockwise that has spare capacity. With m keys placed, including
+    this one, a member's capacity is balance × m × its share of the total weight, rounded up. Only
+    keys of full members move on. The same loads give the same result on every node and client.
+
+    Source: Mirrokni, Thorup, Zadimoghaddam, Consistent Hashing with Bounded Loads (2016) §2,
+    extended with weights; `balance` is its c = 1 + ε.
+
+    Args:
+        loads: member → current load, 0 by default. Unknown members are ignored.
+        balance: at least 1. Values near 1 spread the load more evenly but move more keys.
+    """
+
+    def __init__(
+        self, ring: HashRing, loads: Mapping[str, int], balance: float = DEFAULT_BALANCE
+    ) -> None:
+        self._ring = ring
+        self._weights = ring.members
+        self._loads = {member: loads.get(member, 0) for member in self._weights}
+        self._placed = sum(self._loads.values())
+        self._part = balance / fsum(self._weights.values()) if self._weights else 0.0
+
+    def place(self, key: str) -> str | None:
+        """Return the member for a key and increment its load; None if the ring is empty."""
+        self._placed += 1
+        chosen = next((m for m in self._ring.met(key) if self._has_capacity(m)), None)
+        if chosen is None:  # Only ketama members too light to have a point have capacity.
+            chosen = self._ring.owner(key)
+        if chosen is not None:
+            self._loads[chosen] += 1
+        return chosen
+
+    def _has_capacity(self, member: str) -> bool:
+        capacity = ceil(self._part * self._placed * self._weights[member] - _ROUNDING)
+        return self._loads[member] < capacity

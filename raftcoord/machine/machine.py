@@ -1,23 +1,23 @@
-"""The replicated state machine: entries in log order in, replies and events out.
+"""The replicated state machine: log entries in, replies and events out.
 
-The rule: `apply` is a function of the state and the entry. What it does, in this order:
+`apply` depends only on the state and the entry. It does the following:
 
-1. decodes the entry; what this build does not know stops it here, before anything changed;
-2. sets clock = max(clock, the entry's time), and runs what is due (`execution`);
-3. runs the command, or all commands of a batch, and keeps the answers for the gateway's retries.
+1. Decode the entry. An entry that this build cannot read fails here, before any change.
+2. Set clock = max(clock, the entry's time) and run the expired deadlines (`execution`).
+3. Execute the command or batch, and store the replies for the gateway's retries.
 
-A command with priority keeps somebody alive or lets go of something. It moves the clock only to a
-second before its time, so one that waited in the leader's sockets beside others ends none of
-those. What begins with it (a lease that is renewed, the grant of who waited for a release) begins
-at its time all the same: counted from the clock, it would end early.
+Priority commands renew a lease, release a resource or record a vote. They advance the clock only to
+one second before their time, so that renewals that waited together in the leader's sockets do not
+expire each other's leases. A lease that such a command starts (a renewal, or a grant after a
+release) still counts from the entry's time: counted from the clock, it would end early.
 
-Running out of memory is no bug of a command: everything of the entry is undone and the error goes
-on to the node, which stops.
+Running out of memory is not treated as a bug in a command. The whole entry is rolled back, and the
+error propagates and stops the node.
 
-The revision counts what was applied: every command has its own, and so has every entry without
-one. While no entry holds more than one command, it is the index of the log.
+Each command has its own revision, and so has each entry without a command. Without batches, the
+revision equals the log index.
 
-Callers reach the tables through the machine's attributes each time: `become` puts others there.
+Do not keep references to the machine's components: `become` replaces them.
 """
 
 from bisect import bisect_right
@@ -27,50 +27,19 @@ from typing import Any
 from msgspec import DecodeError, Struct
 
 from raftcoord.commands import (
-    AcknowledgeRing,
-    AcknowledgeTransaction,
-    AcquireLock,
-    AcquireLocks,
     AdvanceClock,
     AllGranted,
     Batch,
     BatchDone,
-    BeginTransaction,
-    CancelAcquire,
-    CancelWait,
-    ClaimSlot,
     ClockAdvanced,
-    CloseSession,
-    CommitTransaction,
-    DeleteRing,
     Envelope,
-    ForceRelease,
-    ForgetTransaction,
     Granted,
-    JoinRing,
-    KeepAlive,
     KeptAlive,
-    LeaveRing,
-    NoteCallbacks,
-    OpenSession,
-    ProclaimValue,
-    PutRing,
     Refreshed,
-    RefreshLock,
-    ReleaseLock,
-    ReleaseLocks,
     Reply,
-    RetryCallbacks,
-    RollbackTransaction,
-    SimpleCommit,
-    SimpleLock,
-    SimplePrepare,
-    SimpleRollback,
-    SimpleUnlock,
-    VoteTransaction,
     decode,
 )
-from raftcoord.commands.level import LevelRaised, RaiseLevel
+from raftcoord.commands.cluster import LevelRaised, RaiseLevel
 from raftcoord.commands.versions import COMPARED, LEVELS, Levels
 from raftcoord.errors import (
     CannotApply,
@@ -79,16 +48,17 @@ from raftcoord.errors import (
     RaftcoordError,
 )
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.access.changes import Changes
-from raftcoord.machine.access.revocation import EndedRights
+from raftcoord.machine.access.changes import AccessChanges
+from raftcoord.machine.access.revocation import Revocation
 from raftcoord.machine.events import Event
-from raftcoord.machine.execution import Execution, Handler
-from raftcoord.machine.fast_path import Plain
+from raftcoord.machine.execution import Executor
+from raftcoord.machine.fast_path import FastPath
+from raftcoord.machine.handlers import bind_handlers, handles
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.locks.multi_locks import MultiLocks
 from raftcoord.machine.locks.once import Once
-from raftcoord.machine.replays import Repeats
+from raftcoord.machine.replays import Replays
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.requests.idempotency import IdempotencyKeys
 from raftcoord.machine.rings.rings import Rings
@@ -98,23 +68,23 @@ from raftcoord.machine.store import snapshot
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.feed import Feed
-from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, emptied
+from raftcoord.machine.store.tables import AHEAD, LEVEL, Store, Table, clear_in_steps
 from raftcoord.machine.transactions.guards import Guards
 from raftcoord.machine.transactions.transactions import Transactions
 
-LATE = 1_000
-"""Milliseconds by which a command with priority passes over what is due."""
+PRIORITY_GRACE = 1_000
+"""Milliseconds by which the clock lags behind the time of a priority command."""
 
 
 class Applied(Struct, frozen=True):
-    """What became of an entry.
+    """Result of applying an entry.
 
     Args:
-        reply: what the command is answered; an error is an answer. None for entries without one.
-        events: what happened, in order.
-        envelope: the decoded command; None for entries without one.
-        revision: of the entry, or of the first command of its batch.
-        ends: for each command of a batch that was carried out, how many events there were then.
+        reply: the command's reply or error; None for an entry without a command.
+        events: the emitted events, in order.
+        envelope: the decoded command; None for an entry without one.
+        revision: revision of the entry, or of the first command of its batch.
+        ends: cumulative event count after each command of an executed batch.
     """
 
     reply: Reply | RaftcoordError | None
@@ -128,13 +98,13 @@ class Applied(Struct, frozen=True):
         return self.revision + min(bisect_right(self.ends, event), max(len(self.ends) - 1, 0))
 
     def each(self) -> "Iterator[Applied]":
-        """What became of each command, as if it had been an entry of its own."""
+        """Yield the result of each command as if it had been a separate entry."""
         envelope, reply = self.envelope, self.reply
         if envelope is None or not isinstance(envelope.command, Batch):
             yield self
             return
         before = 0
-        if not self.ends:  # it was carried out before
+        if not self.ends:  # the batch is a duplicate
             yield Applied(None, self.events, None, self.revision)
         for number, part in enumerate(envelope.command.parts):
             own = reply.replies[number] if isinstance(reply, BatchDone) else reply
@@ -143,6 +113,28 @@ class Applied(Struct, frozen=True):
             if self.ends:
                 events, before = self.events[before : self.ends[number]], self.ends[number]
             yield Applied(own, events, envelope.single(part), revision)
+
+
+class ClusterCommands:
+    """Handlers for the cluster's clock and feature level."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    @handles(AdvanceClock)
+    def advance_clock(self, command: AdvanceClock, envelope: Envelope) -> ClockAdvanced:
+        """Report the clock, which `Machine.apply` has already advanced."""
+        return ClockAdvanced(self._store.clock)
+
+    @handles(RaiseLevel)
+    def raise_level(self, command: RaiseLevel, envelope: Envelope) -> LevelRaised:
+        """Raise the feature level, unless it is already as high."""
+        store = self._store
+        if command.level > store.level:
+            if store.level < COMPARED <= command.level:
+                store.digest = 0  # at level 1, builds may have stored different messages
+            store.set(store.counters, LEVEL, command.level)
+        return LevelRaised(store.level)
 
 
 class Machine:
@@ -155,204 +147,183 @@ class Machine:
     def __init__(self, levels: Levels = LEVELS) -> None:
         self.levels = levels
         self.applied = 0
-        self._ledger = ledger = Store()
-        self._deadlines = Deadlines(self._ledger)
-        self._alarms = Alarms(self._ledger)
+        self._store = store = Store()
+        self._deadlines = Deadlines(self._store)
+        self._alarms = Alarms(self._store)
         self.feed = Feed()
-        self.answers = RequestDedup(self._ledger, self._deadlines)
-        self.sessions = Sessions(self._ledger, self._deadlines)
+        self.dedup = RequestDedup(self._store, self._deadlines)
+        self.sessions = Sessions(self._store, self._deadlines)
         self.access = Access(self.sessions)
-        self.locks = Locks(self._ledger, self._deadlines, self.sessions, self.answers)
-        ended = EndedRights(ledger, self._deadlines, self.access, self.sessions, self.locks.turns)
-        self.locks.queues.refusal = ended.refusal
-        changes = Changes(ledger, self.access, ended.look)
-        self.elections = Elections(self._ledger, self._deadlines, self.locks)
-        self.once = Once(self._ledger, self._deadlines)
-        self.bundles = MultiLocks(self._ledger, self.sessions, self.locks)
-        self.rings = Rings(self._ledger, self.sessions)
+        self.locks = Locks(self._store, self._deadlines, self.sessions, self.dedup)
+        revocation = Revocation(
+            store, self._deadlines, self.access, self.sessions, self.locks.scheduler
+        )
+        self.locks.queues.refusal = revocation.refusal
+        changes = AccessChanges(store, self.access, revocation.start_scan)
+        self.elections = Elections(self._store, self._deadlines, self.locks)
+        self.once = Once(self._store, self._deadlines)
+        self.multi_locks = MultiLocks(self._store, self.sessions, self.locks)
+        self.rings = Rings(self._store, self.sessions)
         guards = Guards(self.locks, self.rings, self.sessions)
-        self.transactions = Transactions(self._ledger, self._deadlines, self.sessions, guards)
-        self.simple = Simple(self._ledger, self.locks, self.transactions)
-        repeats = Repeats(self.locks, self.sessions)
+        self.transactions = Transactions(self._store, self._deadlines, self.sessions, guards)
+        self.simple = Simple(self._store, self.locks, self.transactions)
+        replays = Replays(self.locks, self.sessions)
         self.keys = IdempotencyKeys(
-            ledger,
+            store,
             self._deadlines,
             {
-                Granted: repeats.granted,
-                AllGranted: repeats.all_granted,
-                Refreshed: repeats.refreshed,
-                KeptAlive: repeats.kept_alive,
+                Granted: replays.granted,
+                AllGranted: replays.all_granted,
+                Refreshed: replays.refreshed,
+                KeptAlive: replays.kept_alive,
             },
         )
-        self.answers.on_settle = self.keys.settle
+        self.dedup.on_settle = self.keys.settle
         due: dict[str, Callable[[Any], None]] = {
             "session": self.sessions.expire,
-            "grant": self.locks.lease_over,
-            "wait": self.locks.wait_over,
+            "grant": self.locks.expire_grant,
+            "wait": self.locks.expire_wait,
             "election": self.elections.forget,
             "slot": self.once.expire,
-            "lock": self.locks.go_on,
-            "rights": ended.go_on,
+            "lock": self.locks.resume,
+            "rights": revocation.scan,
             "transaction": self.transactions.expire,
-            "gateway": self.answers.expire,
+            "gateway": self.dedup.expire,
             "key": self.keys.expire,
         }
-        handlers: dict[type, Handler] = {
-            AdvanceClock: lambda command, envelope: ClockAdvanced(ledger.clock),
-            RaiseLevel: self._raise_level,
-            OpenSession: self.sessions.open,
-            KeepAlive: self.sessions.keep_alive,
-            CloseSession: self.sessions.close,
-            AcquireLock: self.locks.acquire,
-            AcquireLocks: self.bundles.acquire,
-            ReleaseLock: self.locks.release,
-            ReleaseLocks: self.bundles.release,
-            RefreshLock: self.locks.refresh,
-            CancelAcquire: self.locks.cancel,
-            CancelWait: self.locks.cancel_wait,
-            ForceRelease: self.locks.force_release,
-            ProclaimValue: self.elections.proclaim,
-            ClaimSlot: self.once.claim,
-            PutRing: self.rings.put,
-            JoinRing: self.rings.join,
-            LeaveRing: self.rings.leave,
-            AcknowledgeRing: self.rings.acknowledge,
-            DeleteRing: self.rings.delete,
-            BeginTransaction: self.transactions.begin,
-            VoteTransaction: self.transactions.vote,
-            CommitTransaction: self.transactions.commit,
-            RollbackTransaction: self.transactions.rollback,
-            AcknowledgeTransaction: self.transactions.acknowledge,
-            ForgetTransaction: self.transactions.forget,
-            RetryCallbacks: self.transactions.retry,
-            NoteCallbacks: self.transactions.callbacks.note,
-            SimpleLock: self.simple.lock,
-            SimpleUnlock: self.simple.unlock,
-            SimplePrepare: self.simple.prepare,
-            SimpleCommit: self.simple.commit,
-            SimpleRollback: self.simple.rollback,
-            **changes.handlers(),
-        }
-        self._handlers = handlers
-        self._execution = Execution(
-            ledger,
+        self._handlers = handlers = bind_handlers(
+            ClusterCommands(store),
+            self.sessions,
+            self.locks,
+            self.multi_locks,
+            self.elections,
+            self.once,
+            self.rings,
+            self.transactions,
+            self.transactions.callbacks,
+            self.simple,
+            changes,
+        )
+        self._executor = Executor(
+            store,
             self._deadlines,
             self._alarms,
             self.access,
-            self.answers,
+            self.dedup,
             self.keys,
             self.elections,
-            Plain(ledger, self._deadlines, self.access, self.answers, self.sessions, self.locks),
+            FastPath(store, self._deadlines, self.access, self.dedup, self.sessions, self.locks),
             handlers,
             due,
         )
 
     @property
     def revision(self) -> int:
-        """How much was applied: see above."""
-        return self.applied + self._ledger.counters.get(AHEAD, 0)
+        """Number of commands and empty entries applied so far."""
+        return self.applied + self._store.counters.get(AHEAD, 0)
 
     @property
     def clock(self) -> int:
         """Cluster time in ms."""
-        return self._ledger.clock
+        return self._store.clock
 
     @property
     def level(self) -> int:
-        """The cluster's feature level: what the log may contain, see `commands.versions`."""
-        return self._ledger.level
+        """The cluster's feature level; see `commands.versions`."""
+        return self._store.level
 
     @property
     def alarms(self) -> list[Alarm]:
-        """The last hundred bugs met, the oldest first."""
+        """The last hundred alarms, oldest first."""
         return self._alarms.all()
 
     def apply(self, index: int, term: int, time: int, payload: bytes) -> Applied:
-        """Apply the log's next entry.
+        """Apply the next log entry.
 
         Args:
-            index, term: the entry's.
-            time: cluster time in ms that the leader stamped.
-            payload: an encoded `Envelope`; empty for entries that carry no command.
+            index: the entry's log index.
+            term: the entry's Raft term.
+            time: cluster time in ms, stamped by the leader.
+            payload: an encoded `Envelope`; empty for an entry without a command.
 
         Raises:
-            CannotApply: this build does not know the command, or had the entry before.
-            MemoryError: there was not enough memory. In both cases nothing changed.
+            CannotApply: the command is unknown or the entry was already applied. Nothing changed.
+            MemoryError: the entry was rolled back.
         """
         if index <= self.applied:
             raise CannotApply(f"entry {index} comes after entry {self.applied}", index=index)
         envelope = decode(payload, self.levels) if payload else None
-        revision, urgent = self.revision + 1, False
+        revision, priority = self.revision + 1, False
         if envelope is not None:
             command = envelope.command
             if isinstance(command, Batch):
-                urgent = command.parts[0].command.priority
+                priority = command.parts[0].command.priority
             elif type(command) not in self._handlers:
                 raise CannotApply("this node does not know the command", index=index)
             elif type(command) is AdvanceClock and command.term != term:
                 self.applied = index
                 return Applied(ClockAdvanced(self.clock), (), envelope, revision)
             else:
-                urgent = command.priority
-        ledger, execution = self._ledger, self._execution
+                priority = command.priority
+        store, executor = self._store, self._executor
         reply: Reply | RaftcoordError | None = None
         ends: tuple[int, ...] = ()
-        start = ledger.mark()
+        start = store.savepoint()
         try:
-            ledger.time = max(ledger.clock, time)
-            ledger.clock = max(ledger.clock, ledger.time - (LATE if urgent else 0))
-            execution.run_due(index)
+            store.time = max(store.clock, time)
+            store.clock = max(store.clock, store.time - (PRIORITY_GRACE if priority else 0))
+            executor.run_due(index)
             if envelope is None:
                 pass
             elif isinstance(envelope.command, Batch):
-                reply, ends = execution.answer_batch(index, envelope, revision)
+                reply, ends = executor.execute_batch(index, envelope, revision)
                 if len(ends) > 1:
-                    ahead = ledger.counters.get(AHEAD, 0) + len(ends) - 1
-                    ledger.set(ledger.counters, AHEAD, ahead)
+                    ahead = store.counters.get(AHEAD, 0) + len(ends) - 1
+                    store.set(store.counters, AHEAD, ahead)
             else:
-                reply = execution.answer(index, envelope)
+                reply = executor.execute_single(index, envelope)
         except BaseException:
-            ledger.undo(start)
-            ledger.time = ledger.clock
-            ledger.seal()
+            store.rollback(start)
+            store.time = store.clock
+            store.commit()
             self._deadlines.rebuild()
             raise
-        events = ledger.seal()
+        events = store.commit()
         if events:
             self.feed.add(revision, events, ends)
-        self._deadlines.tidy()
-        ledger.time = ledger.clock
+        self._deadlines.compact()
+        store.time = store.clock
         self.applied = index
         return Applied(reply, events, envelope, revision, ends)
 
     def next_deadline(self) -> int | None:
-        """Cluster time in ms at which something is due first; not above the clock when late."""
+        """Return the earliest deadline in cluster time (ms). It may already have passed."""
         first = self._deadlines.first()
         return None if first is None else first[0]
 
     def digest(self) -> int:
-        """A CRC-32 over everything that ever changed; the same on every node at one index."""
-        return self._ledger.digest
+        """Return a CRC-32 of all changes so far. It is equal on all nodes at the same index."""
+        return self._store.digest
 
     def pack(self) -> Iterator[bytes]:
-        """The whole state, in chunks of at most 64 KiB; the same state gives the same bytes."""
-        ledger = self._ledger
+        """Return a deterministic snapshot of the state, in chunks of at most 64 KiB."""
+        store = self._store
         return snapshot.pack(
-            ledger.clock,
+            store.clock,
             self.applied,
-            ledger.digest,
-            ledger.counters,
+            store.digest,
+            store.counters,
             self._tables(),
             self._deadlines.armed,
             self.feed,
         )
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Become what `pack` gave, or stay as it is where that raises.
+        """Replace the state with a snapshot from `pack`. On error the state is unchanged.
 
         Raises:
-            DataDamaged, UnknownFormat: the chunks are not what a `pack` of this format gave.
-            NodeTooOld: the state is of a cluster whose level this build does not know.
+            DataDamaged, UnknownFormat: the chunks are not a valid snapshot in this format.
+            NodeTooOld: this build does not support the snapshot's feature level.
         """
         *_, prepared = self.prepare(chunks)
         assert prepared is not None
@@ -360,10 +331,10 @@ class Machine:
             pass
 
     def prepare(self, chunks: Iterable[bytes]) -> "Iterator[Machine | None]":
-        """Make another machine of what `pack` gave, for `become`; this one stays as it is.
+        """Load a snapshot into a new machine for `become`, leaving this one unchanged.
 
-        The last step gives it, those before give None and take a millisecond or two each, so that
-        the loop can go on between them. Raises what `restore` raises.
+        Yields None every millisecond or two so that the event loop can run, and finally the new
+        machine. Raises the same errors as `restore`.
         """
         fresh = Machine(self.levels)
         contents = snapshot.Contents(fresh._tables(), self._check_head)
@@ -372,19 +343,18 @@ class Machine:
         yield fresh
 
     def become(self, prepared: "Machine") -> Iterator[None]:
-        """Have the state of that machine from now on. The steps that are returned give back the
-        memory of the former state, which nobody has any more."""
+        """Adopt the state of another machine. Return steps that free the old state's memory."""
         former = Machine.__new__(Machine)
         former.__dict__.update(self.__dict__)
         self.__dict__.update(prepared.__dict__)
-        return former._empty()
+        return former._free_in_steps()
 
-    def _empty(self) -> Iterator[None]:
-        yield from self._deadlines.empty()
+    def _free_in_steps(self) -> Iterator[None]:
+        yield from self._deadlines.free_in_steps()
         for table in self._tables():
-            yield from table.empty()
+            yield from table.free_in_steps()
         for index in (self.sessions.holdings, self.locks.grants.held, self.locks.queues.waits):
-            yield from emptied(index)
+            yield from clear_in_steps(index)
 
     def _check_head(self, head: snapshot.Head) -> None:
         level = head.counters.get(LEVEL, 1)
@@ -392,32 +362,32 @@ class Machine:
             raise NodeTooOld.at("the snapshot", level, self.levels.highest)
 
     def _load(self, contents: snapshot.Contents) -> Iterator[None]:
-        head, ledger = contents.head, self._ledger
-        ledger.clock = ledger.time = head.clock
-        ledger.digest = head.digest
-        ledger.counters.update(head.counters)
+        head, store = contents.head, self._store
+        store.clock = store.time = head.clock
+        store.digest = head.digest
+        store.counters.update(head.counters)
         self.applied = head.applied
         for table in self._tables():
-            yield from table.take(contents.rows[table.name])
-        yield from self._deadlines.take(contents.armed)
-        yield from self.feed.take(head.forgotten, contents.events)
+            yield from table.load_in_steps(contents.rows[table.name])
+        yield from self._deadlines.load_in_steps(contents.armed)
+        yield from self.feed.load_in_steps(head.forgotten, contents.events)
         try:
-            self.answers.rebuild()
+            self.dedup.rebuild()
             self.sessions.rebuild()
             yield from self.locks.rebuild()
-            for room in (self.rings, self.transactions, self.keys):
-                room.rebuild()
+            for component in (self.rings, self.transactions, self.keys):
+                component.rebuild()
                 yield
         except KeyError as error:
-            raise DataDamaged(f"the snapshot contradicts itself: no {error}", offset=0) from error
+            raise DataDamaged(f"the snapshot is inconsistent: no {error}", offset=0) from error
         except DecodeError as error:
             raise DataDamaged(f"the snapshot is damaged: {error}", offset=0) from error
 
     def _tables(self) -> tuple[Table[Any, Any], ...]:
         return (
             self._alarms.table,
-            self.answers.gateways,
-            self.answers.answers,
+            self.dedup.gateways,
+            self.dedup.replies,
             self.keys.table,
             self.sessions.table,
             self.sessions.revoked,
@@ -442,10 +412,3 @@ class Machine:
             self.access.identities,
             self.access.credentials,
         )
-
-    def _raise_level(self, command: RaiseLevel, envelope: Envelope) -> Reply:
-        if command.level > self.level:
-            if self.level < COMPARED <= command.level:
-                self._ledger.digest = 0  # at level 1 builds may have stored different sentences
-            self._ledger.set(self._ledger.counters, LEVEL, command.level)
-        return LevelRaised(self.level)

@@ -1,13 +1,10 @@
 """The simple protocol: locks and transactions by key and value.
 
-The rules:
-
-- A lock is /v1's lock of that name; its value frees it and is no identity.
-- A prepare is a transaction without participants, found by its key (the latest prepare) and by
-  (key, value) (the latest prepare of that value). So its timeout, its one decision and its being
-  forgotten, here after ten minutes, are those of every transaction.
-- While one is prepared under a key, no other is. A decision about a value that was prepared
-  before stays, also after a new prepare of another value.
+- A lock is the /v1 lock of the same name. Its value releases it, but does not identify a holder.
+- A prepare is a transaction without participants. The latest one is indexed by key, and by (key,
+  value). Timeout, decision and retention (ten minutes) work as for any transaction.
+- A key has at most one undecided prepare. The decision for an earlier value is kept when another
+  value is prepared.
 """
 
 from raftcoord.commands import (
@@ -28,6 +25,7 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import AlreadyPrepared, Malformed, NotPrepared, TransactionDecided
 from raftcoord.machine.events import RequestId
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.store.tables import Store, Table
 from raftcoord.machine.transactions.records import Named, Transaction
@@ -37,10 +35,10 @@ ROLLBACK_VALUE = "0"
 
 
 class Simple:
-    """Names for locks and transactions."""
+    """Handlers that map the simple protocol to locks and transactions."""
 
-    def __init__(self, ledger: Store, locks: Locks, transactions: Transactions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, locks: Locks, transactions: Transactions) -> None:
+        self._store = store
         self._locks = locks
         self._transactions = transactions
         self.latest: Table[str, int] = Table("simple", str, int)
@@ -50,10 +48,7 @@ class Simple:
     # Reads.
 
     def state(self, key: str) -> SimpleAnswer | None:
-        """Where the latest prepare under the key stands; None when nothing is known of one.
-
-        Raises OutcomeLost.
-        """
+        """Return the state of the key's latest prepare, or None. Raises OutcomeLost."""
         number = self.latest.get(key)
         record = None if number is None else self._transactions.known(number)
         if number is None or record is None:
@@ -62,18 +57,21 @@ class Simple:
 
     # Commands.
 
+    @handles(SimpleLock)
     def lock(self, command: SimpleLock, envelope: Envelope) -> Granted:
-        """Take a lock."""
+        """Acquire a lock."""
         self._check_expire(command.expire)
         request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
-        return self._locks.take_simple(
+        return self._locks.acquire_simple(
             command.key, command.expire, command.value, envelope.identity, request
         )
 
+    @handles(SimpleUnlock)
     def unlock(self, command: SimpleUnlock, envelope: Envelope) -> Released:
-        """Free a lock."""
+        """Release a lock."""
         return self._locks.release_simple(command.key, command.value)
 
+    @handles(SimplePrepare)
     def prepare(self, command: SimplePrepare, envelope: Envelope) -> SimpleAnswer:
         """Prepare a value."""
         key, value = command.key, command.value
@@ -97,24 +95,26 @@ class Simple:
                 "on_request",
                 None,
                 None,
-                self._ledger.time + command.expire,
+                self._store.time + command.expire,
                 bounds.SIMPLE_RETENTION,
                 Named(key, value),
             )
         )
-        self._ledger.put(self.latest, key, number)
-        self._ledger.put(self.values, (key, value), number)
+        self._store.put(self.latest, key, number)
+        self._store.put(self.values, (key, value), number)
         return SimpleAnswer(key, number, "prepared")
 
+    @handles(SimpleCommit)
     def commit(self, command: SimpleCommit, envelope: Envelope) -> SimpleAnswer:
         """Commit the prepare of a value."""
         key = command.key
         number, record = self._of_value(key, command.value)
         if record.decision == "abort":
-            raise self._contrary(key, number, record)
+            raise self._already_decided(key, number, record)
         self._transactions.commit(CommitTransaction(number), envelope)
         return SimpleAnswer(key, number, "committed")
 
+    @handles(SimpleRollback)
     def rollback(self, command: SimpleRollback, envelope: Envelope) -> SimpleAnswer:
         """Roll back the latest prepare, or that of one value only."""
         key = command.key
@@ -123,18 +123,18 @@ class Simple:
         else:
             number, record = self._of_value(key, command.prepared)
         if record.decision == "commit":
-            raise self._contrary(key, number, record)
+            raise self._already_decided(key, number, record)
         self._transactions.rollback(RollbackTransaction(number), envelope)
         return SimpleAnswer(key, number, "aborted")
 
     def forget(self, number: int, named: Named) -> None:
-        """The transaction behind a prepare is forgotten."""
+        """Remove a deleted transaction from the indexes."""
         if self.latest.get(named.key) == number:
-            self._ledger.delete(self.latest, named.key)
+            self._store.delete(self.latest, named.key)
         if self.values.get((named.key, named.value)) == number:
-            self._ledger.delete(self.values, (named.key, named.value))
+            self._store.delete(self.values, (named.key, named.value))
 
-    # The parts.
+    # Helpers.
 
     def _of_value(self, key: str, value: str) -> tuple[int, Transaction]:
         return self._found(key, self.values.get((key, value)))
@@ -151,7 +151,7 @@ class Simple:
             transaction=None if present is None else present.transaction,
         )
 
-    def _contrary(self, key: str, number: int, record: Transaction) -> TransactionDecided:
+    def _already_decided(self, key: str, number: int, record: Transaction) -> TransactionDecided:
         state = _state(record)
         return refuse(
             TransactionDecided,

@@ -1,28 +1,27 @@
-"""Runs a story: log entries in, replies, events and state out, as text.
+"""Runner for stories: scripted tests with log entries as input, and their results as text.
 
-A story is a text file. Lines that start at the margin say what happens, indented lines what came
-of it; `# ` starts a comment line, an empty line stays. What can happen:
+Unindented lines are input and indented lines are output. `# ` starts a comment. The inputs:
 
-    at 1500                          entries from here on carry this cluster time (ms)
+    at 1500                          set the cluster time (ms) of the following entries
     tick                             an entry without a command
-    lock.acquire name=a owner=x      a command by its tag and fields (JSON, or a bare word)
+    lock.acquire name=a owner=x      a command, by tag and fields (JSON or a bare word)
     n2/1#5<3 bob [k]: lock.acquire … the same from gateway n2, boot 1, seq 5, low 3, identity bob,
-                                     under the caller's key k; each part may be left out
+                                     with idempotency key k; each part is optional
                                      (default: n1/1, the next seq, no key)
-    again                            the last command once more, under the same request id
+    again                            repeat the last command with the same request id
     show lock a | election e | slot n s | ring r [V] | transaction 1 | session 1 | simple K
     show digest | alarms
-    show answers | keys              what is kept for gateways, and under the keys of callers
-    check a 3                        does token 3 hold lock a
+    show answers | keys              the stored replies of gateways, or of idempotency keys
+    check a 3                        whether token 3 holds lock a
     lookup r key [n]                 the members for a key
-    page locks [prefix]              names in a list
-    fault lock.acquire | due session the next handler of that name does its work, then fails
-    watch 7 locks/                   what watchers of a prefix are shown since revision 7
-    state                            all tables but the stored answers and keys, and the deadlines
+    page locks [prefix]              the names in a listing
+    fault lock.acquire | due session make the next such handler fail after it has run
+    watch 7 locks/                   the events under a prefix since revision 7
+    state                            the deadlines, and all tables except stored replies and keys
 
-The lock behind election e is written election:e.
+The lock of election e is written election:e.
 
-What comes of it: `= reply` or `= refused slug status fields`, then `! event` lines.
+The output is `= reply` or `= refused slug status fields`, followed by `! event` lines.
 """
 
 import json
@@ -43,11 +42,11 @@ from raftcoord.commands import (
     encode_reply,
     keyed,
 )
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
-from raftcoord.machine.requests.idempotency import Kept
+from raftcoord.machine.requests.idempotency import KeyRecord
 from raftcoord.machine.store.tables import LEVEL
 
 TERM = 1
@@ -61,11 +60,11 @@ _FIELD = re.compile(r'(\w+)=((?:"(?:[^"\\]|\\.)*"|\{[^ ]*\}|\[[^ ]*\]|[^ ]+))')
 
 
 class Story:
-    """One machine of the newest feature level, and the log it is told."""
+    """Machine at the newest feature level, and the log applied to it."""
 
     def __init__(self, *, restoring: bool = False) -> None:
         self.machine = Machine()
-        self.machine._ledger.counters[LEVEL] = LEVELS.highest
+        self.machine._store.counters[LEVEL] = LEVELS.highest
         self.log: list[tuple[int, int, int, bytes]] = []
         self._restoring = restoring
         self._time = 0
@@ -73,18 +72,20 @@ class Story:
         self._last = b""
 
     def run(self, text: str) -> str:
-        """The story with what came of it."""
+        """Return the story with its actual output."""
         lines: list[str] = []
         for line in text.splitlines():
             if line.startswith(" "):
                 continue
             lines.append(line)
             if line and not line.startswith("# "):
-                lines.extend(f"  {result.replace(LOCK, SHOWN)}" for result in self.step(line))
+                lines.extend(
+                    f"  {result.replace(ELECTION_PREFIX, SHOWN)}" for result in self.step(line)
+                )
         return "\n".join(lines) + "\n"
 
     def step(self, line: str) -> Iterator[str]:
-        """What comes of one line."""
+        """Yield the output of one line."""
         word, _, rest = line.partition(" ")
         special: dict[str, Callable[[list[str]], Iterator[str]]] = {
             "at": self._at,
@@ -112,7 +113,7 @@ class Story:
         if self._restoring:
             self.machine.restore(list(self.machine.pack()))
         applied = self.machine.apply(*entry)
-        if isinstance(applied.reply, RaftcoordError):  # what it says is all in its fields
+        if isinstance(applied.reply, RaftcoordError):  # the fields must determine the message
             assert decode_reply(encode_reply(applied.reply)) == applied.reply
         return applied
 
@@ -173,8 +174,8 @@ class Story:
             "simple": lambda: machine.simple.state(rest[0]),
             "digest": machine.digest,
             "alarms": lambda: machine.alarms,
-            "answers": lambda: sorted(machine.answers.answers.rows),
-            "keys": lambda: [kept_text(kept) for kept in machine.keys.table.rows.values()],
+            "answers": lambda: sorted(machine.dedup.replies.rows),
+            "keys": lambda: [key_text(record) for record in machine.keys.table.rows.values()],
         }
         yield from self._read(reads[kind])
 
@@ -205,7 +206,7 @@ class Story:
             yield f"= {reply_text(error)}"
             return
         for item in found if isinstance(found, list) else [found]:
-            yield f"= {plain(item)}"
+            yield f"= {render(item)}"
 
     def _watch(self, words: list[str]) -> Iterator[str]:
         feed, since, prefix = self.machine.feed, int(words[0]), "".join(words[1:])
@@ -215,7 +216,8 @@ class Story:
             for since, events in groups:
                 for change in filter(None, map(shown, events)):
                     if change["path"].startswith(prefix):
-                        yield f"= {since} {change['kind']} {change['path']} {plain(change['data'])}"
+                        data = render(change["data"])
+                        yield f"= {since} {change['kind']} {change['path']} {data}"
 
     def _state(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
@@ -225,7 +227,7 @@ class Story:
                 continue
             for key, record in table.items():
                 name = " ".join(map(str, key)) if isinstance(key, tuple) else key
-                yield f"{table.name} {name}: {plain(record)}"
+                yield f"{table.name} {name}: {render(record)}"
         for deadline, _, (kind, which) in machine._deadlines.armed.values():
             if kind != "gateway":
                 yield f"due {deadline} {kind} {which}"
@@ -235,7 +237,7 @@ class Story:
     def _fault(self, words: list[str]) -> Iterator[str]:
         machine = self.machine
         if words[0] == "due":
-            handlers: dict[Any, Any] = machine._execution._due
+            handlers: dict[Any, Any] = machine._executor._due
             key: Any = words[1]
         else:
             handlers = machine._handlers
@@ -248,67 +250,67 @@ class Story:
             raise ZeroDivisionError("a fault was injected")
 
         handlers[key] = fail
-        # The fault sits in this machine; a restored one would be without it.
+        # A restored machine would lose the injected fault.
         self._restoring = False
         yield from ()
 
 
 def tag_of(kind: Any) -> str:
-    """The tag of a command's class."""
+    """Return the tag of a command class."""
     return str(kind.__struct_config__.tag)
 
 
 def _value(text: str) -> Any:
     if text.startswith(SHOWN):
-        return text.replace(SHOWN, LOCK)
+        return text.replace(SHOWN, ELECTION_PREFIX)
     try:
         return json.loads(text)
     except ValueError:
         return text
 
 
-def plain(value: Any) -> str:
-    """Structs as `Name field=value`, without the fields that are None, empty or false."""
+def render(value: Any) -> str:
+    """Format structs as `Name field=value`, omitting fields that are None, empty or false."""
     if isinstance(value, msgspec.Struct):
         fields = [
-            f"{name}={plain(item)}"
+            f"{name}={render(item)}"
             for name, item in msgspec.structs.asdict(value).items()
             if item is not None and item != () and item is not False and item != ""
         ]
         return f"({' '.join([type(value).__name__, *fields])})"
     if isinstance(value, tuple | list):
-        return f"[{', '.join(map(plain, value))}]"
+        return f"[{', '.join(map(render, value))}]"
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{key}: {plain(item)}' for key, item in value.items())}}}"
+        return f"{{{', '.join(f'{key}: {render(item)}' for key, item in value.items())}}}"
     return str(value)
 
 
-def kept_text(kept: Kept) -> str:
-    """What is kept under a caller's key."""
-    answer = reply_text(decode_reply(kept.answer)) if kept.answer else "waits"
-    attempts = f" for {_names(kept.attempts)}" if kept.attempts else ""
-    return f"{kept.identity} [{kept.name}] until {kept.ends}{attempts}: {answer}".strip()
+def key_text(record: KeyRecord) -> str:
+    """Format the record of an idempotency key."""
+    answer = reply_text(decode_reply(record.answer)) if record.answer else "waits"
+    attempts = f" for {_names(record.attempts)}" if record.attempts else ""
+    return f"{record.identity} [{record.name}] until {record.ends}{attempts}: {answer}".strip()
 
 
 def reply_text(reply: Reply | RaftcoordError) -> str:
-    """A reply or an error on one line."""
+    """Format a reply or error on one line."""
     if isinstance(reply, Replayed):
         return f"replayed {reply_text(decode_reply(reply.answer))}"
     if isinstance(reply, RaftcoordError):
         fields = [f"{name}={_json(value)}" for name, value in reply.fields.items()]
         return " ".join(["refused", reply.slug, str(reply.status), *fields])
-    return plain(reply)[1:-1]
+    return render(reply)[1:-1]
 
 
 def event_text(data: Any) -> str:
-    """An event's data behind its kind and key."""
+    """Format the data of an event."""
     if isinstance(data, LockGranted):
         return f" token={data.reply.token} for {_names(data.requests)}"
     if isinstance(data, WaitEnded):
         return f" for {_names(data.requests)}: {reply_text(data.error)}"
     if isinstance(data, AlarmRaised):
         return f" index={data.index} error={data.error}"
-    return f" {plain(data)}"
+    return f" {render(data)}"
 
 
 def _names(requests: Any) -> str:

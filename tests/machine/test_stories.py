@@ -1,8 +1,7 @@
-"""The stories: one text file a rule, in which what came of each line is the expectation.
+"""Scripted tests: each file in `stories/` covers one rule and includes its expected output.
 
-Each is told twice: to one machine, and to one that is packed and restored before every entry.
-With RAFTCOORD_REWRITE_STORIES=1 the files are written anew; what changed is then to be read
-against API.md by a person.
+Each story runs twice: normally, and with a snapshot and restore before every entry.
+RAFTCOORD_REWRITE_STORIES=1 rewrites the files; review the differences against docs/api.md.
 """
 
 import os
@@ -19,11 +18,11 @@ STORIES = sorted(Path(__file__).with_name("stories").glob("*.txt"))
 @pytest.mark.parametrize("restoring", [False, True], ids=["plain", "restored"])
 def test_story(path: Path, restoring: bool) -> None:
     expected = path.read_text()
-    told = Story(restoring=restoring).run(expected)
+    actual = Story(restoring=restoring).run(expected)
     if os.environ.get("RAFTCOORD_REWRITE_STORIES") and not restoring:
-        path.write_text(told)
+        path.write_text(actual)
         return
-    assert told == expected
+    assert actual == expected
 
 
 def test_there_are_stories() -> None:

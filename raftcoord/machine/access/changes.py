@@ -1,7 +1,7 @@
-"""Changes of who may do what.
+"""Handlers for the commands that change roles, identities and credentials.
 
-Somebody can always change these tables: what would take that from the last one is refused. An
-identity that shows certificates alone does not count: whether it still can is not known here.
+A change that would remove the last admin is rejected. An admin that has only certificates does not
+count, because the state machine cannot know whether they still work.
 """
 
 from collections.abc import Callable
@@ -34,114 +34,103 @@ from raftcoord.errors import (
     UnknownRole,
 )
 from raftcoord.machine.access.access import EVERYTHING, Access, Credential, Identity, Role, covers
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.store.tables import Store, Table
 
 ADMIN = "admin"
-"""The role that access begins with."""
+"""Role of the first identity."""
 
 
-class Changes:
-    """The commands that change the tables of access.
+class AccessChanges:
+    """Handlers of the access commands.
 
     Args:
-        changed: is called after each that changes what an identity may do.
+        changed: called after a command that may change an identity's permissions. Deleting an
+            unused role, and adding or deleting a credential, do not.
     """
 
-    def __init__(self, ledger: Store, access: Access, changed: Callable[[], None]) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, access: Access, changed: Callable[[], None]) -> None:
+        self._store = store
         self._access = access
         self._changed = changed
         self.roles, self.identities = access.roles, access.identities
         self.credentials = access.credentials
 
-    def handlers(self) -> dict[type, Callable[[Any, Envelope], AccessChanged]]:
-        """Command → what carries it out."""
-        return {
-            BeginAccess: self._told(self.begin),
-            PutRole: self._told(self.put_role),
-            PutIdentity: self._told(self.put_identity),
-            DeleteIdentity: self._told(self.delete_identity),
-            # What nobody has, or shows, gives and takes no rights.
-            DeleteRole: lambda command, envelope: self.delete_role(command),
-            PutCredential: lambda command, envelope: self.put_credential(command),
-            DeleteCredential: lambda command, envelope: self.delete_credential(command),
-        }
-
-    def _told(
-        self, change: Callable[[Any], AccessChanged]
-    ) -> Callable[[Any, Envelope], AccessChanged]:
-        def carry_out(command: Any, envelope: Envelope) -> AccessChanged:
-            reply = change(command)
-            self._changed()
-            return reply
-
-        return carry_out
-
-    def begin(self, command: BeginAccess) -> AccessChanged:
-        """Ask everybody from here on."""
+    @handles(BeginAccess)
+    def begin(self, command: BeginAccess, envelope: Envelope) -> AccessChanged:
+        """Turn access control on."""
         if self._access.begun:
             raise refuse(AccessBegun)
         _check_name(command.identity)
-        put, known = self._ledger.put, self.identities.get(command.identity)
+        put, known = self._store.put, self.identities.get(command.identity)
         others = () if known is None else tuple(role for role in known.roles if role != ADMIN)
         put(self.roles, ADMIN, Role((Rule("admin", "*"),)))
         put(self.identities, command.identity, Identity((ADMIN, *others)))
         put(self.credentials, command.credential, Credential(command.identity, command.digest))
+        self._changed()
         return AccessChanged(command.identity)
 
-    def put_role(self, command: PutRole) -> AccessChanged:
-        """Make a role, or change it."""
+    @handles(PutRole)
+    def put_role(self, command: PutRole, envelope: Envelope) -> AccessChanged:
+        """Create or update a role."""
         exists = self.roles.get(command.name) is not None
         if command.if_exists is True and not exists:
             raise _unknown_role(command.name)
         _check_absent("role", command, exists=exists)
-        _check_room(self.roles, command.name, bounds.ROLES, "roles")
+        _check_capacity(self.roles, command.name, bounds.ROLES, "roles")
         if len(command.rules) > bounds.RULES:
             raise refuse(LimitReached, field="rules", limit=bounds.RULES, reason="rules")
-        self._keep_an_admin(roles={command.name: Role(command.rules)})
-        self._ledger.put(self.roles, command.name, Role(command.rules))
+        self._require_remaining_admin(roles={command.name: Role(command.rules)})
+        self._store.put(self.roles, command.name, Role(command.rules))
+        self._changed()
         return AccessChanged(command.name)
 
-    def delete_role(self, command: DeleteRole) -> AccessChanged:
-        """Delete a role that nobody has."""
+    @handles(DeleteRole)
+    def delete_role(self, command: DeleteRole, envelope: Envelope) -> AccessChanged:
+        """Delete an unused role."""
         if self.roles.get(command.name) is None:
             raise _unknown_role(command.name)
         for name, record in self.identities.rows.items():
             if command.name in record.roles:
                 raise refuse(RoleInUse, role=command.name, identity=name)
-        self._ledger.delete(self.roles, command.name)
+        self._store.delete(self.roles, command.name)
         return AccessChanged(command.name)
 
-    def put_identity(self, command: PutIdentity) -> AccessChanged:
-        """Make an identity, or change its roles."""
+    @handles(PutIdentity)
+    def put_identity(self, command: PutIdentity, envelope: Envelope) -> AccessChanged:
+        """Create an identity or replace its roles."""
         _check_name(command.name)
         exists = self.identities.get(command.name) is not None
         if command.if_exists is True and not exists:
             raise _unknown_identity(command.name)
         _check_absent("identity", command, exists=exists)
-        _check_room(self.identities, command.name, bounds.IDENTITIES, "identities")
+        _check_capacity(self.identities, command.name, bounds.IDENTITIES, "identities")
         if len(command.roles) > bounds.ROLES_OF_ONE:
             limit = bounds.ROLES_OF_ONE
             raise refuse(LimitReached, field="roles", limit=limit, reason="roles-of-one")
         for role in command.roles:
             if self.roles.get(role) is None:
                 raise _unknown_role(role)
-        self._keep_an_admin(identities={command.name: Identity(command.roles)})
-        self._ledger.put(self.identities, command.name, Identity(command.roles))
+        self._require_remaining_admin(identities={command.name: Identity(command.roles)})
+        self._store.put(self.identities, command.name, Identity(command.roles))
+        self._changed()
         return AccessChanged(command.name)
 
-    def delete_identity(self, command: DeleteIdentity) -> AccessChanged:
+    @handles(DeleteIdentity)
+    def delete_identity(self, command: DeleteIdentity, envelope: Envelope) -> AccessChanged:
         """Delete an identity with its credentials."""
         if self.identities.get(command.name) is None:
             raise _unknown_identity(command.name)
-        self._keep_an_admin(identities={command.name: Identity(())})
+        self._require_remaining_admin(identities={command.name: Identity(())})
         for credential in list(self._access.credentials_of(command.name)):
-            self._ledger.delete(self.credentials, credential)
-        self._ledger.delete(self.identities, command.name)
+            self._store.delete(self.credentials, credential)
+        self._store.delete(self.identities, command.name)
+        self._changed()
         return AccessChanged(command.name)
 
-    def put_credential(self, command: PutCredential) -> AccessChanged:
-        """Give an identity one more."""
+    @handles(PutCredential)
+    def put_credential(self, command: PutCredential, envelope: Envelope) -> AccessChanged:
+        """Add a credential to an identity."""
         if not self._access.begun:
             raise refuse(AccessOpen)
         if self.identities.get(command.identity) is None:
@@ -155,27 +144,28 @@ class Changes:
                 identity=command.identity,
             )
         record = Credential(command.identity, command.digest)
-        self._ledger.put(self.credentials, command.credential, record)
+        self._store.put(self.credentials, command.credential, record)
         return AccessChanged(command.identity)
 
-    def delete_credential(self, command: DeleteCredential) -> AccessChanged:
-        """Let it stand for nobody."""
+    @handles(DeleteCredential)
+    def delete_credential(self, command: DeleteCredential, envelope: Envelope) -> AccessChanged:
+        """Revoke a credential."""
         record = self.credentials.get(command.credential)
         if record is None:
             raise refuse(UnknownCredential, credential=command.credential)
-        self._keep_an_admin(without=command.credential)
-        self._ledger.delete(self.credentials, command.credential)
+        self._require_remaining_admin(without=command.credential)
+        self._store.delete(self.credentials, command.credential)
         return AccessChanged(record.identity)
 
-    # The parts.
+    # Helpers.
 
-    def _keep_an_admin(
+    def _require_remaining_admin(
         self,
         roles: dict[str, Role] | None = None,
         identities: dict[str, Identity] | None = None,
         without: str = "",
     ) -> None:
-        """Refuse a change after which nobody with a credential could change these tables."""
+        """Reject a change that would leave no admin with a credential."""
         if not self._access.begun:
             return
         all_roles = {**self.roles.rows, **(roles or {})}
@@ -195,7 +185,7 @@ def _check_name(identity: str) -> None:
         raise refuse(Malformed, field="identity", allowed="^[^@]", reason="identity")
 
 
-def _check_room(table: Table[str, Any], name: str, most: int, field: str) -> None:
+def _check_capacity(table: Table[str, Any], name: str, most: int, field: str) -> None:
     if len(table) >= most and table.get(name) is None:
         raise refuse(LimitReached, field=field, limit=most, reason="entries")
 

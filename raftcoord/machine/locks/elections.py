@@ -1,15 +1,13 @@
-"""Elections: who leads, who led last, and what was proclaimed.
+"""Elections: the current or last leader, and the proclaimed value.
 
-The rules:
-
-- Who holds the election's lock leads, and the grant's token is the token of the term. So this
-  table decides nothing: after every command and every expiry it `follow`s the locks that changed
-  hands, within the same unit.
-- A value stays until another takes its place, through any number of leaders, so that the next one
-  knows how far the last one came. A campaign may bring one, which is set as it is elected.
-- Where a leader follows another in one entry, nobody is told that there was none.
-- An election without a leader is remembered for `bounds.ELECTION_MEMORY`; of more than
-  `bounds.ELECTIONS` such, those go first that have been without one for the longest.
+- The holder of the election's lock is the leader, and the grant's token identifies the term. This
+  table only mirrors the locks: `follow` updates it after every command and expiry, under the same
+  savepoint.
+- A value survives changes of leader until it is replaced, so a new leader can see the progress of
+  the previous one. A campaign may carry a value, which is set on election.
+- If a successor is elected in the same entry, no vacancy is reported.
+- A leaderless election is kept for `bounds.ELECTION_MEMORY`. Beyond `bounds.ELECTIONS` of them, the
+  one that has been vacant longest is evicted.
 """
 
 from itertools import islice
@@ -18,20 +16,20 @@ from typing import Any
 from msgspec import Struct
 
 from raftcoord.commands import Envelope, Meta, Proclaimed, ProclaimValue, ReleaseLock, bounds
-from raftcoord.commands.elections import LOCK
+from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.machine.events import Elected, LockReleased, Vacant, ValueProclaimed
+from raftcoord.machine.handlers import handles
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
 FORGOTTEN = "forgotten"
-"""The counter of the last vacancy that had to make room."""
+"""Counter that holds the number of the last evicted vacancy."""
 
 
 class Term(Record, frozen=True):
-    """Somebody's time as the leader; `began` and `ended` in cluster time, `ended` is None while
-    it goes on."""
+    """Term of one leader, in cluster time. `ended` is None for the current term."""
 
     token: int
     session: int | None
@@ -42,7 +40,7 @@ class Term(Record, frozen=True):
 
 
 class Value(Record, frozen=True):
-    """What was proclaimed, in the term of which token, and when by cluster time."""
+    """Proclaimed value, with the token of its term and its cluster time."""
 
     value: Any
     token: int
@@ -50,8 +48,7 @@ class Value(Record, frozen=True):
 
 
 class Election(Record, frozen=True):
-    """An election with its latest term. vacancy: its number among those without a leader; 0 while
-    somebody leads."""
+    """Election with its latest term. `vacancy` is its key in `vacancies`; 0 if it has a leader."""
 
     term: Term
     value: Value | None
@@ -59,7 +56,7 @@ class Election(Record, frozen=True):
 
 
 class TermView(Struct, frozen=True, gc=False):
-    """A term as callers see it; durations in ms. expires_in: None where it is over."""
+    """Term as shown to callers, with durations in ms. `expires_in` is None once it has ended."""
 
     owner: str
     session: int | None
@@ -71,10 +68,14 @@ class TermView(Struct, frozen=True, gc=False):
 
 
 class ElectionView(Struct, frozen=True, gc=False):
-    """An election as callers see it.
+    """Election as shown to callers.
 
-    leader: None while nobody leads. last: who led last, while nobody leads. value_token: the term
-    in which the value was proclaimed; value_ago: how many ms ago. queue: how many campaign.
+    Args:
+        leader: the current term; None while the election is vacant.
+        last: the previous term, while the election is vacant.
+        value_token: token of the term in which the value was proclaimed.
+        value_ago: age of the value in ms.
+        queue: number of waiting candidates.
     """
 
     name: str
@@ -87,10 +88,10 @@ class ElectionView(Struct, frozen=True, gc=False):
 
 
 class Elections:
-    """The table of elections that somebody leads or led not long ago."""
+    """Table of elections that have a leader, or recently had one."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, locks: Locks) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, locks: Locks) -> None:
+        self._store = store
         self._deadlines = deadlines
         self._locks = locks
         self.table: Table[str, Election] = Table("elections", str, Election, ordered=True)
@@ -99,13 +100,13 @@ class Elections:
     # Reads.
 
     def get(self, name: str) -> ElectionView:
-        """The election; one that was never held has no leader, no last one and no value."""
-        lock = self._locks.get(LOCK + name)
+        """Return an election. An unknown name gives an empty view."""
+        lock = self._locks.get(ELECTION_PREFIX + name)
         record = self.table.get(name)
         if record is None:
             return ElectionView(name, None, None, None, None, None, lock.queue)
-        now, term, said = self._ledger.time, record.term, record.value
-        # A lease that is over counts as gone, also where it was not collected yet.
+        now, term, proclaimed = self._store.time, record.term, record.value
+        # An expired lease counts as ended even before it is collected.
         holder = next((item for item in lock.holders if item.token == term.token), None)
         over = None if holder is not None else now - (now if term.ended is None else term.ended)
         view = TermView(
@@ -121,62 +122,62 @@ class Elections:
             name,
             None if holder is None else view,
             view if holder is None else None,
-            None if said is None else said.value,
-            None if said is None else said.token,
-            None if said is None else now - said.at,
+            None if proclaimed is None else proclaimed.value,
+            None if proclaimed is None else proclaimed.token,
+            None if proclaimed is None else now - proclaimed.at,
             lock.queue,
         )
 
     def page(
         self, prefix: str = "", after: str | None = None, limit: int = 100
     ) -> list[ElectionView]:
-        """Elections by name: of this prefix, behind `after`."""
-        return [self.get(name) for name in islice(self.table.named(prefix, after), limit)]
+        """Return a page of elections with this prefix, sorted by name."""
+        return [self.get(name) for name in islice(self.table.with_prefix(prefix, after), limit)]
 
     # Commands.
 
+    @handles(ProclaimValue)
     def proclaim(self, command: ProclaimValue, envelope: Envelope) -> Proclaimed:
-        """Set the value, as the leader."""
+        """Set the value, if the caller is the leader."""
         name, token = command.name, command.token
-        grant = ReleaseLock(LOCK + name, command.owner, token, command.session)
+        grant = ReleaseLock(ELECTION_PREFIX + name, command.owner, token, command.session)
         self._locks.require_holder(grant, envelope)
         record = self.table.rows[name]
-        value = None if command.value is None else Value(command.value, token, self._ledger.time)
-        self._ledger.put(self.table, name, Election(record.term, value, record.vacancy))
-        self._ledger.emit("election.proclaimed", name, ValueProclaimed(token, command.value))
+        value = None if command.value is None else Value(command.value, token, self._store.time)
+        self._store.put(self.table, name, Election(record.term, value, record.vacancy))
+        self._store.emit("election.proclaimed", name, ValueProclaimed(token, command.value))
         return Proclaimed(name, token)
 
-    # What follows from the locks, and what becomes due.
+    # Lock changes and expiry.
 
     def follow(self, before: int) -> None:
-        """See who leads now, where the lock of an election changed hands; before: how many events
-        the entry had then."""
-        events = self._ledger.events
+        """Update the elections affected by the entry's lock events, from index `before` on."""
+        events = self._store.events
         if len(events) == before:
             return
         why: dict[str, str] = {}
         for kind, key, data in events[before:]:
-            if key[:1] == LOCK and kind in ("lock.granted", "lock.released"):
+            if key[:1] == ELECTION_PREFIX and kind in ("lock.granted", "lock.released"):
                 why[key] = data.reason if isinstance(data, LockReleased) else ""
         for lock, reason in why.items():
-            self._settle(lock[1:], reason)
+            self._sync(lock[1:], reason)
 
     def forget(self, name: str) -> None:
-        """Nobody has led for so long that the election is forgotten."""
+        """Delete a vacant election."""
         record = self.table.rows[name]
-        self._ledger.delete(self.table, name)
-        self._fill(name, record)
+        self._store.delete(self.table, name)
+        self._end_vacancy(name, record)
 
     def end_all(self, reason: str) -> None:
-        """Nobody leads any more; what the leaders proclaimed stays."""
+        """End all current terms, keeping the values."""
         for name, record in list(self.table.rows.items()):
             if record.term.ended is None:
                 self._vacate(name, record, reason)
 
-    # The parts.
+    # Helpers.
 
-    def _settle(self, name: str, reason: str) -> None:
-        holders = self._locks.get(LOCK + name).holders
+    def _sync(self, name: str, reason: str) -> None:
+        holders = self._locks.get(ELECTION_PREFIX + name).holders
         record = self.table.get(name)
         if not holders:
             if record is not None and record.term.ended is None:
@@ -185,42 +186,44 @@ class Elections:
             self._elect(name, record, holders[0])
 
     def _elect(self, name: str, record: Election | None, holder: HolderView) -> None:
-        ledger, brought = self._ledger, holder.meta or {}
-        meta, token = brought.get("meta"), holder.token
-        term = Term(token, holder.session, holder.owner, meta, ledger.time, None)
+        store, candidacy = self._store, holder.meta or {}
+        meta, token = candidacy.get("meta"), holder.token
+        term = Term(token, holder.session, holder.owner, meta, store.time, None)
         value = None if record is None else record.value
-        if "value" in brought:
-            value = Value(brought["value"], token, ledger.time)
+        if "value" in candidacy:
+            value = Value(candidacy["value"], token, store.time)
         if record is not None and record.vacancy:
-            self._fill(name, record)
-        ledger.put(self.table, name, Election(term, value, 0))
-        said = None if value is None else value.value
-        ledger.emit("election.elected", name, Elected(token, term.session, term.owner, meta, said))
+            self._end_vacancy(name, record)
+        store.put(self.table, name, Election(term, value, 0))
+        proclaimed = None if value is None else value.value
+        store.emit(
+            "election.elected", name, Elected(token, term.session, term.owner, meta, proclaimed)
+        )
 
     def _vacate(self, name: str, record: Election, reason: str) -> None:
-        ledger, term = self._ledger, record.term
+        store, term = self._store, record.term
         if len(self.vacancies) >= bounds.ELECTIONS:
             self._forget_oldest()
-        number = ledger.next("vacancy")
-        ended = Term(term.token, term.session, term.owner, term.meta, term.began, ledger.time)
-        ledger.put(self.vacancies, number, name)
-        ledger.put(self.table, name, Election(ended, record.value, number))
-        self._deadlines.arm(("election", name), ledger.time + bounds.ELECTION_MEMORY)
-        ledger.emit("election.vacant", name, Vacant(term.token, reason))
+        number = store.next("vacancy")
+        ended = Term(term.token, term.session, term.owner, term.meta, term.began, store.time)
+        store.put(self.vacancies, number, name)
+        store.put(self.table, name, Election(ended, record.value, number))
+        self._deadlines.arm(("election", name), store.time + bounds.ELECTION_MEMORY)
+        store.emit("election.vacant", name, Vacant(term.token, reason))
 
-    def _fill(self, name: str, record: Election) -> None:
-        """The election is none without a leader any more."""
-        self._ledger.delete(self.vacancies, record.vacancy)
+    def _end_vacancy(self, name: str, record: Election) -> None:
+        """Remove the election from the vacancies."""
+        self._store.delete(self.vacancies, record.vacancy)
         self._deadlines.disarm(("election", name))
 
     def _forget_oldest(self) -> None:
-        # All numbers up to the last one forgotten are gone. A session can end a thousand terms in
-        # one entry, and what that deletes is in the order until it is sealed.
-        ledger, order = self._ledger, self.vacancies.order
+        # Start after the last evicted number. A session can end a thousand terms in one entry, and
+        # deleted keys stay in the sorted order until the entry is committed.
+        store, order = self._store, self.vacancies.order
         assert order is not None
-        for number in order.after(ledger.counters.get(FORGOTTEN)):
+        for number in order.after(store.counters.get(FORGOTTEN)):
             name = self.vacancies.get(number)
             if name is not None:
                 self.forget(name)
-                ledger.set(ledger.counters, FORGOTTEN, number)
+                store.set(store.counters, FORGOTTEN, number)
                 return

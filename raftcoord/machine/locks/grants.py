@@ -1,15 +1,14 @@
-"""Who holds what: one record for each grant, by its token.
+"""Grants of locks: one record per fencing token.
 
-A grant lives while its own lease (`expires`, where it has one) and its session (where it has one)
-live. Tokens come from one counter of the whole cluster.
+A grant is live until its own lease or its session ends; it has at least one of the two. Tokens come
+from one cluster-wide counter.
 
-What a grant took can stay taken when its holder has it no more: because the holder was lost
-(`delay`), or gave it back early (`at_least`). Such a grant is closed: it belongs to nobody, and
-its record goes when its time is over.
+A grant can keep its permits after the holder has failed (`delay`) or released early (`at_least`).
+Such a grant is closed: it has no holder, and its record is deleted when that time is up.
 
-An exclusive grant is found by the token in its lock's record. For the others there are two
-indexes: lock → its tokens, those of closed grants apart, and (lock, holder) → token. `held` counts
-the grants of each holder.
+An exclusive grant is found through the token in its lock's record. Other grants have two indexes:
+lock → (open tokens, closed tokens), and (lock, holder) → token. `held` counts the grants per
+holder.
 """
 
 from collections.abc import Iterator
@@ -26,22 +25,21 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Store
 
-AT_ONCE = ("cancelled", "forced")
-"""Why a grant ends that leaves nothing taken: nobody heard of it, or it was taken away."""
+IMMEDIATE_REASONS = ("cancelled", "forced")
+"""Reasons for ending a grant that free its permits immediately, ignoring `delay` and `at_least`."""
 
 
 class Grant(Record, frozen=True):
-    """A grant of lock `name`.
+    """Grant of lock `name`.
 
     Args:
-        ttl, expires: the length of its own lease in ms and its end in cluster time; None where
-            it lives with its session alone.
-        requests: whom it was answered to; a cancel must name one of them.
-        simple: taken by the simple protocol, with the owner as its value.
+        ttl: length of the lease in ms; None if the grant depends only on its session.
+        expires: end of the lease in cluster time, or None.
+        requests: the requests that received the grant. A cancel must name one of them.
+        simple: acquired through the simple protocol; the owner is its value.
         since: cluster time of the grant.
-        again: for each time that a reentrant holder took it once more and did not release: the
-            requests that were answered so.
-        closed: nobody holds it, and what it took is free at `expires`.
+        again: for each reentrant acquire that is not released yet, the requests that received it.
+        closed: the grant has no holder, and its permits become free at `expires`.
     """
 
     name: str
@@ -56,13 +54,13 @@ class Grant(Record, frozen=True):
     again: tuple[tuple[RequestId, ...], ...] = ()
     closed: bool = False
 
-    def is_of(self, request: RequestId) -> bool:
-        """Whether the request was answered with it."""
+    def belongs_to(self, request: RequestId) -> bool:
+        """Return whether the request received this grant."""
         return request in self.requests or any(request in one for one in self.again)
 
 
 class HolderView(Struct, frozen=True, gc=False):
-    """A holder as callers see it; `expires_in` and `held_for` in ms."""
+    """A holder as shown to callers; `expires_in` and `held_for` in ms."""
 
     session: int | None
     owner: str
@@ -77,8 +75,8 @@ class HolderView(Struct, frozen=True, gc=False):
 class Grants:
     """The table of grants."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, sessions: Sessions) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, sessions: Sessions) -> None:
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
         self.table: PackedTable[int, Grant] = PackedTable("grants", int, Grant)
@@ -87,11 +85,11 @@ class Grants:
         self.held: dict[Holder, int] = {}
 
     def live(self, token: int) -> Grant | None:
-        """The grant; None when it is over, collected or not."""
+        """Return the grant, or None if it has ended, even if it is not collected yet."""
         grant = self.table.get(token)
         if grant is None or grant.closed:
             return None
-        if grant.expires is not None and grant.expires <= self._ledger.clock:
+        if grant.expires is not None and grant.expires <= self._store.clock:
             return None
         session = grant.holder.session
         if session is not None and self._sessions.live(session) is None:
@@ -99,7 +97,7 @@ class Grants:
         return grant
 
     def of(self, name: str, lock: Lock, holder: Holder | None) -> tuple[int, Grant] | None:
-        """The living grant by which this holder has the lock."""
+        """Return the token and live grant of this holder, or None."""
         if holder is None:
             return None
         token = lock.token or self.token(name, holder)
@@ -107,55 +105,56 @@ class Grants:
         return None if grant is None or grant.holder != holder else (token, grant)
 
     def token(self, name: str, holder: Holder) -> int:
-        """Of the grant by which the holder has, or had, the lock beside others; else 0."""
+        """Return the token of the holder's non-exclusive grant, live or not; 0 if it has none."""
         return self._tokens.get((name, holder)) or 0
 
     def all_of(self, name: str, lock: Lock) -> Iterator[tuple[int, Grant]]:
-        """All grants that take something of the lock now, the closed ones last."""
+        """Yield all grants that occupy permits of the lock, closed ones last."""
         if lock.token:
             yield lock.token, self.table[lock.token]
             return
         for tokens in self._several.get(name) or ():
-            for token, there in tokens.items():
-                if there:
+            for token, present in tokens.items():
+                if present:
                     yield token, self.table[token]
 
-    def why_over(self, token: int) -> str:
-        """Why a grant that is not collected yet does not live."""
+    def end_reason(self, token: int) -> str:
+        """Return why an uncollected grant has ended."""
         session = self.table[token].holder.session
         gone = session is not None and self._sessions.live(session) is None
         return "session-gone" if gone else "expired"
 
     def closed_until(self, grant: Grant, reason: str) -> int:
-        """Until when what it took stays taken if it ends now for this reason; 0 where it does
-        not."""
-        terms = grant.terms
-        if grant.closed or reason in AT_ONCE or not (terms.delay or terms.at_least):
+        """Return until when the grant stays closed if it ends now; 0 if it does not."""
+        options = grant.terms
+        if grant.closed or reason in IMMEDIATE_REASONS or not (options.delay or options.at_least):
             return 0
-        now = self._ledger.time
-        until = max(now, grant.since + terms.at_least)
+        now = self._store.time
+        until = max(now, grant.since + options.at_least)
         if reason != "released":
-            until = max(until, now + terms.delay)
+            until = max(until, now + options.delay)
         return until if until > now else 0
 
-    def is_over(self, token: int) -> bool:
-        """Whether nothing but the record is left of an exclusive grant."""
+    def has_ended(self, token: int) -> bool:
+        """Return whether an exclusive grant has ended and does not keep the lock closed."""
         grant = self.table[token]
         if grant.closed:
             assert grant.expires is not None
-            return grant.expires <= self._ledger.clock
+            return grant.expires <= self._store.clock
         return self.live(token) is None and not self.closed_until(grant, "expired")
 
     def expires_in(self, grant: Grant) -> int:
-        """Milliseconds a living grant has left if nothing is refreshed or kept alive."""
+        """Return the milliseconds left on a live grant, barring refreshes and keepalives."""
         ends = [] if grant.expires is None else [grant.expires]
         if grant.holder.session is not None:
             ends.append(self._sessions.get(grant.holder.session).expires)
-        return max(min(ends) - self._ledger.time, 0)
+        return max(min(ends) - self._store.time, 0)
 
     def view(self, token: int, grant: Grant, limit: int) -> HolderView:
-        """The holder of a lock with so many permits as callers see it. A value of the simple
-        protocol frees the lock, so it is shown to nobody."""
+        """Return the holder as shown to callers, for a lock with `limit` permits.
+
+        A value of the simple protocol is hidden, because it suffices to release the lock.
+        """
         holder, permits = grant.holder, grant.terms.permits
         return HolderView(
             holder.session,
@@ -164,114 +163,114 @@ class Grants:
             mode(permits, limit),
             self.expires_in(grant),
             grant.meta,
-            max(self._ledger.time - grant.since, 0),
+            max(self._store.time - grant.since, 0),
             None if limit == WHOLE else permits,
         )
 
-    def give(
+    def create(
         self,
         name: str,
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: LockOptions,
+        options: LockOptions,
         requests: tuple[RequestId, ...],
         *,
         simple: bool = False,
         together: bool = False,
     ) -> Granted:
-        """Make a grant; the lock's record is the caller's business.
+        """Create a grant. The caller must update the lock's record.
 
         Args:
-            together: with others, and one answer is given for all.
+            together: the grant is part of a multi-lock request, which gets one reply for all.
         """
-        ledger = self._ledger
-        token = ledger.next("token")
-        now = ledger.time
-        expires = _end(now, now, ttl, terms)
-        grant = Grant(name, holder, ttl, expires, meta, requests, simple, terms, now)
-        ledger.put(self.table, token, grant)
+        store = self._store
+        token = store.next("token")
+        now = store.time
+        expires = _end(now, now, ttl, options)
+        grant = Grant(name, holder, ttl, expires, meta, requests, simple, options, now)
+        store.put(self.table, token, grant)
         if expires is not None:
             self._deadlines.arm(("grant", token), expires)
         if holder.session is not None:
-            self._sessions.hold(holder.session, token)
-        ledger.set(self.held, holder, (self.held.get(holder) or 0) + 1)
-        if terms.permits != WHOLE:
+            self._sessions.add_holding(holder.session, token)
+        store.set(self.held, holder, (self.held.get(holder) or 0) + 1)
+        if options.permits != WHOLE:
             if not self._several.get(name):
-                ledger.set(self._several, name, ({}, {}))
-            ledger.set(self._several[name][False], token, True)
-            ledger.set(self._tokens, (name, holder), token)
+                store.set(self._several, name, ({}, {}))
+            store.set(self._several[name][False], token, True)
+            store.set(self._tokens, (name, holder), token)
         reply = Granted(name, token, holder.owner, holder.session, self.expires_in(grant))
-        told = () if together else requests
-        ledger.emit("lock.granted", name, LockGranted(told, reply, simple))
+        notified = () if together else requests
+        store.emit("lock.granted", name, LockGranted(notified, reply, simple))
         return reply
 
     def end(self, token: int, grant: Grant, reason: str, *, last: bool) -> None:
-        """End a grant; the lock's record is the caller's business.
+        """Delete a grant. The caller must update the lock's record.
 
         Args:
-            last: nothing of the lock is taken any more.
+            last: the lock has no other grants.
         """
-        ledger = self._ledger
-        ledger.delete(self.table, token)
+        store = self._store
+        store.delete(self.table, token)
         if grant.expires is not None:
             self._deadlines.disarm(("grant", token))
         if grant.terms.permits != WHOLE:
             if last:
-                ledger.unset(self._several, grant.name)
+                store.unset(self._several, grant.name)
             else:
-                ledger.unset(self._several[grant.name][grant.closed], token)
+                store.unset(self._several[grant.name][grant.closed], token)
         if not grant.closed:
             self._lose(token, grant, reason)
 
     def close(self, token: int, grant: Grant, until: int, reason: str) -> None:
-        """Let nobody hold the grant any more, and what it took stay taken until then."""
+        """Take the grant from its holder, but keep its permits occupied until `until`."""
         closed = replace(
             grant, ttl=None, expires=until, meta=None, requests=(), again=(), closed=True
         )
-        self._ledger.put(self.table, token, closed)
+        self._store.put(self.table, token, closed)
         self._deadlines.arm(("grant", token), until)
         if grant.terms.permits != WHOLE:
             tokens, of_closed = self._several[grant.name]
-            self._ledger.unset(tokens, token)
-            self._ledger.set(of_closed, token, True)
+            self._store.unset(tokens, token)
+            self._store.set(of_closed, token, True)
         self._lose(token, grant, reason)
 
     def _lose(self, token: int, grant: Grant, reason: str) -> None:
         holder = grant.holder
         others = self.held[holder] - 1
         if others:
-            self._ledger.set(self.held, holder, others)
+            self._store.set(self.held, holder, others)
         else:
-            self._ledger.unset(self.held, holder)
+            self._store.unset(self.held, holder)
         if holder.session is not None:
-            self._sessions.let_go(holder.session, token)
+            self._sessions.remove_holding(holder.session, token)
         if grant.terms.permits != WHOLE:
-            self._ledger.unset(self._tokens, (grant.name, holder))
+            self._store.unset(self._tokens, (grant.name, holder))
         released = LockReleased(token, holder.session, holder.owner, reason, grant.simple)
-        self._ledger.emit("lock.released", grant.name, released)
+        self._store.emit("lock.released", grant.name, released)
 
     def extend(self, token: int, grant: Grant, ttl: int) -> Grant:
-        """Let the grant's own lease start anew, with this length."""
-        expires = _end(self._ledger.time, grant.since, ttl, grant.terms)
+        """Restart the grant's lease with this TTL."""
+        expires = _end(self._store.time, grant.since, ttl, grant.terms)
         assert expires is not None
         extended = replace(grant, ttl=ttl, expires=expires)
-        self._ledger.put(self.table, token, extended)
+        self._store.put(self.table, token, extended)
         self._deadlines.arm(("grant", token), expires)
         return extended
 
-    def answer_to(
+    def set_requests(
         self,
         token: int,
         grant: Grant,
         requests: tuple[RequestId, ...],
         again: tuple[tuple[RequestId, ...], ...],
     ) -> None:
-        """The grant belongs to these requests from now on."""
-        self._ledger.put(self.table, token, replace(grant, requests=requests, again=again))
+        """Replace the requests that the grant belongs to."""
+        self._store.put(self.table, token, replace(grant, requests=requests, again=again))
 
     def rebuild(self) -> Iterator[None]:
-        """Make the indexes, and what the sessions hold, from the table; by steps."""
+        """Rebuild the indexes and the sessions' holdings from the table, in steps."""
         self._several, self._tokens, self.held = {}, {}, {}
         held, holdings = self.held, self._sessions.holdings
         for tokens, grants in self.table.scan():
@@ -288,10 +287,10 @@ class Grants:
                 held[holder] = held.get(holder, 0) + len(list(same))
 
 
-def _end(now: int, since: int, ttl: int | None, terms: LockOptions) -> int | None:
-    """When a lease ends that starts now, of a grant of then."""
+def _end(now: int, since: int, ttl: int | None, options: LockOptions) -> int | None:
+    """Return the end of a lease that starts at `now`, for a grant made at `since`."""
     end = None if ttl is None else now + ttl
-    if terms.at_most:
-        last = since + terms.at_most
+    if options.at_most:
+        last = since + options.at_most
         return last if end is None else min(end, last)
     return end

@@ -1,20 +1,18 @@
-"""Whose turn it is: how a lock goes from who has it to who waits.
+"""Scheduling of locks: how they pass from holders to waiters.
 
-The rules:
-
-- Nobody passes the head of the queue: a lock that somebody waits for has no room for others.
-- What a grant took and leaves goes to the living waiters in the same entry, from the head on, as
-  long as there is room for the next: so those who share are let in together, and who wants the
-  lock alone is not passed by them. A lease starts then.
-- One entry lets in `GRANTS` at most from a queue, and one where it made `CHANGES` already; the next
-  entries go on. Ten thousand who share a lock would stop the machine for a third of a second, and
-  a session may leave a thousand such locks.
-- An exclusive grant, or a wait, whose end was not collected yet counts as gone; whoever changes
-  the lock collects it on the way. Permits of other grants are free when these are collected: a
-  semaphore may have a hundred thousand, and is not searched for them.
-- Who waits for several locks at once holds none of them meanwhile. He gets all when it is his turn
-  in every queue and there is room in every lock. Who holds one of them may pass him on another:
-  else each would wait for the other.
+- Waiters are served first in, first out. A new request cannot overtake the queue.
+- Freed permits go to live waiters in the same entry, for as long as the next one fits. Adjacent
+  shared waiters are thus granted together, and never overtake an exclusive waiter. A lease starts
+  at the grant.
+- One entry grants to at most `MAX_GRANTS` waiters per queue, or to one once it has made
+  `MAX_CHANGES` changes; later entries continue. Granting to ten thousand shared waiters would block
+  the node for a third of a second, and one session can release a thousand such locks.
+- An expired exclusive grant or wait counts as ended even before it is collected, and the next
+  change of the lock collects it. Other grants free their permits only when collected: a semaphore
+  can have a hundred thousand, too many to scan.
+- A multi-lock waiter holds none of its locks. It gets all of them when it is first in every queue
+  and every lock has enough free permits. A holder of one of those locks may overtake it in the
+  other queues, since the two would otherwise deadlock.
 """
 
 from collections.abc import Iterator
@@ -27,7 +25,7 @@ from msgspec.structs import replace
 from raftcoord.commands import AllGranted, Granted, Meta
 from raftcoord.errors import LockHeld, RaftcoordError
 from raftcoord.machine.events import AllLocksGranted, RequestId, WaitEnded
-from raftcoord.machine.locks import errors as refusals
+from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.grants import Grant, Grants, HolderView
 from raftcoord.machine.locks.options import WHOLE, LockOptions
 from raftcoord.machine.locks.queue import Holder, Lock, Queues, Waiter
@@ -36,17 +34,18 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Store, Table
 
-GRANTS: Final = 256
-CHANGES: Final = 4_096
-PASSED: Final = 8
-"""Waiters for several locks that somebody who holds one of them passes at most."""
-CLOSED: Final = 256
-"""Closed grants among which the one that opens first is looked for, the oldest; a semaphore that
-limits a rate may have a hundred thousand."""
-ELSEWHERE: Final = 64
-"""Waits of a new holder that are looked at, whether he may pass somebody there now."""
-SHOWN: Final = 16
-"""Holders that a refusal names at most."""
+MAX_GRANTS: Final = 256
+MAX_CHANGES: Final = 4_096
+MAX_OVERTAKEN: Final = 8
+"""Multi-lock waiters that a holder of one of their locks may overtake."""
+MAX_CLOSED_SCANNED: Final = 256
+"""Closed grants scanned, oldest first, for the one that reopens next. A semaphore used as a rate
+limiter can have a hundred thousand.
+"""
+MAX_OTHER_WAITS: Final = 64
+"""Waits of a new holder that are checked for a multi-lock waiter that it may now overtake."""
+MAX_LISTED: Final = 16
+"""Holders listed in an error."""
 
 
 class LockTable(Table[str, Lock]):
@@ -55,8 +54,7 @@ class LockTable(Table[str, Lock]):
     __slots__ = ()
 
     def read(self, data: Raw) -> list[tuple[str, Lock]]:
-        """Rows that a snapshot wrote. Those of one holder share their numbers, as `_with` makes
-        them: each would have 64 bytes of its own."""
+        """Decode snapshot rows. Exclusive locks share the integer `WHOLE`, saving 64 bytes each."""
         return [
             (name, Lock(it.token, it.head, it.tail, it.waiting, WHOLE, WHOLE) if it.token else it)
             for name, it in super().read(data)
@@ -67,60 +65,60 @@ class LockScheduler:
     """The table of locks that are held or waited for, with their grants and queues."""
 
     def __init__(
-        self, ledger: Store, deadlines: Deadlines, sessions: Sessions, answers: RequestDedup
+        self, store: Store, deadlines: Deadlines, sessions: Sessions, dedup: RequestDedup
     ) -> None:
-        self._ledger = ledger
+        self._store = store
         self._deadlines = deadlines
         self._sessions = sessions
-        self._answers = answers
+        self._dedup = dedup
         self.table = LockTable("locks", str, Lock, ordered=True)
-        self.grants = Grants(ledger, deadlines, sessions)
-        self.queues = Queues(ledger, deadlines, sessions)
+        self.grants = Grants(store, deadlines, sessions)
+        self.queues = Queues(store, deadlines, sessions)
 
     def taken(self, lock: Lock) -> int:
-        """The permits that nobody else can have."""
-        return 0 if lock.token and self.grants.is_over(lock.token) else lock.taken
+        """Return the number of permits in use."""
+        return 0 if lock.token and self.grants.has_ended(lock.token) else lock.taken
 
-    def take(
+    def grant_now(
         self,
         name: str,
         holder: Holder,
         ttl: int | None,
         meta: Meta | None,
-        terms: LockOptions,
+        options: LockOptions,
         limit: int,
         request: RequestId,
         *,
         simple: bool = False,
         together: bool = False,
     ) -> Granted:
-        """Give the lock to who did not wait; there is room."""
+        """Grant the lock to a caller that did not wait. The lock must be available."""
         lock = self.table.get(name)
-        if lock is not None and lock.token:  # all that is left of it is over
-            self.free(lock.token, self.grants.why_over(lock.token))
+        if lock is not None and lock.token:  # an expired grant that is not collected yet
+            self.free(lock.token, self.grants.end_reason(lock.token))
             lock = self.table.get(name)
-        while lock is not None and lock.head:  # of those who waited too, or he passes them
+        while lock is not None and lock.head:  # waiters that expired or are being overtaken
             waiter = self.queues.waiters.rows[lock.head]
-            if self.queues.lives(waiter):
+            if self.queues.is_live(waiter):
                 break
             lock = self.queues.remove(lock, lock.head)
-            self.tell(waiter, waiter.requests(), self.late(waiter, lock))
+            self.fail_requests(waiter, waiter.requests(), self.wait_error(waiter, lock))
         if lock is not None:
-            lock = self._without_former(name, lock, holder)
+            lock = self._collect_own_grant(name, lock, holder)
         if lock is None or not (lock.taken or lock.head):
             lock = Lock(0, 0, 0, 0, limit, 0)
-        reply = self.grants.give(
-            name, holder, ttl, meta, terms, (request,), simple=simple, together=together
+        reply = self.grants.create(
+            name, holder, ttl, meta, options, (request,), simple=simple, together=together
         )
-        self._ledger.put(self.table, name, _with(lock, reply.token, terms))
+        self._store.put(self.table, name, _with_grant(lock, reply.token, options))
         return reply
 
-    def _without_former(self, name: str, lock: Lock, holder: Holder) -> Lock:
-        """Collect a grant of the holder's beside others that is over: it has a new one now."""
+    def _collect_own_grant(self, name: str, lock: Lock, holder: Holder) -> Lock:
+        """Collect the holder's expired non-exclusive grant before it gets a new one."""
         token = self.grants.token(name, holder)
         if not token:
             return lock
-        grant, reason = self.grants.table[token], self.grants.why_over(token)
+        grant, reason = self.grants.table[token], self.grants.end_reason(token)
         until = self.grants.closed_until(grant, reason)
         if until:
             self.grants.close(token, grant, until, reason)
@@ -130,7 +128,7 @@ class LockScheduler:
         return replace(lock, taken=taken)
 
     def free(self, token: int, reason: str, grant: Grant | None = None) -> None:
-        """End a grant, and let in who waits. grant: where the caller has read it."""
+        """End a grant and serve the queue. Pass `grant` if it is already decoded."""
         grant = grant or self.grants.table[token]
         until = self.grants.closed_until(grant, reason)
         if until:
@@ -142,190 +140,196 @@ class LockScheduler:
         self.serve(grant.name, Lock(0, lock.head, lock.tail, lock.waiting, lock.limit, taken))
 
     def serve(self, name: str, lock: Lock) -> None:
-        """Let in from the head of the queue whom there is room for, and put the lock's record."""
+        """Grant the lock to as many waiters as fit, in order, and store its record."""
         served = 0
         while lock.head:
             sequence = lock.head
             waiter = self.queues.waiters.rows[sequence]
-            if not self.queues.lives(waiter):
+            if not self.queues.is_live(waiter):
                 lock = self.queues.remove(lock, sequence)
-                self.tell(waiter, waiter.requests(), self.late(waiter, lock))
+                self.fail_requests(waiter, waiter.requests(), self.wait_error(waiter, lock))
                 continue
-            if waiter.bundle and not self._may_have_all(waiter, lock):
-                sequence = self._who_passes(lock)
+            if waiter.bundle and not self._can_grant_all(waiter, lock):
+                sequence = self._find_overtaker(lock)
                 if not sequence:
                     break
                 waiter = self.queues.waiters.rows[sequence]
             if lock.taken + waiter.terms.permits > lock.limit:
                 break
-            if served == GRANTS or (served and self._ledger.changed() >= CHANGES):
-                self._deadlines.arm(("lock", name), self._ledger.clock)
+            if served == MAX_GRANTS or (served and self._store.change_count() >= MAX_CHANGES):
+                self._deadlines.arm(("lock", name), self._store.clock)
                 break
             served += 1
-            lock = self._let_in(lock, sequence, waiter)
+            lock = self._admit(lock, sequence, waiter)
         if lock.taken or lock.head:
-            self._ledger.put(self.table, name, lock)
+            self._store.put(self.table, name, lock)
         elif name in self.table.rows:
-            self._ledger.delete(self.table, name)
+            self._store.delete(self.table, name)
 
-    def go_on(self, name: str) -> None:
-        """More are to be let in than one entry does."""
+    def resume(self, name: str) -> None:
+        """Continue serving a queue that an earlier entry could not finish."""
         self._deadlines.disarm(("lock", name))
         lock = self.table.get(name)
         if lock is not None:
             self.serve(name, lock)
 
-    def _let_in(self, lock: Lock, sequence: int, waiter: Waiter) -> Lock:
-        """End the wait at this place with a grant. Gives the lock's new record, not yet put."""
+    def _admit(self, lock: Lock, sequence: int, waiter: Waiter) -> Lock:
+        """Grant the lock to a waiter. Return its new record, which the caller must store."""
         if waiter.bundle:
-            return self._let_in_to_all(lock, waiter)
+            return self._admit_all(lock, waiter)
         lock = self.queues.remove(lock, sequence)
-        lock = self._without_former(waiter.name, lock, waiter.holder)
-        return _with(lock, self._grant_to(waiter, lock), waiter.terms)
+        lock = self._collect_own_grant(waiter.name, lock, waiter.holder)
+        return _with_grant(lock, self._grant_to(waiter, lock), waiter.terms)
 
     def _grant_to(self, waiter: Waiter, lock: Lock) -> int:
-        requests = self._heard(waiter, lock)
-        reply = self.grants.give(
+        requests = self._live_requests(waiter, lock)
+        reply = self.grants.create(
             waiter.name, waiter.holder, waiter.ttl, waiter.meta, waiter.terms, requests
         )
-        self._answers.settle(requests, reply)
-        self._pass_elsewhere(waiter.holder)
+        self._dedup.settle(requests, reply)
+        self._schedule_overtaking(waiter.holder)
         return reply.token
 
-    def _pass_elsewhere(self, holder: Holder) -> None:
-        """Who has a lock now may pass those who wait for it and others, where he waits himself."""
-        for sequence, there in islice((self.queues.waits.get(holder) or {}).items(), ELSEWHERE):
-            if there:
+    def _schedule_overtaking(self, holder: Holder) -> None:
+        """Schedule the queues in which a new holder may now overtake a multi-lock waiter."""
+        for sequence, present in islice(
+            (self.queues.waits.get(holder) or {}).items(), MAX_OTHER_WAITS
+        ):
+            if present:
                 name = self.queues.waiters.rows[sequence].name
                 lock = self.table.rows[name]
                 if self.queues.waiters.rows[lock.head].bundle and lock.taken < lock.limit:
-                    self._deadlines.arm(("lock", name), self._ledger.clock)
+                    self._deadlines.arm(("lock", name), self._store.clock)
 
-    def _heard(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
-        """The requests at the place that wait still; the others are told that they do not."""
-        clock = self._ledger.clock
-        late = tuple([asked.request for asked in waiter.asked if asked.ends <= clock])
+    def _live_requests(self, waiter: Waiter, lock: Lock) -> tuple[RequestId, ...]:
+        """Return the waiter's live requests, and fail those that have timed out."""
+        clock = self._store.clock
+        late = tuple([pending.request for pending in waiter.asked if pending.ends <= clock])
         if late:
-            self._end_wait(waiter.name, late, self.late(waiter, lock))
-        return tuple([asked.request for asked in waiter.asked if asked.ends > clock])
+            self._end_wait(waiter.name, late, self.wait_error(waiter, lock))
+        return tuple([pending.request for pending in waiter.asked if pending.ends > clock])
 
     # Several locks at once.
 
-    def _let_in_to_all(self, here: Lock, waiter: Waiter) -> Lock:
-        """The same for who waits for several; the other locks' records are put."""
-        names, holder, terms = self.queues.names(waiter), waiter.holder, waiter.terms
-        requests = self._heard(waiter, here)
+    def _admit_all(self, here: Lock, waiter: Waiter) -> Lock:
+        """Do the same as `_admit` for a multi-lock waiter, and store the other locks' records."""
+        names, holder, options = self.queues.names(waiter), waiter.holder, waiter.terms
+        requests = self._live_requests(waiter, here)
         tokens, left = {}, []
         for name in names:
             lock = here if name == waiter.name else self.table.rows[name]
             place = self.queues.place(name, holder)
             assert place is not None
             lock = self.queues.remove(lock, place[0])
-            lock = self._without_former(name, lock, holder)
-            reply = self.grants.give(
-                name, holder, waiter.ttl, waiter.meta, terms, requests, together=True
+            lock = self._collect_own_grant(name, lock, holder)
+            reply = self.grants.create(
+                name, holder, waiter.ttl, waiter.meta, options, requests, together=True
             )
-            lock = _with(lock, reply.token, terms)
+            lock = _with_grant(lock, reply.token, options)
             tokens[name] = reply.token
             left.append(reply.expires_in)
             if name == waiter.name:
                 here = lock
             else:
-                self._ledger.put(self.table, name, lock)
+                self._store.put(self.table, name, lock)
                 if lock.head and lock.taken < lock.limit:  # others may share it
-                    self._deadlines.arm(("lock", name), self._ledger.clock)
+                    self._deadlines.arm(("lock", name), self._store.clock)
         answer = AllGranted(tokens, holder.owner, holder.session, min(left))
-        self._answers.settle(requests, answer)
-        self._ledger.emit("lock.all-granted", names[0], AllLocksGranted(requests, answer))
-        self._pass_elsewhere(holder)
+        self._dedup.settle(requests, answer)
+        self._store.emit("lock.all-granted", names[0], AllLocksGranted(requests, answer))
+        self._schedule_overtaking(holder)
         return here
 
-    def _may_have_all(self, waiter: Waiter, here: Lock) -> bool:
-        """Whether it is this one's turn in every queue, and every lock has room."""
+    def _can_grant_all(self, waiter: Waiter, here: Lock) -> bool:
+        """Return whether the waiter is next in every queue, and every lock has enough permits."""
         names = self.queues.names(waiter)
         for name in names:
             lock = here if name == waiter.name else self.table.get(name)
             place = self.queues.place(name, waiter.holder)
-            if lock is None or place is None or not self.queues.lives(place[1]):
+            if lock is None or place is None or not self.queues.is_live(place[1]):
                 return False
             if lock.taken + waiter.terms.permits > lock.limit:
                 return False
-            if self.barred(lock, waiter.holder, place[0]):
+            if self.is_blocked(lock, waiter.holder, place[0]):
                 return False
         return bool(names)
 
-    def _who_passes(self, lock: Lock) -> int:
-        """The first place behind the head that it does not keep waiting; 0 where there is none."""
+    def _find_overtaker(self, lock: Lock) -> int:
+        """Return the first waiter that may overtake the head of the queue, or 0."""
         sequence = lock.head
-        for _ in range(PASSED):
+        for _ in range(MAX_OVERTAKEN):
             if not self.queues.waiters.rows[sequence].bundle:
                 return 0
             sequence = self.queues.waiters.rows[sequence].next
             if not sequence:
                 return 0
             waiter = self.queues.waiters.rows[sequence]
-            if not self.queues.lives(waiter) or self.barred(lock, waiter.holder, sequence):
+            if not self.queues.is_live(waiter) or self.is_blocked(lock, waiter.holder, sequence):
                 continue
-            if not waiter.bundle or self._may_have_all(waiter, lock):
+            if not waiter.bundle or self._can_grant_all(waiter, lock):
                 return sequence
         return 0
 
-    def barred(self, lock: Lock, holder: Holder | None, place: int = 0) -> bool:
-        """Whether a living waiter before the place (0: the end) is not to be passed by the holder.
+    def is_blocked(self, lock: Lock, holder: Holder | None, place: int = 0) -> bool:
+        """Return whether a live waiter ahead of `place` (0: the end) blocks the holder.
 
-        Looks at one place, unless more waits are over than an entry may collect.
+        This examines one waiter, unless more waits have expired than an entry may collect.
         """
         sequence, passed = lock.head, 0
         while sequence != place:
             waiter = self.queues.waiters.rows[sequence]
-            if self.queues.lives(waiter):
+            if self.queues.is_live(waiter):
                 passed += 1
-                if passed > PASSED or not self.has_one_of(holder, waiter):
+                if passed > MAX_OVERTAKEN or not self.has_one_of(holder, waiter):
                     return True
             sequence = waiter.next
         return False
 
     def has_one_of(self, holder: Holder | None, waiter: Waiter) -> bool:
-        """Whether the holder has one of the locks that the other one waits for together."""
+        """Return whether the holder has one of the locks of a multi-lock waiter."""
         if not waiter.bundle or holder is None or not self.grants.held.get(holder):
-            return False  # most have nothing, which saves a look at all of them
+            return False  # most callers hold nothing, so skip the scan
         for name in self.queues.names(waiter):
             lock = self.table.get(name)
             if lock is not None and self.grants.of(name, lock, holder) is not None:
                 return True
         return False
 
-    # Coming and going.
+    # Joining and leaving queues.
 
     def enqueue(self, waiter: Waiter) -> int:
-        """Put a holder at the end of the queue; how many wait then."""
+        """Append a waiter and return the length of the queue."""
         lock = self.table.get(waiter.name) or Lock(0, 0, 0, 0, WHOLE, 0)
         lock = self.queues.append(lock, waiter)
-        self._ledger.put(self.table, waiter.name, lock)
+        self._store.put(self.table, waiter.name, lock)
         return lock.waiting
 
     def collect(self, name: str, holder: Holder) -> None:
-        """End what is over and stands in the way of this holder, who is about to queue."""
+        """Collect the holder's expired wait and any expired exclusive grant, before it queues."""
         former = self.queues.place(name, holder)
-        if former is not None:  # it has lost its place
+        if former is not None:  # an expired waiter loses its position
             waiter = former[1]
-            self.leave_all(waiter, waiter.requests(), self.late(waiter, self.table.rows[name]))
+            self.leave_all(
+                waiter, waiter.requests(), self.wait_error(waiter, self.table.rows[name])
+            )
         lock = self.table.get(name)
-        if lock is not None and lock.token and self.grants.is_over(lock.token):
-            self.free(lock.token, self.grants.why_over(lock.token))
+        if lock is not None and lock.token and self.grants.has_ended(lock.token):
+            self.free(lock.token, self.grants.end_reason(lock.token))
 
-    def has_room(self, name: str, holder: Holder, terms: LockOptions) -> bool:
-        """Whether it can be taken on these terms now."""
+    def can_grant(self, name: str, holder: Holder, options: LockOptions) -> bool:
+        """Return whether the lock can be granted now with these options."""
         lock = self.table.get(name)
         if lock is None:
             return True
-        return self.taken(lock) + terms.permits <= lock.limit and not self.barred(lock, holder)
+        return self.taken(lock) + options.permits <= lock.limit and not self.is_blocked(
+            lock, holder
+        )
 
     def leave_all(
         self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
-        """These requests wait no more, in no queue."""
-        # Of several locks, the place that speaks for all may have been collected before the others.
+        """Remove these requests from all their queues."""
+        # The waiter that reports for a bundle may have been collected before the others.
         for name in self.queues.names(waiter) or (waiter.name,):
             place = self.queues.place(name, waiter.holder)
             if place is not None:
@@ -334,41 +338,44 @@ class LockScheduler:
     def leave(
         self, sequence: int, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
     ) -> None:
-        """These requests wait no more at the place; without others the place goes too, and there
-        may be room for who stood behind it."""
-        rest = tuple([asked for asked in waiter.asked if asked.request not in requests])
-        self.tell(waiter, requests, error)
+        """Remove requests from a waiter. If none is left, remove it and serve the queue."""
+        rest = tuple([pending for pending in waiter.asked if pending.request not in requests])
+        self.fail_requests(waiter, requests, error)
         if rest:
-            self.queues.set_asked(sequence, waiter, rest)
+            self.queues.set_requests(sequence, waiter, rest)
             return
         lock = self.queues.remove(self.table.rows[waiter.name], sequence)
         if lock.taken >= lock.limit:
-            self._ledger.put(self.table, waiter.name, lock)
+            self._store.put(self.table, waiter.name, lock)
         else:
             self.serve(waiter.name, lock)
 
-    def tell(self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
-        """The wait of these requests is over, as far as this place is to say so."""
+    def fail_requests(
+        self, waiter: Waiter, requests: tuple[RequestId, ...], error: RaftcoordError
+    ) -> None:
+        """Fail these requests, unless another waiter of the bundle does so."""
         if not waiter.silent:
             self._end_wait(waiter.name, requests, error)
 
     def _end_wait(self, name: str, requests: tuple[RequestId, ...], error: RaftcoordError) -> None:
-        self._answers.settle(requests, error)
-        self._ledger.emit("lock.wait-ended", name, WaitEnded(requests, error))
+        self._dedup.settle(requests, error)
+        self._store.emit("lock.wait-ended", name, WaitEnded(requests, error))
 
-    def late(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
-        """What a waiter is told whose session, right or wait is over before this was looked for."""
+    def wait_error(self, waiter: Waiter, lock: Lock) -> RaftcoordError:
+        """Return the error for a waiter that has timed out, or lost its session or permission."""
         session = waiter.holder.session
         if session is not None and self._sessions.live(session) is None:
-            return refusals.session_gone(session)
+            return errors.session_gone(session)
         forbidden = self.queues.refusal(waiter)
         if forbidden is not None:
             return forbidden
         return self.held_error(waiter.name, lock, lock.waiting, queued=waiter.previous != 0)
 
     def holders(self, name: str, lock: Lock, most: int) -> tuple[list[HolderView], int | None]:
-        """The first holders, and, where nobody has what is taken, in how many milliseconds the
-        first of it opens, as far as `CLOSED` are looked at."""
+        """Return the first holders, and the milliseconds until a closed grant reopens.
+
+        The time is None if there are holders. It covers at most `MAX_CLOSED_SCANNED` grants.
+        """
         found: list[HolderView] = []
         closed: list[int] = []
         for token, grant in self.grants.all_of(name, lock):
@@ -377,14 +384,14 @@ class LockScheduler:
                 if len(found) == most:
                     break
             elif grant.closed:
-                if found or len(closed) == CLOSED:
+                if found or len(closed) == MAX_CLOSED_SCANNED:
                     break
                 assert grant.expires is not None
-                closed.append(max(grant.expires - self._ledger.time, 0))
+                closed.append(max(grant.expires - self._store.time, 0))
         return found, min(closed, default=None) if not found else None
 
-    def still_held(self, sequence: int, waiter: Waiter) -> LockHeld:
-        """What who waited long enough is told: what he waits for, the first of several."""
+    def timeout_error(self, sequence: int, waiter: Waiter) -> LockHeld:
+        """Return the error for a wait that timed out. For a bundle it names the first busy lock."""
         for name in self.queues.names(waiter):
             place = self.queues.place(name, waiter.holder)
             if place is not None and place[0] != sequence:
@@ -396,18 +403,18 @@ class LockScheduler:
         return self.held_error(waiter.name, lock, lock.waiting - 1, queued=queued)
 
     def held_error(self, name: str, lock: Lock, others: int, *, queued: bool) -> LockHeld:
-        """Why there is no room in the lock."""
-        holders, opens_in = self.holders(name, lock, SHOWN)
-        return refusals.held(name, holders, others, queued=queued, opens_in=opens_in)
+        """Return the error that explains why the lock is unavailable."""
+        holders, opens_in = self.holders(name, lock, MAX_LISTED)
+        return errors.held(name, holders, others, queued=queued, opens_in=opens_in)
 
     def rebuild(self) -> Iterator[None]:
-        """Make the indexes from the tables; by steps."""
+        """Rebuild the indexes from the tables, in steps."""
         yield from self.grants.rebuild()
         yield from self.queues.rebuild()
 
 
-def _with(lock: Lock, token: int, terms: LockOptions) -> Lock:
-    """The lock with one more grant."""
-    if terms.permits == WHOLE:
+def _with_grant(lock: Lock, token: int, options: LockOptions) -> Lock:
+    """Return the lock's record with one more grant."""
+    if options.permits == WHOLE:
         return Lock(token, lock.head, lock.tail, lock.waiting, WHOLE, WHOLE)
-    return replace(lock, taken=lock.taken + terms.permits)
+    return replace(lock, taken=lock.taken + options.permits)

@@ -1,20 +1,18 @@
-"""Callers' own keys for their writes: what was done under a key is done once.
+"""Idempotency keys: a command sent with a key is executed at most once.
 
-The rules:
+- A key belongs to one identity and one command. A retry gets the original reply; a different
+  command is rejected.
+- A rejected command changed nothing, so its key stays unused. The same goes for a cancelled acquire
+  and for a wait that ended without a grant.
+- While the first attempt waits in a queue, a retry joins that wait and ends with it.
+- A key is kept for ten minutes after its reply and is never evicted. If the table is full, new keys
+  are rejected.
 
-- A key belongs to its caller's identity and to one command. The same command under it again gets
-  the first answer; another one is refused.
-- What was refused changed nothing and is not remembered: the key is as new. The same holds for an
-  acquire that was taken back, and for a wait that ended in vain.
-- While its first attempt waits in a queue, a repeat joins that wait and ends with it.
-- A key is kept for ten minutes from its answer, never less: where there is no room for more, a new
-  one is refused.
+A replayed reply is identical except for its remaining time, and replaying a grant that has ended
+fails. All attempts that received a grant share it: cancellation frees it only when all of them are
+cancelled.
 
-An answer is repeated word for word but for time: how long something lives is said anew, and a
-grant that is over is refused. Who gets a grant again has it as much as who got it first: it is
-given back when all of them have gone away.
-
-The request ids of gateways (`answers`) are another matter: they end with the gateway's own retries.
+Request ids (`dedup`) are separate: they cover only a gateway's own retries.
 """
 
 from collections.abc import Callable
@@ -40,22 +38,22 @@ from raftcoord.machine.events import RequestId
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
 
-Again = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
-"""Makes the present answer of the first one, for another attempt beside these; raises where it is
-over."""
+Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
+"""Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has
+ended."""
 
 OVERHEAD = 1_024
-"""Bytes that a key takes beside what it holds; 700 to 920 were measured."""
+"""Bytes of memory per key, excluding its contents; measured at 700 to 920."""
 
 
-class Kept(Record, frozen=True):
-    """What was done under a key.
+class KeyRecord(Record, frozen=True):
+    """State of an idempotency key.
 
     Args:
-        command: the digest of its command.
-        answer: the first answer; empty while it waits in a queue.
-        ends: cluster time at which the key is forgotten, or that wait ends.
-        attempts: who waits for the grant, or has it; empty for all but acquires.
+        command: digest of the command.
+        answer: the original reply; empty while the command waits in a queue.
+        ends: cluster time at which the key expires or the wait times out.
+        attempts: for an acquire, the requests that await or received the grant.
     """
 
     identity: str
@@ -66,60 +64,59 @@ class Kept(Record, frozen=True):
     attempts: tuple[RequestId, ...]
 
     def size(self) -> int:
-        """Bytes it takes, about."""
+        """Return the approximate memory use in bytes."""
         return OVERHEAD + len(self.identity) + len(self.name) + len(self.answer)
 
 
 class IdempotencyKeys:
     """The table of keys, and the indexes (identity, key) → number and attempt → number."""
 
-    def __init__(self, ledger: Store, deadlines: Deadlines, again: dict[type, Again]) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store, deadlines: Deadlines, replay: dict[type, Replay]) -> None:
+        self._store = store
         self._deadlines = deadlines
-        self._again = again
-        self.table: Table[int, Kept] = Table("keys", int, Kept)
+        self._replays = replay
+        self.table: Table[int, KeyRecord] = Table("keys", int, KeyRecord)
         self._numbers: dict[tuple[str, str], int] = {}
         self._attempts: dict[RequestId, int] = {}
         self._counts: dict[str, int] = {}
         self._bytes: dict[str, int] = {}
 
-    def find(self, identity: str, name: str) -> Kept | None:
-        """What is known of a key; None where it is as new."""
+    def find(self, identity: str, name: str) -> KeyRecord | None:
+        """Return the record of a key, or None if it is unused or expired."""
         number = self._numbers.get((identity, name))
-        kept = None if number is None else self.table.rows[number]
-        return kept if kept is not None and kept.ends > self._ledger.clock else None
+        record = None if number is None else self.table.rows[number]
+        return record if record is not None and record.ends > self._store.clock else None
 
-    def once(self, envelope: Envelope, carry_out: Callable[[Any, Envelope], Reply]) -> Reply:
-        """Carry the command out, unless its key knows the answer.
+    def once(self, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]) -> Reply:
+        """Execute the command, or replay the reply stored under its key.
 
-        Raises:
-            KeyReused, LimitReached; GrantOver and others of `again`; what `carry_out` raises.
+        Raises KeyReused, LimitReached, errors of the replay (GrantOver), and errors of `execute`.
         """
         key = envelope.key
         assert key is not None
-        kept = self.find(envelope.identity, key.name)
-        if kept is None:
-            return self._first(key, envelope, carry_out)
-        if kept.command != key.command:
+        record = self.find(envelope.identity, key.name)
+        if record is None:
+            return self._first(key, envelope, execute)
+        if record.command != key.command:
             raise refuse(KeyReused, field="Idempotency-Key", key=key.name)
         number = self._numbers[envelope.identity, key.name]
-        if kept.answer:
-            return self._repeat(number, kept, envelope)
-        return self._join(number, kept, envelope, carry_out)
+        if record.answer:
+            return self._replay(number, record, envelope)
+        return self._join(number, record, envelope, execute)
 
     def _first(
-        self, key: Key, envelope: Envelope, carry_out: Callable[[Any, Envelope], Reply]
+        self, key: Key, envelope: Envelope, execute: Callable[[Any, Envelope], Reply]
     ) -> Reply:
-        self._check_room(envelope.identity)
-        ledger, mark = self._ledger, self._ledger.mark()
-        reply = carry_out(envelope.command, envelope)
-        answer, ends = b"", ledger.time + bounds.KEY_MEMORY
+        self._check_capacity(envelope.identity)
+        store, savepoint = self._store, self._store.savepoint()
+        reply = execute(envelope.command, envelope)
+        answer, ends = b"", store.time + bounds.KEY_MEMORY
         if isinstance(reply, Queued):
-            ends = ledger.time + reply.ends_in
+            ends = store.time + reply.ends_in
         else:
             answer = encode_reply(reply)
         if len(answer) > bounds.KEY_ANSWER_BYTES:
-            ledger.undo(mark)
+            store.rollback(savepoint)
             raise refuse(
                 LimitReached,
                 field="Idempotency-Key",
@@ -128,74 +125,78 @@ class IdempotencyKeys:
                 size=len(answer),
             )
         former = self._numbers.get((envelope.identity, key.name))
-        if former is not None:  # over, but not collected yet
+        if former is not None:  # expired, but not collected yet
             self._forget(former)
         acquired = isinstance(reply, Granted | AllGranted | Queued)
         attempts = (_request(envelope),) if acquired else ()
-        kept = Kept(envelope.identity, key.name, key.command, answer, ends, attempts)
-        number = ledger.next("key")
-        ledger.set(self._numbers, (kept.identity, kept.name), number)
-        ledger.set(self._counts, kept.identity, self._count(kept.identity) + 1)
-        self._put(number, kept, None)
+        record = KeyRecord(envelope.identity, key.name, key.command, answer, ends, attempts)
+        number = store.next("key")
+        store.set(self._numbers, (record.identity, record.name), number)
+        store.set(self._counts, record.identity, self._count(record.identity) + 1)
+        self._put(number, record, None)
         if answer:
             self._deadlines.arm(("key", number), ends)
         return reply
 
-    def _repeat(self, number: int, kept: Kept, envelope: Envelope) -> Replayed:
-        reply = decode_reply(kept.answer)
+    def _replay(self, number: int, record: KeyRecord, envelope: Envelope) -> Replayed:
+        reply = decode_reply(record.answer)
         assert isinstance(reply, Reply)
-        again = self._again.get(type(reply))
-        if again is not None:
-            reply = again(reply, envelope, kept.attempts)
-        if kept.attempts:
-            self._put(number, _with(kept, joined(kept.attempts, _request(envelope))), kept)
+        replay = self._replays.get(type(reply))
+        if replay is not None:
+            reply = replay(reply, envelope, record.attempts)
+        if record.attempts:
+            self._put(
+                number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
+            )
         return Replayed(encode_reply(reply))
 
     def _join(
         self,
         number: int,
-        kept: Kept,
+        record: KeyRecord,
         envelope: Envelope,
-        carry_out: Callable[[Any, Envelope], Reply],
+        execute: Callable[[Any, Envelope], Reply],
     ) -> Replayed:
-        left = kept.ends - self._ledger.time
-        reply = carry_out(msgspec.structs.replace(envelope.command, wait=left), envelope)
+        left = record.ends - self._store.time
+        reply = execute(msgspec.structs.replace(envelope.command, wait=left), envelope)
         assert isinstance(reply, Queued), "the same holder joins its own wait"
-        self._put(number, _with(kept, joined(kept.attempts, _request(envelope))), kept)
+        self._put(
+            number, _with_attempts(record, joined(record.attempts, _request(envelope))), record
+        )
         return Replayed(encode_reply(reply))
 
     def settle(self, requests: tuple[RequestId, ...], reply: Reply | RaftcoordError) -> None:
-        """These requests are not waiting any more, or were taken back."""
+        """Update the keys of requests that finished waiting or were cancelled."""
         for request in requests:
             number = self._attempts.get(request)
             if number is None:
                 continue
-            kept = self.table.rows[number]
+            record = self.table.rows[number]
             if isinstance(reply, RaftcoordError):
-                rest = tuple([other for other in kept.attempts if other != request])
+                rest = tuple([other for other in record.attempts if other != request])
                 if rest:
-                    self._put(number, _with(kept, rest), kept)
+                    self._put(number, _with_attempts(record, rest), record)
                 else:
                     self._forget(number)
-            elif not kept.answer:
-                ends = self._ledger.time + bounds.KEY_MEMORY
-                answered = msgspec.structs.replace(kept, answer=encode_reply(reply), ends=ends)
-                self._put(number, answered, kept)
+            elif not record.answer:
+                ends = self._store.time + bounds.KEY_MEMORY
+                answered = msgspec.structs.replace(record, answer=encode_reply(reply), ends=ends)
+                self._put(number, answered, record)
                 self._deadlines.arm(("key", number), ends)
 
     def expire(self, number: int) -> None:
-        """Its ten minutes are over."""
+        """Delete a key after its ten minutes."""
         self._forget(number)
 
     def rebuild(self) -> None:
-        """Make the indexes from the table."""
-        for number, kept in self.table.rows.items():
-            self._numbers[kept.identity, kept.name] = number
-            self._counts[kept.identity] = self._count(kept.identity) + 1
-            self._bytes["all"] = self._size() + kept.size()
-            self._attempts.update(dict.fromkeys(_named(kept.attempts), number))
+        """Rebuild the indexes from the table."""
+        for number, record in self.table.rows.items():
+            self._numbers[record.identity, record.name] = number
+            self._counts[record.identity] = self._count(record.identity) + 1
+            self._bytes["all"] = self._size() + record.size()
+            self._attempts.update(dict.fromkeys(_cancellable(record.attempts), number))
 
-    def _check_room(self, identity: str) -> None:
+    def _check_capacity(self, identity: str) -> None:
         if self._count(identity) >= bounds.KEYS:
             raise _full("keys", bounds.KEYS)
         if self._size() >= bounds.KEYS_BYTES:
@@ -207,52 +208,54 @@ class IdempotencyKeys:
     def _size(self) -> int:
         return self._bytes.get("all") or 0
 
-    def _put(self, number: int, kept: Kept, former: Kept | None) -> None:
-        ledger, before = self._ledger, () if former is None else former.attempts
-        ledger.put(self.table, number, kept)
-        for request in _named(before):
-            if request not in kept.attempts:
-                ledger.unset(self._attempts, request)
-        for request in _named(kept.attempts):
+    def _put(self, number: int, record: KeyRecord, former: KeyRecord | None) -> None:
+        store, before = self._store, () if former is None else former.attempts
+        store.put(self.table, number, record)
+        for request in _cancellable(before):
+            if request not in record.attempts:
+                store.unset(self._attempts, request)
+        for request in _cancellable(record.attempts):
             if request not in before:
-                ledger.set(self._attempts, request, number)
-        grown = kept.size() - (0 if former is None else former.size())
+                store.set(self._attempts, request, number)
+        grown = record.size() - (0 if former is None else former.size())
         if grown:
-            ledger.set(self._bytes, "all", self._size() + grown)
+            store.set(self._bytes, "all", self._size() + grown)
 
     def _forget(self, number: int) -> None:
-        ledger, kept = self._ledger, self.table.rows[number]
-        ledger.delete(self.table, number)
-        ledger.unset(self._numbers, (kept.identity, kept.name))
-        for request in _named(kept.attempts):
-            ledger.unset(self._attempts, request)
-        others = self._count(kept.identity) - 1
+        store, record = self._store, self.table.rows[number]
+        store.delete(self.table, number)
+        store.unset(self._numbers, (record.identity, record.name))
+        for request in _cancellable(record.attempts):
+            store.unset(self._attempts, request)
+        others = self._count(record.identity) - 1
         if others:
-            ledger.set(self._counts, kept.identity, others)
+            store.set(self._counts, record.identity, others)
         else:
-            ledger.unset(self._counts, kept.identity)
-        ledger.set(self._bytes, "all", self._size() - kept.size())
+            store.unset(self._counts, record.identity)
+        store.set(self._bytes, "all", self._size() - record.size())
         self._deadlines.disarm(("key", number))
 
 
-ANYBODY = RequestId("", 0, 0)
-"""Stands for more attempts than are kept apart: nobody can take their grant back."""
+UNTRACKED = RequestId("", 0, 0)
+"""Replaces the attempts when there are too many to track. Their grant cannot be cancelled."""
 
 
 def joined(attempts: tuple[RequestId, ...], request: RequestId) -> tuple[RequestId, ...]:
-    """These and one more."""
-    if ANYBODY in attempts:
+    """Return the attempts with one more request."""
+    if UNTRACKED in attempts:
         return attempts
-    return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (ANYBODY,)
+    return (*attempts, request) if len(attempts) < bounds.JOINED_REQUESTS else (UNTRACKED,)
 
 
-def _named(attempts: tuple[RequestId, ...]) -> list[RequestId]:
-    """Those that can be taken back."""
+def _cancellable(attempts: tuple[RequestId, ...]) -> list[RequestId]:
+    """Return the attempts that can be cancelled."""
     return [request for request in attempts if request.seq]
 
 
-def _with(kept: Kept, attempts: tuple[RequestId, ...]) -> Kept:
-    return Kept(kept.identity, kept.name, kept.command, kept.answer, kept.ends, attempts)
+def _with_attempts(record: KeyRecord, attempts: tuple[RequestId, ...]) -> KeyRecord:
+    return KeyRecord(
+        record.identity, record.name, record.command, record.answer, record.ends, attempts
+    )
 
 
 def _request(envelope: Envelope) -> RequestId:

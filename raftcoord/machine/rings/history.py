@@ -1,7 +1,7 @@
-"""A ring as it was in one of the versions that are kept.
+"""Reconstruction of earlier versions of a ring.
 
-Each change says what stood before it: an older version is the present one with the changes taken
-back, newest first.
+Each change records the previous value, so an older version is the current one with the changes
+reverted, newest first.
 """
 
 from collections.abc import Mapping
@@ -13,28 +13,29 @@ from raftcoord.hashring import HashRing
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
 
 
-class Past(NamedTuple):
-    """What a version of a ring held."""
+class RingVersion(NamedTuple):
+    """Contents of one version of a ring."""
 
     version: int
     settings: Settings
     members: dict[str, Member]
 
 
-def past(
+def at_version(
     name: str,
     ring: Ring,
     members: dict[str, Member],
     changes: Mapping[tuple[str, int], Change],
     version: int | None,
-) -> Past:
-    """The ring in a version; None for the present one.
+) -> RingVersion:
+    """Return the ring at a version; None means the current one.
 
     Args:
-        members: the present ones; they are changed.
+        members: the current members; modified in place.
 
     Raises:
-        UnknownVersion: the ring never had it. VersionForgotten: it is no longer kept.
+        UnknownVersion: the ring has not reached this version.
+        VersionForgotten: the version has been compacted.
     """
     if version is None:
         version = ring.version
@@ -55,16 +56,15 @@ def past(
             members[change.id] = change.before
         elif change.id is not None:
             del members[change.id]
-    return Past(version, settings, members)
+    return RingVersion(version, settings, members)
 
 
 def unknown_version(name: str, ring: Ring, version: int) -> UnknownVersion:
-    """The ring has not had this version yet."""
     return refuse(UnknownVersion, ring=name, version=version, current=ring.version)
 
 
-def view(name: str, then: Past) -> RingView:
-    """It as callers see it."""
+def view(name: str, then: RingVersion) -> RingView:
+    """Return a ring version as shown to callers."""
     settings = then.settings
     members = [
         MemberView(
@@ -89,8 +89,8 @@ def view(name: str, then: Past) -> RingView:
     )
 
 
-def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
-    """Who can be chosen for a key: the weights of the active members, and their zones."""
+def active_members(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict[str, str]]:
+    """Return the weights and zones of the active members."""
     active = {
         member_id: member
         for member_id, member in members.items()
@@ -101,11 +101,11 @@ def chosen(members: Mapping[str, Member | None]) -> tuple[dict[str, float], dict
     return weights, zones
 
 
-def points_then(name: str, then: Past, points: HashRing) -> HashRing:
-    """The points of a version, made from those of another one.
+def points_at(name: str, then: RingVersion, points: HashRing) -> HashRing:
+    """Derive the points of one version from those of another.
 
     Raises:
-        HashChanged: they are of another algorithm, and have no common order.
+        HashChanged: the versions use different algorithms, so positions are not comparable.
     """
     settings = then.settings
     if settings.hash != points.algorithm.id:
@@ -116,7 +116,7 @@ def points_then(name: str, then: Past, points: HashRing) -> HashRing:
             before=settings.hash,
             after=points.algorithm.id,
         )
-    weights, zones = chosen(then.members)
+    weights, zones = active_members(then.members)
     if settings.virtual_nodes != points.virtual_nodes:
         return HashRing(weights, settings.virtual_nodes, settings.hash, zones)
     return points.changed(weights, zones)

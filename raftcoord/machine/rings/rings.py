@@ -1,14 +1,10 @@
-"""Rings: who is responsible for which key, and how that came to be.
+"""Ring commands.
 
-The rules:
-
-- Every change is a new version, +1; a command that changes nothing keeps it.
-- 128 versions are kept, as changes: each says what stood before it. An older view is the present
-  one with the changes taken back, newest first.
-- A ring that is deleted and made again goes on above every version a deleted ring ever had, so a
-  version never names two contents.
-- A member with a session leaves when that session is collected. Until then it is in the ring, as
-  the version says: one version has one content.
+- Every change increments the version. A command that changes nothing does not.
+- The last 128 versions are kept as undo records; see `history`.
+- A new ring starts above the versions of all deleted rings, so a version is never reused.
+- A member with a session leaves only when that session is collected, not at the moment it expires,
+  so the contents of a version never change.
 """
 
 from msgspec.msgpack import Encoder
@@ -40,7 +36,8 @@ from raftcoord.hashring import (
     DEFAULT_VIRTUAL_NODES,
     point_count,
 )
-from raftcoord.machine.rings.handoff import Followed
+from raftcoord.machine.handlers import handles
+from raftcoord.machine.rings.handoff import MemberChange
 from raftcoord.machine.rings.history import unknown_version
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import (
@@ -56,23 +53,24 @@ _encode = Encoder().encode
 
 
 class Rings(RingReads):
-    """Rings, and their changes."""
+    """Handlers of the ring commands."""
 
-    def __init__(self, ledger: Store, sessions: Sessions) -> None:
-        super().__init__(ledger, sessions)
+    def __init__(self, store: Store, sessions: Sessions) -> None:
+        super().__init__(store, sessions)
         sessions.on_end("member", self.session_ended)
         sessions.on_end("former", self.former_ended)
 
     # Commands.
 
+    @handles(PutRing)
     def put(self, command: PutRing, envelope: Envelope) -> RingChanged:
-        """Make a ring, or change its settings."""
+        """Create a ring or change its settings."""
         name = command.name
         self._check_settings(command)
         virtual_nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
         settings = Settings(virtual_nodes, command.replicas, command.hash, command.handoff)
         ring = self.table.get(name)
-        self._guard(name, ring, command.if_version)
+        self._check_version(name, ring, command.if_version)
         if command.if_exists is True and ring is None:
             raise refuse(UnknownRing, ring=name)
         if command.if_exists is False and ring is not None:
@@ -83,26 +81,27 @@ class Rings(RingReads):
             return RingChanged(name, ring.version, False)
         points = sum(_point_count(settings, member.weight) for _, member in self._present(name))
         self._check_points(name, points)
-        anew = _placed_anew(ring.settings, settings)
-        if anew:
+        resets = _resets_handoff(ring.settings, settings)
+        if resets:
             self._check_unused(name, ring)
         changed = self._next(name, Ring(settings, ring.version, ring.first, points), ring, None)
-        if anew and ring.settings.handoff:
+        if resets and ring.settings.handoff:
             self.handoff.end(name)
-        if anew and settings.handoff:
+        if resets and settings.handoff:
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, changed.version)
         return RingChanged(name, changed.version, True)
 
+    @handles(JoinRing)
     def join(self, command: JoinRing, envelope: Envelope) -> RingChanged:
-        """Put a member in, or change it."""
+        """Add or update a member."""
         name, member_id, session = command.ring, command.member, command.session
         if not bounds.WEIGHT_MIN <= command.weight <= bounds.WEIGHT:
             raise refuse(Malformed, field="weight", reason="weight")
         if session is not None:
             self._sessions.require(session)
         ring = self.table.get(name)
-        self._guard(name, ring, command.if_version)
-        before = None if ring is None else self._inside[name].get(member_id)
+        self._check_version(name, ring, command.if_version)
+        before = None if ring is None else self._members_by_ring[name].get(member_id)
         if command.if_exists is True and before is None:
             raise refuse(UnknownMember, ring=name, member=member_id)
         if command.if_exists is False and before is not None:
@@ -137,7 +136,7 @@ class Rings(RingReads):
         if settings.handoff:
             self._check_handoff(name, settings, member_id, member)
         if session is not None and (before is None or before.session != session):
-            self._sessions.check_room(session)
+            self._sessions.check_capacity(session)
         if ring is None:
             made = self._make(name, settings, points)
             self._place(name, member_id, None, member)
@@ -148,21 +147,23 @@ class Rings(RingReads):
     def _born(
         self, name: str, ring: Ring | None, member_id: str, session: int | None
     ) -> int | None:
-        """Which incarnation joins, where the ring hands over."""
+        """Return the joining incarnation, or None if the ring does not use handoff."""
         if ring is None or session is None or not ring.settings.handoff:
             return None
         return self.handoff.known_as(name, member_id, session) or ring.version + 1
 
+    @handles(LeaveRing)
     def leave(self, command: LeaveRing, envelope: Envelope) -> RingChanged:
-        """Take a member out."""
+        """Remove a member."""
         ring = self._require(command.ring)
-        self._guard(command.ring, ring, command.if_version)
-        if self._inside[command.ring].get(command.member) is None:
+        self._check_version(command.ring, ring, command.if_version)
+        if self._members_by_ring[command.ring].get(command.member) is None:
             return RingChanged(command.ring, ring.version, False)
         return RingChanged(command.ring, self._remove(command.ring, command.member), True)
 
+    @handles(AcknowledgeRing)
     def acknowledge(self, command: AcknowledgeRing, envelope: Envelope) -> RingChanged:
-        """Wait no more for a member in what it lost up to a version."""
+        """Record that a member has stopped serving the keys that it lost up to a version."""
         name = command.ring
         ring = self._require(name)
         if command.version > ring.version:
@@ -171,20 +172,21 @@ class Rings(RingReads):
         if not ring.settings.handoff:
             return RingChanged(name, ring.version, False)
         born = self.handoff.known_as(name, command.member, command.session)
-        if born is None:  # it is not in the ring, and nothing waits for it
+        if born is None:  # not in the ring, and no acknowledgement is outstanding
             return RingChanged(name, ring.version, False)
-        member = self._inside[name].get(command.member)
+        member = self._members_by_ring[name].get(command.member)
         present = member is not None and member.born == born
         released = self.handoff.acknowledge(name, born, command.version, present=present)
         if released:
-            self._ledger.emit("ring.settled", name, ring.version)
+            self._store.emit("ring.settled", name, ring.version)
         return RingChanged(name, ring.version, released)
 
+    @handles(DeleteRing)
     def delete(self, command: DeleteRing, envelope: Envelope) -> RingDeleted:
         """Delete a ring."""
-        name, ledger = command.name, self._ledger
+        name, store = command.name, self._store
         ring = self._require(name)
-        self._guard(name, ring, command.if_version)
+        self._check_version(name, ring, command.if_version)
         if ring.settings.handoff:
             self._check_unused(name, ring)
             self.handoff.end(name)
@@ -192,47 +194,49 @@ class Rings(RingReads):
         for member_id, member in self._present(name):
             self._place(name, member_id, member, None)
         for version in range(ring.first + 1, ring.version + 1):
-            ledger.delete(self.changes, (name, version))
-        ledger.delete(self.table, name)
-        ledger.unset(self._inside, name)
-        floor = max(ledger.counters.get("ring", 0), ring.version)
-        ledger.set(ledger.counters, "ring", floor)
-        ledger.emit("ring.deleted", name, ring.version)
+            store.delete(self.changes, (name, version))
+        store.delete(self.table, name)
+        store.unset(self._members_by_ring, name)
+        floor = max(store.counters.get("ring", 0), ring.version)
+        store.set(store.counters, "ring", floor)
+        store.emit("ring.deleted", name, ring.version)
         return RingDeleted(name, ring.version)
 
     def session_ended(self, name: str, member_id: str) -> None:
-        """The session of a member has ended."""
+        """Remove a member because its session has ended."""
         self._remove(name, member_id, dead=True)
 
     def former_ended(self, name: str, born: int) -> None:
-        """The session of one who had left, and was still waited for, has ended."""
+        """Stop waiting for a departed member because its session has ended."""
         if self.handoff.former_ended(name, born):
-            self._ledger.emit("ring.settled", name, self.table.rows[name].version)
+            self._store.emit("ring.settled", name, self.table.rows[name].version)
 
     def fork_cluster(self, leap: int) -> None:
-        """All sessions are over, and clients may have seen versions that are not known here: keep
-        the members without a session, under a version that is higher by `leap`."""
-        ledger = self._ledger
+        """Drop the members that have a session, and raise each version by `leap`.
+
+        A fork ends all sessions, and clients may have seen versions that the backup lacks.
+        """
+        store = self._store
         for name, ring in list(self.table.rows.items()):
             settings, version, points = ring.settings, ring.version + leap, 0
             for member_id, member in self._present(name):
                 if member.session is None:
                     points += _point_count(settings, member.weight)
                 else:
-                    ledger.delete(self.members, (name, member_id))
+                    store.delete(self.members, (name, member_id))
             for kept in range(ring.first + 1, ring.version + 1):
-                ledger.delete(self.changes, (name, kept))
-            ledger.put(self.table, name, Ring(settings, version, version, points))
+                store.delete(self.changes, (name, kept))
+            store.put(self.table, name, Ring(settings, version, version, points))
             if settings.handoff:
                 self.handoff.end(name)
                 self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
         for incarnation in list(self.handoff.incarnations.rows):
-            ledger.delete(self.handoff.incarnations, incarnation)
+            store.delete(self.handoff.incarnations, incarnation)
 
-    # The parts.
+    # Helpers.
 
-    def _guard(self, name: str, ring: Ring | None, version: int | None) -> None:
-        """Hold a change to the version it was meant for."""
+    def _check_version(self, name: str, ring: Ring | None, version: int | None) -> None:
+        """Raise unless the ring is at the expected version."""
         if version is None or (ring is not None and ring.version == version):
             return
         if ring is None:
@@ -240,30 +244,30 @@ class Rings(RingReads):
         raise refuse(VersionConflict, ring=name, version=version, current=ring.version)
 
     def _full(self, name: str) -> bool:
-        inside = self._inside[name]
+        inside = self._members_by_ring[name]
         return len(inside) >= bounds.MEMBERS and len(self._present(name)) >= bounds.MEMBERS
 
     def _make(self, name: str, settings: Settings, points: int = 0) -> Ring:
-        version = self._ledger.counters.get("ring", 0) + 1
+        version = self._store.counters.get("ring", 0) + 1
         ring = Ring(settings, version, version, points)
-        self._ledger.put(self.table, name, ring)
-        self._ledger.set(self._inside, name, {})
-        self._ledger.emit("ring.changed", name, version)
+        self._store.put(self.table, name, ring)
+        self._store.set(self._members_by_ring, name, {})
+        self._store.emit("ring.changed", name, version)
         if settings.handoff:
             self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
         return ring
 
     def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None) -> Ring:
-        """Put the ring's next version: what `ring` says, where `before` stood."""
-        ledger, version = self._ledger, before.version + 1
+        """Store `ring` as the version after `before`."""
+        store, version = self._store, before.version + 1
         first = max(before.first, version - bounds.RING_VERSIONS + 1)
-        member = None if member_id is None else self._inside[name].get(member_id)
-        ledger.put(self.changes, (name, version), Change(member_id, member, before.settings))
+        member = None if member_id is None else self._members_by_ring[name].get(member_id)
+        store.put(self.changes, (name, version), Change(member_id, member, before.settings))
         if first > before.first:
-            ledger.delete(self.changes, (name, first))
+            store.delete(self.changes, (name, first))
         made = Ring(ring.settings, version, first, ring.points)
-        ledger.put(self.table, name, made)
-        ledger.emit("ring.changed", name, version)
+        store.put(self.table, name, made)
+        store.emit("ring.changed", name, version)
         return made
 
     def _remove(self, name: str, member_id: str, *, dead: bool = False) -> int:
@@ -282,11 +286,13 @@ class Rings(RingReads):
         *,
         dead: bool = False,
     ) -> Ring:
-        """Change one member, which makes the next version.
+        """Change one member, creating the next version.
 
-        points: of the ring after it. dead: it leaves because its session has ended.
+        Args:
+            points: total points of the ring after the change.
+            dead: the member leaves because its session has ended.
         """
-        handoff, inside = ring.settings.handoff, self._inside[name]
+        handoff, inside = ring.settings.handoff, self._members_by_ring[name]
         before = self._points.of(name, ring, inside) if handoff else None
         made = self._next(
             name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id
@@ -294,24 +300,28 @@ class Rings(RingReads):
         self._place(name, member_id, was, member)
         if before is not None:
             after = self._points.of(name, made, inside)
-            change = Followed(made.version, member_id, was, inside, before, after, dead)
+            change = MemberChange(made.version, member_id, was, inside, before, after, dead)
             self.handoff.follow(name, change)
         return made
 
     def _place(
         self, name: str, member_id: str, before: Member | None, member: Member | None
     ) -> None:
-        ledger, inside, holding = self._ledger, self._inside[name], ("member", name, member_id)
+        store, inside, holding = (
+            self._store,
+            self._members_by_ring[name],
+            ("member", name, member_id),
+        )
         if before is not None and before.session is not None:
-            self._sessions.let_go(before.session, holding)
+            self._sessions.remove_holding(before.session, holding)
         if member is None:
-            ledger.delete(self.members, (name, member_id))
-            ledger.unset(inside, member_id)
+            store.delete(self.members, (name, member_id))
+            store.unset(inside, member_id)
             return
-        ledger.put(self.members, (name, member_id), member)
-        ledger.set(inside, member_id, member)
+        store.put(self.members, (name, member_id), member)
+        store.set(inside, member_id, member)
         if member.session is not None:
-            self._sessions.hold(member.session, holding)
+            self._sessions.add_holding(member.session, holding)
 
     def _check_settings(self, command: PutRing) -> None:
         nodes = command.virtual_nodes
@@ -332,7 +342,7 @@ class Rings(RingReads):
             )
 
     def _check_unused(self, name: str, ring: Ring) -> None:
-        """A ring that hands over, or is to, changes as a whole only while nobody serves by it."""
+        """Raise RingInUse if the ring has members or outstanding acknowledgements."""
         waiting = self.handoff.waited_for(name) if ring.settings.handoff else []
         members = len(self._present(name))
         if members or waiting:
@@ -347,7 +357,7 @@ class Rings(RingReads):
         if member.session is None:
             raise refuse(SessionNeeded, ring=name, member=member_id)
         if ALGORITHMS[settings.hash].relative and member.weight != 1:
-            # A heavy one among light ones would have nearly all points, to be handed over at once.
+            # One heavy member would own nearly all points, and hand them off in one entry.
             raise refuse(
                 Malformed,
                 field="weight",
@@ -368,7 +378,7 @@ class Rings(RingReads):
             self._check_leaving(member.session)
 
     def _check_leaving(self, session: int) -> None:
-        """What a session has in rings that hand over ends with it in one entry."""
+        """Limit a session's members in handoff rings, because they all leave in one entry."""
         held = self._sessions.held_by(session)
         ending = len(held.get("former", ())) + sum(
             self.table.rows[name].settings.handoff for name, _ in held.get("member", ())
@@ -384,27 +394,29 @@ class Rings(RingReads):
             )
 
     def rebuild(self) -> None:
-        """Make the indexes from the tables."""
-        self._inside = {name: {} for name in self.table.rows}
+        """Rebuild the indexes from the tables."""
+        self._members_by_ring = {name: {} for name in self.table.rows}
         for (name, member_id), member in self.members.rows.items():
-            self._inside[name][member_id] = member
+            self._members_by_ring[name][member_id] = member
             if member.session is not None:
                 self._sessions.holdings[member.session]["member", name, member_id] = True
 
         names = [name for name, ring in self.table.rows.items() if ring.settings.handoff]
-        self.handoff.rebuild(self._inside, names)
+        self.handoff.rebuild(self._members_by_ring, names)
 
 
-def _placed_anew(before: Settings, settings: Settings) -> bool:
-    """Whether a change of settings moves keys of a ring that hands over, or makes it one."""
+def _resets_handoff(before: Settings, settings: Settings) -> bool:
+    """Return whether new settings toggle handoff, or move keys of a handoff ring."""
     return (before.handoff or settings.handoff) and before != Settings(
         settings.virtual_nodes, before.replicas, settings.hash, settings.handoff
     )
 
 
 def _point_count(settings: Settings, weight: float) -> int:
-    """A member's points as they count for the bound: ketama's together are `virtual_nodes` for
-    each member, whatever the weights."""
+    """Return the points that a member counts towards the limit.
+
+    A ketama ring has `virtual_nodes` points per member in total, regardless of the weights.
+    """
     if ALGORITHMS[settings.hash].relative:
         return settings.virtual_nodes
     return point_count(settings.virtual_nodes, weight)

@@ -1,16 +1,16 @@
-"""What becomes due, in one order for everybody: by deadline, then by the order of arming.
+"""Deterministic timers, ordered by deadline and then by the order of arming.
 
-`armed` is the truth: key → (deadline, sequence, key). The heap only finds the first of it, and may
-hold entries that are armed no more; such a one is passed over when it comes up. So that they do
-not pile up (a lock of a day taken and released ten thousand times a second), a heap with more
-dead entries than living is moved into a new one, a few entries at every log entry: the cost stays
-flat, where building it anew would stop a machine of a million records for half a second.
+`armed` is authoritative: key → (deadline, sequence, key). The heap only finds the earliest entry,
+and stale entries are skipped when they reach its top. They could pile up, for example if a lock
+with a one-day TTL is acquired and released ten thousand times a second. A heap with more stale than
+live entries is therefore migrated to a new one, a few entries per log entry. Rebuilding it at once
+would block a node with a million records for half a second.
 """
 
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 
-from raftcoord.machine.store.tables import STEP, Store, emptied
+from raftcoord.machine.store.tables import STEP, Store, clear_in_steps
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]
@@ -22,8 +22,8 @@ MOVED_PER_PUSH = 8
 class Deadlines:
     """The deadlines of all tables."""
 
-    def __init__(self, ledger: Store) -> None:
-        self._ledger = ledger
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self.armed: dict[Key, Entry] = {}
         self.heap: list[Entry] = []
         self._former: list[Entry] = []
@@ -32,24 +32,25 @@ class Deadlines:
 
     def arm(self, key: Key, deadline: int) -> None:
         """Set or move the deadline of a key, cluster time in ms."""
-        ledger = self._ledger
-        entry = (deadline, ledger.next("sequence"), key)
-        ledger.set(self.armed, key, entry)
+        store = self._store
+        entry = (deadline, store.next("sequence"), key)
+        store.set(self.armed, key, entry)
         heappush(self.heap, entry)
         self.pushed += 1
 
     def disarm(self, key: Key) -> None:
-        """The key has no deadline any more."""
-        self._ledger.unset(self.armed, key)
+        """Cancel the deadline of a key."""
+        self._store.unset(self.armed, key)
 
     def is_armed(self, entry: Entry) -> bool:
-        """Whether this very entry still stands."""
+        """Return whether this heap entry is still current."""
         return self.armed.get(entry[2]) is entry
 
     def first(self) -> Entry | None:
-        """The entry that is due first.
+        """Return the earliest entry.
 
-        Not to be called within a unit: an undo could not bring back what is dropped here.
+        Do not call this under a savepoint: a rollback cannot restore the heap entries that it
+        drops.
         """
         heap = self.heap
         if heap and not self._former and self.armed.get(heap[0][2]) is heap[0]:
@@ -70,8 +71,8 @@ class Deadlines:
             heappop(heap)
         return None
 
-    def tidy(self) -> None:
-        """Do a share of the moving that keeps the heap small. After an entry was sealed."""
+    def compact(self) -> None:
+        """Do one step of heap compaction. Call this after each committed entry."""
         pushed, self.pushed = self.pushed, 0
         if self._incomplete:
             self.rebuild()
@@ -81,40 +82,40 @@ class Deadlines:
             self._former, self.heap = self.heap, []
 
     def _move(self, count: int) -> None:
-        # The last leaf can be taken away and what remains is still a heap.
+        # Removing the last leaf preserves the heap property.
         former, armed = self._former, self.armed
         for _ in range(min(count, len(former))):
             entry = former.pop()
             if armed.get(entry[2]) is entry:
                 heappush(self.heap, entry)
 
-    def take(self, armed: dict[Key, Entry]) -> Iterator[None]:
-        """Take these as the whole content, by steps."""
+    def load_in_steps(self, armed: dict[Key, Entry]) -> Iterator[None]:
+        """Replace all deadlines, in steps."""
         self.armed, self.heap, self._former = armed, [], []
         for at, entry in enumerate(armed.values()):
             heappush(self.heap, entry)
             if not at % STEP:
                 yield
 
-    def empty(self) -> Iterator[None]:
-        """Give back the memory, by steps; this is not used any more."""
-        yield from emptied(self.armed)
+    def free_in_steps(self) -> Iterator[None]:
+        """Free the memory in steps. The object must not be used afterwards."""
+        yield from clear_in_steps(self.armed)
         for heap in (self.heap, self._former):
             while heap:
                 del heap[-STEP:]
                 yield
 
     def rebuild(self) -> None:
-        """Build the heap anew, after an entry was sealed; O(all)."""
+        """Rebuild the heap in O(n). Call this only after a commit."""
         self.heap = list(self.armed.values())
         self._former = []
         self._incomplete = False
         heapify(self.heap)
 
     def rebuild_soon(self) -> None:
-        """Build the heap anew when the entry is sealed: `first` was called before an undo."""
+        """Rebuild the heap after the commit, because `first` was called before a rollback."""
         self._incomplete = True
 
     def heap_size(self) -> int:
-        """Entries held, the dead ones too."""
+        """Return the number of heap entries, including stale ones."""
         return len(self.heap) + len(self._former)

@@ -1,8 +1,7 @@
-"""The same log gives the same bytes: twice, under any hash seed, on every Python that is present.
+"""The same log gives the same bytes under any hash seed and on every installed Python.
 
-Other interpreters are those named in RAFTCOORD_PYTHONS (paths, separated by colons), `python3.X`
-on the search path and those of pyenv. One without the machine's packages is given them, in a folder
-of pytest's cache, or skipped where that fails.
+Interpreters are taken from RAFTCOORD_PYTHONS (colon-separated paths), pyenv, and `python3.X` on the
+search path. Missing packages are installed into pytest's cache; if that fails, the test is skipped.
 """
 
 import os
@@ -18,7 +17,7 @@ import pytest
 from raftcoord.machine import Machine
 from tests.machine.logs import Entry, make
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SEEDS = (11, 12, 13)
 LENGTH = 500
 PACKAGES = ("msgspec", "xxhash")
@@ -52,7 +51,7 @@ def expected() -> list[str]:
     return results
 
 
-def told_to(python: str, hash_seed: str, packages: str = "") -> list[str]:
+def states_under(python: str, hash_seed: str, packages: str = "") -> list[str]:
     lines = [
         " ".join(f"{index},{term},{time},{payload.hex()}" for index, term, time, payload in log)
         for log in logs()
@@ -72,7 +71,7 @@ def told_to(python: str, hash_seed: str, packages: str = "") -> list[str]:
 
 
 def candidates(minor: int) -> list[str]:
-    """Where a Python 3.minor may be, the likeliest first."""
+    """Return possible paths of Python 3.minor, the most likely first."""
     named = [sys.executable]
     named += [path for path in os.environ.get("RAFTCOORD_PYTHONS", "").split(":") if path]
     pyenv = Path.home() / ".pyenv" / "versions"
@@ -82,7 +81,7 @@ def candidates(minor: int) -> list[str]:
 
 
 def problem_of(python: str, minor: int) -> str | None:
-    """Why the interpreter cannot be used for this version; None when it can."""
+    """Return why the interpreter cannot be used for this version, or None."""
     code = f"import sys; print(sys.version_info[1]); import {', '.join(PACKAGES)}"
     tried = subprocess.run(
         [python, "-c", code],
@@ -97,12 +96,12 @@ def problem_of(python: str, minor: int) -> str | None:
 
 
 def packages(minor: int) -> str:
-    """The folder with the machine's packages for another version of Python than this one."""
+    """Return the package folder for another Python version."""
     return str(ROOT / ".pytest_cache" / "pythons" / f"3.{minor}")
 
 
 def install(python: str, minor: int) -> None:
-    """Put the packages there, where that can be done: this Python's own versions of them."""
+    """Try to install the package versions that this interpreter uses."""
     wanted = [f"{package}=={version(package)}" for package in PACKAGES]
     command = [python, "-m", "pip", "install", "-q", "--upgrade", "--target", packages(minor)]
     command += wanted
@@ -111,7 +110,7 @@ def install(python: str, minor: int) -> None:
 
 @pytest.mark.parametrize("hash_seed", ["0", "1", "4242"])
 def test_hash_seeds_do_not_matter(hash_seed: str) -> None:
-    assert told_to(sys.executable, hash_seed) == expected()
+    assert states_under(sys.executable, hash_seed) == expected()
 
 
 @pytest.mark.parametrize("minor", [11, 12, 13, 14, 15])
@@ -123,7 +122,7 @@ def test_other_pythons_agree(minor: int) -> None:
             install(python, minor)
             problem = problem_of(python, minor)
         if problem is None:
-            assert told_to(python, "7", packages(minor)) == expected()
+            assert states_under(python, "7", packages(minor)) == expected()
             return
         problems.append(f"{python}: {problem}")
     pytest.skip("; ".join(problems) or f"no Python 3.{minor} is present")

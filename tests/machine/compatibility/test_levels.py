@@ -1,4 +1,4 @@
-"""Commands' versions by feature level, and what a build makes of those it does not know."""
+"""Command versions by feature level, and the handling of unknown levels."""
 
 from collections.abc import Iterator
 from typing import Any, get_args, get_type_hints
@@ -26,7 +26,7 @@ from raftcoord.commands import (
 from raftcoord.consensus.rules.levels import COMPARED
 from raftcoord.errors import NodeTooOld
 from raftcoord.machine import Machine
-from tests.machine.test_properties import packed
+from tests.machine.helpers import packed
 
 TODAY = Levels({})
 LATER = Levels(
@@ -58,13 +58,13 @@ def test_an_entry_begins_with_the_level_it_needs() -> None:
 
 
 def test_a_default_is_not_written() -> None:
-    """So an older build, which does not know the field, reads the command."""
+    """This lets an older build that lacks the field read the command."""
     assert b"meta" not in entry(PLAIN)
     assert decode(entry(PLAIN), TODAY).command == PLAIN
 
 
 def structs(shape: Any) -> Iterator[type[Struct]]:
-    """The structs that a type is made of, from the outside in."""
+    """Yield all structs within a type, outermost first."""
     if isinstance(shape, type) and issubclass(shape, Struct):
         yield shape
         hints = get_type_hints(shape)
@@ -75,18 +75,18 @@ def structs(shape: Any) -> Iterator[type[Struct]]:
 
 
 def test_no_default_is_written_anywhere_in_a_command_or_a_reply() -> None:
-    """A field that a later build adds would else be met by those that do not know it."""
+    """Otherwise a field that a later build adds would reach builds that lack it."""
     found = set(structs(AnyCommand)) | set(structs(AnyReply))
     assert len(found) > 30
     assert {s for s in found if not (s.__struct_config__.omit_defaults or is_array(s))} == set()
 
 
 def is_array(struct: type[Struct]) -> bool:
-    """Written by position: its fields stay as they are, once released."""
+    """Return whether the struct is encoded by position, which freezes its fields on release."""
     return struct.__struct_config__.array_like
 
 
-def test_an_older_build_stops_at_what_it_does_not_know() -> None:
+def test_older_build_stops_at_an_unknown_level() -> None:
     machine = Machine(TODAY)
     machine.apply(1, 1, 0, entry(PLAIN))
     before = packed(machine)
@@ -113,15 +113,15 @@ def test_the_level_rises_and_never_falls_and_is_in_the_snapshot() -> None:
     assert packed(untouched) == packed(Machine(TODAY))
 
 
-def settle(machine: Machine, index: int, command: Any, seq: int = 0) -> Any:
-    """Apply a command of the gateway n1, under a request id where it has a number."""
+def send(machine: Machine, index: int, command: Any, seq: int = 0) -> Any:
+    """Apply a command from gateway n1, with a request id unless `seq` is 0."""
     envelope = Envelope("n1", 1, seq, 1, "", command)
     return machine.apply(index, 1, 1_000, encode(envelope)).reply
 
 
 @pytest.fixture
 def reword(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Let every sentence be another one from now on."""
+    """Return a function that replaces all error messages."""
 
     def other() -> None:
         for key in refusals.SENTENCES:
@@ -135,11 +135,11 @@ def test_sentences_are_not_in_the_state_from_level_2_on(reword: Any) -> None:
     digests = []
     for _ in range(2):
         machine = Machine()
-        settle(machine, 1, wrong, 1)
-        settle(machine, 2, RaiseLevel(2))
-        settle(machine, 3, wrong, 2)
+        send(machine, 1, wrong, 1)
+        send(machine, 2, RaiseLevel(2))
+        send(machine, 3, wrong, 2)
         digests.append((machine.digest(), packed(machine)))
-        again = [settle(machine, 4 + seq, wrong, seq) for seq in (1, 2)]
+        again = [send(machine, 4 + seq, wrong, seq) for seq in (1, 2)]
         reword()
     assert digests[0] == digests[1], "two builds that word it differently agree"
     old, new = again
@@ -149,13 +149,13 @@ def test_sentences_are_not_in_the_state_from_level_2_on(reword: Any) -> None:
 
 
 def test_the_digest_starts_anew_at_level_2() -> None:
-    """Builds may have stored different sentences before."""
+    """At level 1, builds may have stored different messages."""
     digests = set()
     for name in "ab":
         machine = Machine()
-        settle(machine, 1, ReleaseLock(name, "w", 7), 1)
+        send(machine, 1, ReleaseLock(name, "w", 7), 1)
         digests.add(machine.digest())
-        settle(machine, 2, RaiseLevel(2))
+        send(machine, 2, RaiseLevel(2))
         digests.add(machine.digest())
     assert len(digests) == 3
     assert COMPARED == versions.COMPARED == 2

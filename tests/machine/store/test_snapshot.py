@@ -1,4 +1,4 @@
-"""A snapshot is taken back whole or not at all."""
+"""A snapshot is restored completely or not at all."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -10,6 +10,7 @@ import pytest
 from raftcoord.errors import DataDamaged, UnknownFormat
 from raftcoord.machine import Machine
 from raftcoord.machine.store import snapshot
+from tests.machine.helpers import packed
 from tests.machine.logs import make
 
 
@@ -20,12 +21,8 @@ def machine_of(seed: int, length: int = 300) -> Machine:
     return machine
 
 
-def packed(machine: Machine) -> bytes:
-    return b"".join(machine.pack())
-
-
 def reframed(data: bytes, change: dict[int, bytes]) -> bytes:
-    """The same frames with some bodies exchanged, checksums made right."""
+    """Return the snapshot with some frame bodies replaced, and valid checksums."""
     bodies = [body for _, body in snapshot._frames([data])]
     for number, body in change.items():
         bodies[number] = body
@@ -57,7 +54,7 @@ def test_loaded_indexes_are_those_of_the_machine_that_wrote_them(seed: int) -> N
     assert indexes(copy) == indexes(machine)
 
 
-def test_a_grant_that_is_none_is_found_when_it_is_loaded() -> None:
+def test_invalid_grant_record_is_detected() -> None:
     machine = machine_of(1)
     rows: dict[int, Any] = machine.locks.grants.table.rows
     rows[next(iter(rows))] = msgspec.msgpack.encode(["no grant"])
@@ -67,7 +64,7 @@ def test_a_grant_that_is_none_is_found_when_it_is_loaded() -> None:
 
 def test_big_states_are_many_chunks() -> None:
     machine = Machine()
-    machine.answers.answers.load({("n", number): bytes(1_000) for number in range(300)})
+    machine.dedup.replies.load({("n", number): bytes(1_000) for number in range(300)})
     chunks = list(machine.pack())
     assert len(chunks) > 4
     assert all(len(chunk) <= 64 * 1024 for chunk in chunks)
@@ -134,7 +131,7 @@ def test_a_newer_format_is_named() -> None:
         Machine().restore([reframed(packed(Machine()), {0: head})])
 
 
-def test_something_else_is_no_snapshot() -> None:
+def test_foreign_data_is_rejected() -> None:
     other = msgspec.msgpack.encode(["another-product", 1])
     with pytest.raises(UnknownFormat):
         Machine().restore([reframed(packed(Machine()), {0: other})])
@@ -161,5 +158,5 @@ def test_a_source_that_fails_changes_nothing() -> None:
 
 
 def test_a_length_beyond_any_frame_allocates_nothing() -> None:
-    with pytest.raises(DataDamaged, match="longer than any"):
+    with pytest.raises(DataDamaged, match="exceeds the maximum length"):
         Machine().restore([b"\xff\xff\xff\xff" + bytes(4)])

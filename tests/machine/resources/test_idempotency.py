@@ -1,8 +1,8 @@
-"""The table of keys against a plain model, and its bounds.
+"""Idempotency keys: a reference model, and the limits.
 
-The model is a dict, and a second machine that knows nothing of keys: it is told only what the dict
-says is to be carried out. Both must answer alike and look alike, whatever is repeated, taken back
-or restored.
+The model is a dict of keys and a second machine, which receives only the commands that the dict
+lets through, without their keys. Both machines must have the same replies and state through
+retries, cancels and restores.
 """
 
 from dataclasses import dataclass, field
@@ -35,10 +35,10 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import GrantOver, KeyReused, LimitReached, RaftcoordError
 from raftcoord.machine import Applied, Machine
-from raftcoord.machine.requests.idempotency import ANYBODY
-from tests.machine.test_properties import check_inside, packed
+from raftcoord.machine.requests.idempotency import UNTRACKED
+from tests.machine.helpers import check_indexes, packed
 
-ROOM = 4
+MAX_KEYS = 4
 COMMANDS: tuple[AnyCommand, ...] = (
     OpenSession(3_000),
     OpenSession(50_000, {"a": 1, "b": 2}),
@@ -60,8 +60,9 @@ Sent = tuple[str, int, str, AnyCommand]
 
 
 @dataclass
-class Plain:
-    """What is known under a key. attempts: (gateway, number) of who waits or has the grant."""
+class KeyModel:
+    """Model of a key. `attempts` has the (gateway, seq) of requests that await or have the
+    grant."""
 
     command: AnyCommand
     reply: Reply | None
@@ -73,16 +74,16 @@ class Plain:
 class KeysAgainstModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.machine, self.plain = Machine(), Machine()
-        self.keys: dict[tuple[str, str], Plain] = {}
-        self.past: list[Plain] = []
+        self.machine, self.reference = Machine(), Machine()
+        self.keys: dict[tuple[str, str], KeyModel] = {}
+        self.past: list[KeyModel] = []
         self.sent: list[Sent] = []
         self.time = 0
         self.seqs = {"n1": 0, "n2": 0, "n3": 0}
-        self.room, bounds.KEYS = bounds.KEYS, ROOM  # type: ignore[misc]
+        self.original_limit, bounds.KEYS = bounds.KEYS, MAX_KEYS  # type: ignore[misc]
 
     def teardown(self) -> None:
-        bounds.KEYS = self.room  # type: ignore[misc]
+        bounds.KEYS = self.original_limit  # type: ignore[misc]
 
     # Both machines.
 
@@ -92,36 +93,37 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def tick(self) -> None:
         self.apply(self.machine, None)
-        self.note(self.apply(self.plain, None))
-        for key, plain in list(self.keys.items()):
-            if plain.until <= self.time:
-                assert plain.reply is not None, "an event ends a wait"
+        self.note(self.apply(self.reference, None))
+        for key, model in list(self.keys.items()):
+            if model.until <= self.time:
+                assert model.reply is not None, "an event ends a wait"
                 self.past.append(self.keys.pop(key))  # its grant may outlive it
 
-    def carry_out(self, envelope: Envelope) -> Reply | RaftcoordError:
-        """Let the machine without keys do it."""
-        applied = self.apply(self.plain, structs.replace(envelope, key=None))
+    def execute(self, envelope: Envelope) -> Reply | RaftcoordError:
+        """Execute the command on the reference machine."""
+        applied = self.apply(self.reference, structs.replace(envelope, key=None))
         self.note(applied)
         assert applied.reply is not None
         return applied.reply
 
     def note(self, applied: Applied) -> None:
-        """Waits that are over give their keys an answer, or make them as new."""
+        """Store the grant of each finished wait under its key, or free the key if the wait
+        failed."""
         for kind, _, data in applied.events:
             if kind not in ("lock.granted", "lock.wait-ended"):
                 continue
             for request in data.requests:
-                for key, plain in list(self.keys.items()):
-                    if (request.gateway, request.seq) not in plain.attempts or plain.reply:
+                for key, model in list(self.keys.items()):
+                    if (request.gateway, request.seq) not in model.attempts or model.reply:
                         continue
                     if kind == "lock.granted":
-                        plain.reply, plain.until = data.reply, self.time + bounds.KEY_MEMORY
+                        model.reply, model.until = data.reply, self.time + bounds.KEY_MEMORY
                     else:
-                        plain.attempts.remove((request.gateway, request.seq))
-                        if not plain.attempts:
+                        model.attempts.remove((request.gateway, request.seq))
+                        if not model.attempts:
                             del self.keys[key]
 
-    # What happens.
+    # Actions.
 
     @rule(
         gateway=st.sampled_from(("n1", "n2", "n3")),
@@ -148,7 +150,7 @@ class KeysAgainstModel(RuleBasedStateMachine):
 
     def expected(self, envelope: Envelope, key: tuple[str, str] | None) -> Any:
         if key is None:
-            return self.carry_out(envelope)
+            return self.execute(envelope)
         known, attempt = self.keys.get(key), (envelope.gateway, envelope.seq)
         if known is None:
             return self.first(envelope, key, attempt)
@@ -157,41 +159,41 @@ class KeysAgainstModel(RuleBasedStateMachine):
         if known.reply is not None:
             return self.again(known, attempt)
         left = structs.replace(envelope.command, wait=known.until - self.time)
-        joined = self.carry_out(structs.replace(envelope, command=left))
+        joined = self.execute(structs.replace(envelope, command=left))
         if isinstance(joined, RaftcoordError):
             return joined
         known.attempts.add(attempt)
-        return _Again(joined)
+        return _Replay(joined)
 
     def first(self, envelope: Envelope, key: tuple[str, str], attempt: tuple[str, int]) -> Any:
-        if sum(identity == key[0] for identity, _ in self.keys) >= ROOM:
+        if sum(identity == key[0] for identity, _ in self.keys) >= MAX_KEYS:
             return _Refusal(LimitReached)
-        reply = self.carry_out(envelope)
+        reply = self.execute(envelope)
         if isinstance(reply, RaftcoordError):
             return reply
         waits = isinstance(reply, Queued)
         ends = reply.ends_in if isinstance(reply, Queued) else bounds.KEY_MEMORY
         attempts = {attempt} if isinstance(reply, Queued | Granted) else set()
-        self.keys[key] = Plain(
+        self.keys[key] = KeyModel(
             envelope.command, None if waits else reply, self.time + ends, attempts
         )
         return reply
 
-    def again(self, known: Plain, attempt: tuple[str, int]) -> Any:
+    def again(self, known: KeyModel, attempt: tuple[str, int]) -> Any:
         reply = known.reply
         if hasattr(reply, "token") and hasattr(reply, "expires_in"):
-            holder = self.plain.locks.check(reply.name, reply.token)  # type: ignore[union-attr]
+            holder = self.reference.locks.check(reply.name, reply.token)  # type: ignore[union-attr]
             if holder is None:
                 return _Refusal(GrantOver)
             reply = structs.replace(reply, expires_in=holder.expires_in)  # type: ignore[type-var]
         if known.attempts:
             known.attempts.add(attempt)
-        return _Again(reply)
+        return _Replay(reply)
 
     @precondition(lambda self: self.sent)
     @rule(back=st.integers(0, 5))
-    def take_back(self, back: int) -> None:
-        """The caller of a request went away."""
+    def cancel_request(self, back: int) -> None:
+        """Cancel a request, as if its caller had disconnected."""
         self.tick()
         sent = self.sent.pop(max(0, len(self.sent) - 1 - back))
         if not isinstance(sent[3], AcquireLock):
@@ -204,13 +206,15 @@ class KeysAgainstModel(RuleBasedStateMachine):
                 if not known.attempts:
                     self.keys = {key: one for key, one in self.keys.items() if one is not known}
                     for other in known.gone:
-                        self.carry_out(self.cancel(other))
+                        self.execute(self.cancel(other))
                 return
-        self.carry_out(self.cancel(sent))
+        self.execute(self.cancel(sent))
 
     def lives(self, reply: Reply | None) -> bool:
-        """Whether it is a grant that somebody has."""
-        return isinstance(reply, Granted) and bool(self.plain.locks.check(reply.name, reply.token))
+        """Return whether the reply is a live grant."""
+        return isinstance(reply, Granted) and bool(
+            self.reference.locks.check(reply.name, reply.token)
+        )
 
     def cancel(self, sent: Sent) -> Envelope:
         gateway, seq, identity, command = sent
@@ -231,11 +235,11 @@ class KeysAgainstModel(RuleBasedStateMachine):
         assert packed(copy) == packed(self.machine)
         self.machine = copy
 
-    # What must hold.
+    # Invariants.
 
     @invariant()
-    def both_look_alike(self) -> None:
-        one, other = self.machine, self.plain
+    def states_match(self) -> None:
+        one, other = self.machine, self.reference
         assert one.locks.page() == other.locks.page()
         for table in ("sessions", "transactions"):
             assert getattr(one, table).table.rows == getattr(other, table).table.rows
@@ -245,12 +249,12 @@ class KeysAgainstModel(RuleBasedStateMachine):
     def the_keys_are_those_of_the_model(self) -> None:
         rows = self.machine.keys.table.rows.values()
         found = {(kept.identity, kept.name): bool(kept.answer) for kept in rows}
-        assert found == {key: plain.reply is not None for key, plain in self.keys.items()}
-        check_inside(self.machine)
+        assert found == {key: model.reply is not None for key, model in self.keys.items()}
+        check_indexes(self.machine)
 
 
 class _Refusal:
-    """Equal to any refusal of this kind."""
+    """Matcher for any error of one class."""
 
     def __init__(self, kind: type[RaftcoordError]) -> None:
         self._kind = kind
@@ -261,8 +265,8 @@ class _Refusal:
     __hash__ = None  # type: ignore[assignment]
 
 
-class _Again:
-    """Equal to this answer, given again."""
+class _Replay:
+    """Matcher for a replay of one reply."""
 
     def __init__(self, reply: Any) -> None:
         self._reply = reply
@@ -287,66 +291,66 @@ def test_the_model_knows_a_grant_that_outlives_its_key() -> None:
     acquire = AcquireLock("a", "y", ttl=900_000, wait=50_000)
     for _ in range(2):
         state.send(command=acquire, gateway="n1", identity="", name="k1", usual=False)
-    state.take_back(back=1)
+    state.cancel_request(back=1)
     state.wait(milliseconds=600_000)
-    state.take_back(back=0)
-    state.both_look_alike()
+    state.cancel_request(back=0)
+    state.states_match()
     assert state.machine.locks.page() == []
     state.teardown()
 
 
-def told(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
-    """The answer to a command under a key, from gateway n1."""
+def send_keyed(machine: Machine, seq: int, command: AnyCommand, name: str) -> Any:
+    """Send a command with a key from gateway n1, and return its reply."""
     envelope = Envelope("n1", 1, seq, 1, "", command, key=keyed(name, command))
     return machine.apply(machine.applied + 1, 1, 0, encode(envelope)).reply
 
 
-def test_an_answer_that_is_too_large_to_keep_is_not_given(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_reply_rolls_back_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEY_ANSWER_BYTES", 80)
     machine = Machine()
-    assert isinstance(told(machine, 1, AcquireLock("a", "w", ttl=9), "k"), Granted)
-    refused = told(machine, 2, AcquireLock("b" * 80, "w", ttl=9), "k2")
+    assert isinstance(send_keyed(machine, 1, AcquireLock("a", "w", ttl=9), "k"), Granted)
+    refused = send_keyed(machine, 2, AcquireLock("b" * 80, "w", ttl=9), "k2")
     assert isinstance(refused, LimitReached)
     assert (refused.fields["reason"], refused.fields["limit"]) == ("answer-size", 80)
     assert [lock.name for lock in machine.locks.page()] == ["a"]
     assert not machine.alarms
-    check_inside(machine)
+    check_indexes(machine)
 
 
 def test_all_keys_together_have_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEYS_BYTES", 5_000)
     machine = Machine()
-    replies = [told(machine, seq, OpenSession(2_000), f"k{seq}") for seq in range(1, 9)]
+    replies = [send_keyed(machine, seq, OpenSession(2_000), f"k{seq}") for seq in range(1, 9)]
     kinds = [type(reply) for reply in replies]
     assert kinds[-1] is LimitReached
     assert kinds == sorted(kinds, key=lambda kind: kind is LimitReached)
     assert replies[-1].fields["limit"] == 5_000
-    assert isinstance(told(machine, 9, OpenSession(2_000), "k1"), Replayed)
+    assert isinstance(send_keyed(machine, 9, OpenSession(2_000), "k1"), Replayed)
 
 
-def test_a_grant_that_very_many_fetched_is_nobodys_to_give_back() -> None:
+def test_grant_with_too_many_attempts_cannot_be_cancelled() -> None:
     machine, command = Machine(), AcquireLock("a", "w", ttl=9_000)
     count = bounds.JOINED_REQUESTS + 2
     for seq in range(1, count + 1):
-        told(machine, seq, command, "k")
-    assert machine.locks.grants.table[1].requests == (ANYBODY,)
+        send_keyed(machine, seq, command, "k")
+    assert machine.locks.grants.table[1].requests == (UNTRACKED,)
     for seq in range(1, count + 1):
         cancel = Envelope("n1", 1, count + seq, 1, "", CancelAcquire("a", "w", "n1", 1, seq))
         machine.apply(machine.applied + 1, 1, 0, encode(cancel))
     assert machine.locks.check("a", 1) is not None
-    assert isinstance(told(machine, 3 * count, command, "k"), Replayed)
-    check_inside(machine)
+    assert isinstance(send_keyed(machine, 3 * count, command, "k"), Replayed)
+    check_indexes(machine)
 
 
-def test_the_digest_of_a_command_is_of_what_it_says() -> None:
-    plain = keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1, "d": 2}}))
-    assert keyed("k", OpenSession(2_000, {"b": {"d": 2, "c": 1}, "a": 1})) == plain
-    assert keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1}})) != plain
-    # A field that another version knows, and that is not used, makes no difference.
+def test_command_digest_ignores_order_and_defaults() -> None:
+    model = keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1, "d": 2}}))
+    assert keyed("k", OpenSession(2_000, {"b": {"d": 2, "c": 1}, "a": 1})) == model
+    assert keyed("k", OpenSession(2_000, {"a": 1, "b": {"c": 1}})) != model
+    # Fields at their default do not affect the digest.
     assert keyed("k", AcquireLock("a", "w", ttl=1)) == keyed("k", AcquireLock("a", "w", None, 1, 0))
     assert keyed("k", ReleaseLock("a", "w", 1)) != keyed("k", RefreshLock("a", "w", 1))
 
 
-def test_an_envelope_without_a_key_has_no_room_for_one() -> None:
+def test_absent_key_is_not_encoded() -> None:
     envelope = Envelope("n1", 1, 1, 1, "", OpenSession(2_000))
     assert b"key" not in encode(envelope)

@@ -1,17 +1,19 @@
-"""At feature level 1, this build and the released one make the same state of the same log."""
+"""At feature level 1, this build and the released one reach the same state from the same log."""
 
 import json
 import os
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
 from raftcoord import hashring
 from raftcoord.commands import (
+    LEVELS,
     AcquireLock,
+    AnyCommand,
     BeginAccess,
     BeginTransaction,
     DeleteCredential,
@@ -32,18 +34,16 @@ from raftcoord.commands import (
     encode,
     keyed,
     level_of,
-    once,
 )
+from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.errors import Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine, execution
 from raftcoord.machine import machine as state
-from raftcoord.machine.access import revocation as ended_rights
-from raftcoord.machine.locks import deadlocks, locks
-from raftcoord.machine.locks import errors as refusals
-from raftcoord.machine.locks import scheduler as turns
-from raftcoord.machine.requests import idempotency as keys
+from raftcoord.machine.access import revocation
+from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
+from raftcoord.machine.requests import idempotency
 from tests.machine.logs import Entry, make
-from tests.machine.story import Story
+from tests.machine.story import Story, tag_of
 from tests.machine.test_stories import STORIES
 from tests.released import released_build
 
@@ -58,11 +58,11 @@ SMALL = {
     "RING_POINTS": 300,
     "SLOTS": 2,
 }
-"""Bounds that random logs reach."""
+"""Limits small enough for random logs to reach."""
 
 
 def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
-    """What the released build makes of each log, and what this one does."""
+    """Return the states that the released build and this build reach from each log."""
     lines = [
         " ".join(f"{index},{term},{time},{data.hex()}" for index, term, time, data in log)
         for log in logs
@@ -77,7 +77,7 @@ def states(logs: list[list[Entry]], **changed: int) -> list[list[str]]:
             timeout=60,
             check=True,
         ).stdout.splitlines()
-        for folder in (released_build(), REPLAY.parents[2])
+        for folder in (released_build(), REPLAY.parents[3])
     ]
 
 
@@ -87,7 +87,7 @@ def test_stories_leave_the_same_state() -> None:
         story, text = Story(), path.read_text()
         if "\nfault " not in text:
             story.run(text)
-            if all(level_of(data) <= 1 for *_, data in story.log):  # else only newer builds read it
+            if all(level_of(data) <= 1 for *_, data in story.log):  # the released build can read it
                 logs.append(story.log)
     old, new = states(logs)
     assert len(old) == len(logs) > 40
@@ -114,7 +114,7 @@ ANY = Rule("admin", "*")
 
 
 def rare_log() -> list[Entry]:
-    """Commands that are refused for reasons which stories and random logs do not reach."""
+    """Return a log with errors that the stories and random logs do not reach."""
     sent: list[tuple[Any, dict[str, Any]]] = [
         (OpenSession(60_000), {}),
         (AcquireLock("a", "w", ttl=60_000), {}),
@@ -168,7 +168,7 @@ def test_rare_refusals_leave_the_same_state() -> None:
 
 
 def test_a_snapshot_of_the_released_build_opens_whole() -> None:
-    """What was refused under level 1 keeps its sentence, also in a snapshot of level 2."""
+    """An error stored at level 1 keeps its message, even in a level 2 snapshot."""
     log = rare_log()
     (old,), _ = states([log], **RARE)
     machine = Machine()
@@ -198,24 +198,48 @@ from raftcoord.commands import bounds
 print(json.dumps({name: value for name, value in vars(bounds).items() if name.isupper()}))
 """
 
+PRINT_TAGS = """
+import json, typing
+from raftcoord.commands import AnyCommand
+print(json.dumps([kind.__struct_config__.tag for kind in typing.get_args(AnyCommand)]))
+"""
 
-def test_numbers_by_which_the_machine_decides_are_the_released_ones() -> None:
-    """Another default or limit leads to another state: it needs a feature level, see `versions`."""
+
+def run_released(program: str) -> Any:
+    """Run a program under the released build and return its JSON output."""
     released = subprocess.run(
-        [sys.executable, "-c", PRINT_BOUNDS],
+        [sys.executable, "-c", program],
         env={**os.environ, "PYTHONPATH": str(released_build()), "PYTHONSAFEPATH": "1"},
         capture_output=True,
         text=True,
         check=True,
     )
-    was = json.loads(released.stdout)
+    return json.loads(released.stdout)
+
+
+def test_every_new_command_has_a_feature_level() -> None:
+    new = {tag for step in LEVELS.steps for tag, change in step.items() if change.version == 1}
+    assert {"batch", *map(tag_of, get_args(AnyCommand))} == {*run_released(PRINT_TAGS), *new}
+
+
+def test_limits_and_defaults_match_the_release() -> None:
+    """A changed default or limit changes the state, so it needs a feature level (`versions`)."""
+    was = run_released(PRINT_BOUNDS)
     assert len(was) > 50
     assert {name: getattr(bounds, name) for name in was} == was
-    assert (once.RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
-    assert (deadlocks.EDGES, deadlocks.PASSED_OVER, deadlocks.TOLD) == (10_000, 50_000, 64)
-    assert (ended_rights.PLACES, ended_rights.LOCKS) == (2_048, 32_768)
-    assert (keys.OVERHEAD, locks.FORCED, refusals.RETRY_AFTER) == (1_024, 1_000, 1_000)
+    assert (DEFAULT_SLOT_RETENTION, hashring.DEFAULT_VIRTUAL_NODES) == (86_400_000, 128)
+    assert (deadlocks.MAX_EDGES, deadlocks.MAX_SKIPPED, deadlocks.MAX_LISTED) == (
+        10_000,
+        50_000,
+        64,
+    )
+    assert (revocation.MAX_WAITERS, revocation.MAX_LOCKS) == (2_048, 32_768)
+    assert (idempotency.OVERHEAD, locks.MAX_FORCED, errors.RETRY_AFTER) == (1_024, 1_000, 1_000)
     assert (execution.EXPIRIES_PER_ENTRY, execution.CHANGES_PER_ENTRY) == (256, 4_096)
-    assert state.LATE == 1_000
-    assert (turns.GRANTS, turns.CHANGES, turns.PASSED) == (256, 4_096, 8)
-    assert (turns.CLOSED, turns.ELSEWHERE, turns.SHOWN) == (256, 64, 16)
+    assert state.PRIORITY_GRACE == 1_000
+    assert (scheduler.MAX_GRANTS, scheduler.MAX_CHANGES, scheduler.MAX_OVERTAKEN) == (256, 4_096, 8)
+    assert (scheduler.MAX_CLOSED_SCANNED, scheduler.MAX_OTHER_WAITS, scheduler.MAX_LISTED) == (
+        256,
+        64,
+        16,
+    )

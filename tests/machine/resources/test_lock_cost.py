@@ -1,4 +1,4 @@
-"""What a lock costs does not grow with the names that were ever used, nor with who waits."""
+"""The cost of a lock operation does not grow with past names or with the queue."""
 
 from __future__ import annotations
 
@@ -33,20 +33,20 @@ HOUR = 3_600_000
 
 
 class Caller:
-    """Gives a machine one command after the other."""
+    """Sender of one command per entry."""
 
     def __init__(self) -> None:
         self.machine = Machine()
         self._count = 0
 
     def do(self, command: AnyCommand) -> Any:
-        """The reply."""
+        """Apply a command and return its reply."""
         self._count = count = self._count + 1
         envelope = Envelope("n1", 1, count, max(1, count - 50), "", command)
         return self.machine.apply(count, 1, 0, encode(envelope)).reply
 
     def take_and_release(self, names: list[str]) -> None:
-        """Hold them all at once, then none."""
+        """Acquire all the locks, then release them."""
         replies = [self.do(AcquireLock(name, "w", ttl=HOUR)) for name in names]
         for reply in replies:
             assert isinstance(reply, Granted)
@@ -54,12 +54,12 @@ class Caller:
 
 
 def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
-    """How many changes a release makes that grants the lock to the first of so many."""
+    """Count the changes made by a release that passes the lock to the first of `waiting`."""
     caller = Caller()
     held = caller.do(AcquireLock("a", "w", ttl=HOUR))
     for number in range(waiting):
         caller.do(AcquireLock("a", f"w{number}", ttl=HOUR, wait=HOUR))
-    ledger, seen = caller.machine._ledger, 0
+    store, seen = caller.machine._store, 0
 
     def counted(method: Any) -> Any:
         def call(*arguments: Any) -> Any:
@@ -70,17 +70,17 @@ def changes_of_a_grant(waiting: int, monkeypatch: pytest.MonkeyPatch) -> int:
         return call
 
     for name in ("put", "delete", "set", "unset"):
-        monkeypatch.setattr(ledger, name, counted(getattr(ledger, name)))
+        monkeypatch.setattr(store, name, counted(getattr(store, name)))
     caller.do(ReleaseLock("a", "w", held.token))
     assert caller.machine.locks.get("a").holders[0].owner == "w0"
     return seen
 
 
-def test_a_grant_costs_the_same_whoever_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_grant_cost_is_independent_of_queue_length(monkeypatch: pytest.MonkeyPatch) -> None:
     assert changes_of_a_grant(3_000, monkeypatch) == changes_of_a_grant(3, monkeypatch)
 
 
-def test_a_refusal_costs_the_same_however_much_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejection_cost_is_independent_of_closed_grants(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, seen, most = Caller(), 0, 2_000
 
     def take(owner: str) -> Any:
@@ -107,7 +107,7 @@ def test_a_refusal_costs_the_same_however_much_is_closed(monkeypatch: pytest.Mon
     assert seen < 500
 
 
-def test_the_end_of_a_session_lets_in_a_crowd_bit_by_bit() -> None:
+def test_grants_after_a_session_ends_are_spread_over_entries() -> None:
     caller = Caller()
     session = caller.do(OpenSession(HOUR)).id
     names = [f"a{number}" for number in range(40)]
@@ -144,7 +144,7 @@ def test_a_semaphore_is_released_by_force_at_once() -> None:
     assert revoke.call_count == 1, "each call copies the session's whole list"
 
 
-def test_a_search_for_deadlocks_looks_once_at_those_who_share(
+def test_deadlock_search_scans_shared_waiters_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     caller, seen = Caller(), 0
@@ -153,19 +153,19 @@ def test_a_search_for_deadlocks_looks_once_at_those_who_share(
     for number in range(500):
         caller.do(AcquireLock("a", f"w{number}", ttl=HOUR, wait=HOUR, mode="shared"))
     queues = caller.machine.locks.queues
-    lives = queues.lives
+    lives = queues.is_live
 
     def counted(waiter: Waiter) -> bool:
         nonlocal seen
         seen += 1
         return lives(waiter)
 
-    monkeypatch.setattr(queues, "lives", counted)
+    monkeypatch.setattr(queues, "is_live", counted)
     assert isinstance(caller.do(AcquireLock("a", "late", ttl=HOUR, wait=HOUR)), Queued)
     assert 500 <= seen < 2_000
 
 
-def test_a_large_circle_is_no_large_answer() -> None:
+def test_deadlock_error_truncates_a_long_cycle() -> None:
     caller = Caller()
     for number in range(500):
         caller.do(AcquireLock(f"a{number}", f"w{number}", ttl=HOUR))
@@ -178,7 +178,7 @@ def test_a_large_circle_is_no_large_answer() -> None:
 
 
 def test_a_search_for_deadlocks_ends() -> None:
-    # Each of these passes the one who waits for both, so each has others in front of him.
+    # Each shared waiter overtakes the multi-lock waiter, so each has different blockers.
     caller = Caller()
     caller.do(AcquireLock("a", "w", ttl=HOUR))
     for number in range(400):
@@ -194,7 +194,7 @@ def test_a_search_for_deadlocks_ends() -> None:
 @pytest.mark.slow
 def test_a_million_names_leave_nothing() -> None:
     caller = Caller()
-    for thousand in range(60):  # the feed of changes is full then
+    for thousand in range(60):  # enough to fill the change feed
         caller.take_and_release([f"first/{thousand}/{number}" for number in range(1_000)])
     gc.collect()
     size, blocks = len(b"".join(caller.machine.pack())), sys.getallocatedblocks()

@@ -1,4 +1,4 @@
-"""A new cluster made from a backup: what it must never say again, and what it must still know."""
+"""A cluster restored from a backup keeps its durable state and never reuses a number."""
 
 from random import Random
 
@@ -9,23 +9,23 @@ from hypothesis import strategies as st
 from raftcoord.errors import OutcomeLost, RaftcoordError
 from raftcoord.machine import Machine
 from raftcoord.machine.fork import LEAP, Successor
+from tests.machine.helpers import check_indexes, packed
 from tests.machine.logs import LogMaker
-from tests.machine.test_properties import check_inside, packed
 
 
 def successor_of(
     machine: Machine, name: str = "former", *, certain: Machine | None = None
 ) -> Machine:
-    on_the_way, before, made = Successor(), Successor(), Machine()
-    on_the_way.restore(machine.pack())
+    successor, before, made = Successor(), Successor(), Machine()
+    successor.restore(machine.pack())
     before.restore((certain or machine).pack())
-    made.restore(on_the_way.fork_cluster(name, None if certain is None else before))
-    assert made.applied == on_the_way.applied
+    made.restore(successor.fork_cluster(name, None if certain is None else before))
+    assert made.applied == successor.applied
     return made
 
 
-def ran(random: Random, length: int, machine: Machine) -> Machine:
-    """Some entries more."""
+def run_random(random: Random, length: int, machine: Machine) -> Machine:
+    """Apply more random entries."""
     maker, index, clock = LogMaker(random, machine), machine.applied, machine.clock
     for _ in range(length):
         number, term, time, payload = maker.entry()
@@ -35,21 +35,21 @@ def ran(random: Random, length: int, machine: Machine) -> Machine:
 
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
-def test_of_any_state(random: Random, length: int) -> None:
-    old = ran(random, length, Machine())
+def test_fork_of_a_random_state(random: Random, length: int) -> None:
+    old = run_random(random, length, Machine())
     new = successor_of(old)
-    check_inside(new)
+    check_indexes(new)
     assert packed(new) == packed(successor_of(old)), "every member makes the same"
     for table in (new.sessions.table, new.locks.table, new.locks.grants.table, new.keys.table):
         assert not len(table)
     for name in ("session", "token", "transaction"):
-        assert new._ledger.counters[name] == old._ledger.counters.get(name, 0) + LEAP
+        assert new._store.counters[name] == old._store.counters.get(name, 0) + LEAP
     for name, ring in old.rings.table.rows.items():
         stay = [it.id for it in old.rings.get(name).members if it.session is None]
         view = new.rings.get(name)
         assert [it.id for it in view.members] == stay
         assert view.version == ring.version + LEAP
-    for number in range(1, old._ledger.counters.get("transaction", 0) + 2):
+    for number in range(1, old._store.counters.get("transaction", 0) + 2):
         before, now = decision(old, number), decision(new, number)
         assert now == before or (now == "lost" and before in (None, "forgotten", "unknown"))
         assert now is not None
@@ -58,38 +58,36 @@ def test_of_any_state(random: Random, length: int) -> None:
         assert view.leader is None
         assert view.value == (None if election.value is None else election.value.value)
     assert list(new.once.table.rows) == list(old.once.table.rows)
-    check_inside(ran(random, 60, new))
+    check_indexes(run_random(random, 60, new))
 
 
 @settings(max_examples=25, deadline=None)
 @given(random=st.randoms(use_true_random=False), length=st.integers(0, 150))
-def test_of_a_state_whose_last_entries_may_not_have_been_committed(
-    random: Random, length: int
-) -> None:
-    """What they say of a transaction is not told; all else is as if they had been."""
-    certain = ran(random, length, Machine())
+def test_fork_with_uncommitted_entries(random: Random, length: int) -> None:
+    """Transactions ignore the uncommitted entries; all other state includes them."""
+    certain = run_random(random, length, Machine())
     whole = Machine()
     whole.restore(certain.pack())
-    ran(random, 30, whole)
+    run_random(random, 30, whole)
     new = successor_of(whole, certain=certain)
-    check_inside(new)
-    for number in range(1, whole._ledger.counters.get("transaction", 0) + 2):
+    check_indexes(new)
+    for number in range(1, whole._store.counters.get("transaction", 0) + 2):
         before, now = decision(certain, number), decision(new, number)
-        forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock went on
+        forgotten = now == "forgotten" and before in ("commit", "abort")  # the clock advanced
         lost = now == "lost" and before in (None, "forgotten", "unknown")
         assert now == before or forgotten or lost
     other = successor_of(whole)
     for name in ("session", "token", "transaction", "ring"):
-        assert new._ledger.counters[name] == other._ledger.counters[name]
+        assert new._store.counters[name] == other._store.counters[name]
     for table in ("rings", "once", "elections", "access"):
         mine, theirs = getattr(new, table), getattr(other, table)
         rows = (it.credentials if table == "access" else it.table for it in (mine, theirs))
         assert len({repr(it.rows) for it in rows}) == 1
-    check_inside(ran(random, 60, new))
+    check_indexes(run_random(random, 60, new))
 
 
 def decision(machine: Machine, number: int) -> str | None:
-    """None: it is open."""
+    """Return the decision or the kind of error; None if the transaction is open."""
     try:
         return machine.transactions.get(number).decision
     except OutcomeLost as error:
@@ -98,8 +96,8 @@ def decision(machine: Machine, number: int) -> str | None:
         return error.slug.removesuffix("-transaction")
 
 
-def test_of_a_successor() -> None:
-    """Each gap is known under the name of the cluster that may have filled it."""
+def test_fork_of_a_fork() -> None:
+    """Each range of lost ids names the cluster that may have issued them."""
     third = successor_of(successor_of(Machine(), "first"), "second")
     names = []
     for number in (1, LEAP, LEAP + 1, 2 * LEAP):
@@ -111,17 +109,17 @@ def test_of_a_successor() -> None:
     assert third.applied == 2 * LEAP
 
 
-def test_of_a_state_that_was_taken_before() -> None:
-    """Restored once more, it begins above what the cluster of the first time gave out."""
-    old = ran(Random(7), 100, Machine())
-    second = ran(Random(8), 100, successor_of(old, "first"))
+def test_second_fork_of_one_backup() -> None:
+    """A second restore of one backup starts above all numbers of the first restore."""
+    old = run_random(Random(7), 100, Machine())
+    second = run_random(Random(8), 100, successor_of(old, "first"))
     made, third = Successor(), Machine()
     made.restore(old.pack())
-    begun = made.begin_after(("first", "second"))
+    begun = made.fork_after(("first", "second"))
     third.restore(begun.chunks)
-    check_inside(third)
+    check_indexes(third)
     assert (begun.applied, begun.clock) == (third.applied, third.clock)
     assert third.applied > second.applied
     for name in ("session", "token", "transaction"):
-        assert third._ledger.counters[name] > second._ledger.counters[name]
+        assert third._store.counters[name] > second._store.counters[name]
     assert [lost.cluster for lost in third.transactions.ancestors] == ["first", "second"]
