@@ -1,8 +1,11 @@
-"""The front door: HTTP in, commands to the log, answers out.
+"""The server: turns HTTP requests into log commands and reads, and their results into responses.
 
-- `config` reads the settings, `process` wires node, machine and door, `duties` is the leader's.
-- `door` takes a request, `router` finds its handler, `calls` reads it, `answers` and `problems`
-  write what goes back.
-- `gateway` is the way to the log and to the machine: `submissions` keeps every command's outcome
-  known, `waits` are the callers whose answer is an event, `reading` shares read barriers.
+- `process` wires one node together, `config` reads its settings, and `app` lists its routes.
+- `http` accepts connections and dispatches requests.
+- `routes` has the handlers, and `schemas` the types of their responses.
+- `api` and `context` have the parts that handlers are built from.
+- `gateway` submits commands to the log and reads the state machine.
+- `callbacks` notifies transaction participants of decisions.
+- `operations` has metrics, health checks, the audit log, traces, certificates and quotas.
+- `console` has the files of the web console.
 """

@@ -1,4 +1,4 @@
-"""The door with all its routes."""
+"""The list of all routes, and the application built from it."""
 
 from collections.abc import Callable, Iterable
 
@@ -55,13 +55,13 @@ def build(
     hosts: Iterable[str] = (),
     simple_protocol: bool = True,
 ) -> HttpApp:
-    """The door of a node.
+    """Build the HTTP application of a node.
 
     Args:
-        revision: the applied index now.
-        incident: gives a name to an unexpected error.
-        hosts: names by which callers may know this node, besides localhost.
-        simple_protocol: whether /lock and /transaction are there.
+        revision: returns the current revision of the state.
+        incident: returns a new id for an unexpected error.
+        hosts: host names of this node besides localhost.
+        simple_protocol: whether to serve /lock and /transaction.
     """
     routes = ALL if simple_protocol else openapi.described(*V1, *_BESIDE)
     front.requests.routes = {route.handler: route for route in routes}

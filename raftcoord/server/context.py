@@ -1,4 +1,4 @@
-"""What every handler gets, and the ways most of them go."""
+"""The context that every handler receives, and the helpers for its writes and reads."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -31,9 +31,9 @@ MAX_REVISION = (1 << 63) - 1
 KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
 READ = ("consistency", "min_revision")
-"""What may be said of every read in its query."""
+"""Query parameters of every read."""
 PAGES = ("prefix", "limit", "after", *READ)
-"""And of a list by name."""
+"""Query parameters of `list_by_name`."""
 
 NO_URLS = AllowList(())
 
@@ -42,19 +42,20 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True)
 class AppContext:
-    """The house behind the door.
+    """The components of a node that handlers use.
 
-    callbacks: the URLs that may be told of decisions.
-    snapshot: gives a snapshot that holds a revision; None where nothing is on a disk.
-    members: changes them; None where there is only this one.
-    requests: counts them.
-    auth: knows who asks.
-    quotas: how often one caller may ask; None where that is not limited.
-    audit: tells who changed what; None where nobody wants to know.
-    slow: seconds from which on a request is worth a line in the log; 0: never.
-    held_up: what took long at this node since a time of `requests.now`.
-    traces: makes spans; None where none are wanted.
-    worries: sentences for what is wrong at this node, besides what consensus knows.
+    Attributes:
+        callbacks: URLs that may be notified of transaction decisions.
+        snapshot: opens a snapshot that includes a given revision; None for an in-memory node.
+        members: changes the cluster membership; None for an in-memory node.
+        requests: request counts and latencies.
+        auth: access control.
+        quotas: per-caller rate limits; None if disabled.
+        audit: the audit log; None if disabled.
+        slow: requests that take longer than this many seconds are logged; 0 disables it.
+        stalls_since: returns the causes of delays at this node since a time of `requests.now`.
+        traces: creates tracing spans; None if disabled.
+        extra_problems: returns descriptions of this node's problems outside consensus.
     """
 
     gateway: Gateway
@@ -73,12 +74,12 @@ class AppContext:
 
     @property
     def machine(self) -> Machine:
-        """The state; its tables are reached anew each time, a snapshot replaces them."""
+        """The state machine. Do not keep references to its tables: a snapshot replaces them."""
         return self.gateway.machine
 
 
 class Found(NamedTuple):
-    """What a read gave. headers: for its answer."""
+    """The value of a read, with the revision and headers for its response."""
 
     value: Any
     revision: int
@@ -86,17 +87,18 @@ class Found(NamedTuple):
 
 
 async def submit(front: AppContext, call: Request, command: AnyCommand) -> CommandResult:
-    """Put a call's command into the log, under the key that the call has for it. All writes of
-    the routes go this way; an acquire is answered after its wait.
+    """Authorize a command and submit it under the request's idempotency key.
+
+    Handlers submit every write through this function. An acquire returns when its wait has ended.
 
     Raises:
-        As `Gateway.submit`.
+        The errors of `authorize` and `Gateway.submit`.
     """
     key = idempotency_key(call)
     await authorize(front, call, command)
     ended = await _send(front, call, command, key)
     if isinstance(ended.reply, Unauthenticated) and call.caller == NOBODY:
-        # This node had not heard yet that callers are asked who they are. It has now.
+        # This node has only now learned that access control is enabled.
         front.auth.identify(front.machine.access, call)
         await authorize(front, call, command)
         ended = await _send(front, call, command, key)
@@ -123,11 +125,12 @@ def check_refusal(
     caller: Caller,
     ended: CommandResult,
 ) -> None:
-    """An acquire that was refused hears of others, perhaps after a long wait, and without an entry:
-    see that its caller still may.
+    """Check that the caller may still see the rejection of its acquire.
+
+    A rejection names the holders, and it can come after a long wait or without a log entry.
 
     Raises:
-        Unauthenticated, Forbidden: he is not to hear it.
+        Unauthenticated, Forbidden: the rejection must not be sent.
     """
     if isinstance(ended.reply, RaftcoordError) and isinstance(command, Acquire):
         try:
@@ -139,10 +142,10 @@ def check_refusal(
 
 
 async def authorize(front: AppContext, call: Request, command: AnyCommand) -> None:
-    """Refuse a command that the machine would refuse for want of a right, without an entry.
+    """Reject a command that the caller has no permission for, without spending a log entry.
 
     Raises:
-        Unauthenticated, Forbidden; as `Gateway.read`.
+        Unauthenticated, Forbidden; the errors of `Gateway.read`.
     """
 
     def check() -> None:
@@ -156,11 +159,12 @@ async def authorize(front: AppContext, call: Request, command: AnyCommand) -> No
 
 
 def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
-    """See that the caller may hear what became of a command without an entry of its own, by the
-    state here, which may have heard of more since `authorize`.
+    """Check that the caller may see the result of a command that has no log entry of its own.
+
+    The local state may have applied a revocation since `authorize`.
 
     Raises:
-        Unauthenticated, Forbidden: he may not.
+        Unauthenticated, Forbidden: the result must not be sent.
     """
     access = front.machine.access
     if access.begun:
@@ -170,7 +174,7 @@ def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
 
 
 def idempotency_key(call: Request) -> str | None:
-    """The caller's own key for its request. Raises Malformed."""
+    """Return the request's idempotency key, or None. Raises Malformed."""
     keys = call.request.headers.getall(KEY, None)
     if keys is None:
         return None
@@ -180,7 +184,7 @@ def idempotency_key(call: Request) -> str | None:
 
 
 def settled(ended: CommandResult, shape: Callable[[Any], Any], headers: bytes = b"") -> Response:
-    """The answer for a reply of the machine; an error of it is a problem."""
+    """Build the response to a command: `render` applied to its reply, or a problem."""
     headers += replayed(ended)
     if isinstance(ended.reply, RaftcoordError):
         return problem(ended.reply, ended.revision, headers=headers)
@@ -188,15 +192,15 @@ def settled(ended: CommandResult, shape: Callable[[Any], Any], headers: bytes = 
 
 
 def replayed(ended: CommandResult) -> bytes:
-    """The header that marks the answer to an earlier request under the same key."""
+    """Return the header that marks a replayed response; empty if it is not replayed."""
     return REPLAYED if ended.replayed else b""
 
 
 async def read(front: AppContext, asked: dict[str, str], query: Callable[[], Any]) -> Found:
-    """Read the machine as the query's fields say.
+    """Run a query on the state machine with the consistency that the parameters request.
 
     Raises:
-        Malformed: a field. What the gateway and the query raise.
+        Malformed: a parameter is invalid. Errors of the gateway and the query pass through.
     """
     consistency = asked.get("consistency", "linearizable")
     if consistency not in ("linearizable", "stale"):
@@ -217,12 +221,12 @@ def _age(front: AppContext) -> bytes:
 
 
 def page_size(asked: dict[str, str]) -> int:
-    """How many entries of a list are wanted."""
+    """Return the requested page size."""
     return whole_number(asked, "limit", DEFAULT_PAGE, 1, PAGE) or DEFAULT_PAGE
 
 
 def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T], Any]:
-    """A list that was asked for one row more than a page: the page, and where to go on."""
+    """Return a page and the cursor of the next page, given up to `size` + 1 rows."""
     if len(rows) <= size:
         return rows, None
     return rows[:size], key(rows[size - 1])
@@ -235,11 +239,12 @@ async def list_by_name(
     rows: Callable[[str, str | None, int], list[Any]],
     view: Callable[[AppContext, Any], Any],
 ) -> Response:
-    """A list that is read by prefix and page by page, as `?prefix&limit&after` say.
+    """Respond with one page of a collection, selected by `prefix`, `limit` and `after`.
 
     Args:
-        what: the field it stands in. rows: of a prefix, behind a name, at most so many; by the
-            machine's tables as they are when it is called.
+        collection: name of the response field that holds the entries.
+        rows: takes prefix, after and limit. It must look up the machine's tables on each call.
+        view: converts a row into an entry.
     """
     asked = call.query(*PAGES)
     size = page_size(asked)
@@ -255,15 +260,18 @@ async def list_by_name(
 
 
 def seconds(milliseconds: int) -> float:
-    """A duration on the wire."""
+    """Convert milliseconds to seconds, the unit of the API."""
     return milliseconds / 1000
 
 
 def ago(front: AppContext, milliseconds: int) -> float:
-    """Seconds since what the state shows to be so long ago."""
+    """Convert an age at the state's cluster time into seconds as of now."""
     return (milliseconds + front.gateway.behind()) / 1000
 
 
 def left(front: AppContext, milliseconds: int) -> float:
-    """Seconds left now of a duration that the state shows; never quite 0, it is not over."""
+    """Convert a remaining time at the state's cluster time into seconds as of now.
+
+    The result is at least 1 ms, because the expiry has not been applied yet.
+    """
     return max(milliseconds - front.gateway.behind(), 1) / 1000

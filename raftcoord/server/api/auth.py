@@ -1,8 +1,9 @@
-"""Who asks, and what he may read; what he may change is for the machine to say.
+"""Authentication, and authorization of reads. The state machine authorizes writes.
 
-Where this node's state refuses a request, it is asked again behind a read barrier: a right that was
-given through another node holds here at once. A read is looked at once more when it is answered:
-by then the state here has what was committed before it came, a right that was taken too.
+If the local state rejects a request, the check is repeated after a read barrier, so a permission
+granted through another node takes effect immediately. A read is checked again before its response
+is sent: by then the local state includes everything committed before the request arrived, including
+revocations.
 """
 
 import hmac
@@ -29,18 +30,24 @@ _OPEN: Final = (
     *("/livez", "/readyz", "/openapi.json", "/v1/status"),
     *("/", "/docs", "/console/{file}"),
 )
-"""For load balancers, for clients that look for the leader, and pages without any data."""
+"""Paths that need no credential: load balancer probes, leader discovery and static pages."""
 SIMPLE: Final = ("/lock", "/transaction")
 _POSTED_READS: Final = ("/v1/locks/{name}/check", "/v1/rings/{name}/lookup")
 _NAMED: Final[tuple[Kind, ...]] = ("locks", "elections", "once", "rings")
 _KINDS: Final[tuple[Kind, ...]] = (*_NAMED, "transactions", "sessions")
 _FOR_GOOD: Final = ("missing", "malformed", "ended")
-"""Reasons that no newer state would change: strangers cost no barrier."""
+"""Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
 _EVERYTHING: Final = Need("admin", "*")
 
 
 class Credential(NamedTuple):
-    """text: what its owner shows. public: by which it is known. digest: what is kept."""
+    """A newly generated credential.
+
+    Attributes:
+        text: the secret that the client presents.
+        public: the part that identifies the credential.
+        digest: the hash that the cluster stores.
+    """
 
     text: str
     public: str
@@ -48,14 +55,14 @@ class Credential(NamedTuple):
 
 
 def new_credential() -> Credential:
-    """One that nobody can guess: 32 random bytes behind its public part, which is their salt."""
+    """Generate a credential: a public part, which also serves as salt, and 32 random bytes."""
     public = secrets.token_hex(8)
     text = f"{public}.{secrets.token_urlsafe(32)}"
     return Credential(text, public, _digest(text))
 
 
 def operators(secret: bytes) -> str:
-    """The credential of who knows the members' secret."""
+    """Derive the operator's credential from the secret that the cluster members share."""
     return f"operator.{hmac.digest(secret, b'raftcoord operator', 'sha256').hex()}"
 
 
@@ -64,11 +71,11 @@ def _digest(text: str) -> bytes:
 
 
 class Auth:
-    """The rules of one door.
+    """Access control for the requests of one node.
 
     Args:
-        secret: the members'; None where there is none, and no operator.
-        simple: on whose behalf the simple protocol works where nobody says who he is; empty: none.
+        secret: shared secret of the cluster members; None disables the operator credential.
+        simple: identity used for simple-protocol requests without a credential; empty for none.
     """
 
     def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
@@ -78,14 +85,14 @@ class Auth:
     async def admit(
         self, gateway: Gateway, call: Request, route: Route, count: Callable[[], None]
     ) -> None:
-        """Find out who asks, and refuse a read that he may not do.
+        """Authenticate the caller and, if the request is a read, authorize it.
 
         Args:
-            count: called once, as soon as the state here has been asked: a barrier is for those
-                only who may ask once more, whatever credentials they make up.
+            charge_quota: called once, after the local check and before any read barrier, so that
+                invented credentials cannot cause more barriers than the quota allows.
 
         Raises:
-            Unauthenticated, Forbidden; as `Gateway.read` and `count`.
+            Unauthenticated, Forbidden; the errors of `Gateway.read` and `charge_quota`.
         """
         try:
             self.check(gateway, call, route)
@@ -98,7 +105,7 @@ class Auth:
             count()
 
     def check(self, gateway: Gateway, call: Request, route: Route) -> None:
-        """The same by the state here. Raises Unauthenticated, Forbidden."""
+        """Run the checks of `admit` on the local state. Raises Unauthenticated, Forbidden."""
         access = gateway.machine.access
         if access.begun and not is_open(route):
             self.identify(access, call)
@@ -107,10 +114,10 @@ class Auth:
                 access.require(call.caller.identity, need)
 
     def answered(self, gateway: Gateway, call: Request, route: Route, answer: Response) -> None:
-        """Look again at a read that has its answer; of one that goes on, at each part of it.
+        """Authorize a read again before responding; for an event stream, before every message.
 
         Raises:
-            Unauthenticated, Forbidden: the answer is not to be given.
+            Unauthenticated, Forbidden: the response must not be sent.
         """
         if answer.messages is not None:
             check = partial(self.check, gateway, call, route)
@@ -124,7 +131,7 @@ class Auth:
                 raise
 
     def identify(self, access: Access, call: Request) -> None:
-        """Find out who asks. Raises Unauthenticated."""
+        """Set `request.caller` from the credential or certificate. Raises Unauthenticated."""
         headers = call.request.headers
         if HEADER not in headers:
             call.caller = self._without_credential(access, call)
@@ -136,16 +143,19 @@ class Auth:
     def permitted(
         self, access: Access, authorization: str | None, certificate: Any, command: Command
     ) -> Caller | None:
-        """Who may send this command, by the state here; None where `admit` and `front.authorize`
-        have to find out, or to say why not.
+        """Authenticate the caller and authorize a command using only the local state.
 
         Args:
-            authorization, certificate: what the caller shows; None for nothing.
+            authorization: the Authorization header, or None.
+            certificate: the client certificate, or None.
+
+        Returns:
+            The caller; None if `admit` and `context.authorize` have to decide or report the error.
         """
         shows = authorization is not None or certificate is not None
         if not access.begun:
-            # Who shows something though nobody is asked may know more than this node, which has
-            # perhaps just started.
+            # A client that presents a credential may know that access control is enabled before
+            # this node does, for example right after the node started.
             return None if shows else NOBODY
         try:
             if authorization is not None:
@@ -197,8 +207,10 @@ class Auth:
 
 
 def _needed(route: Route, call: Request) -> Need | None:
-    """What a request needs that is no command of the log; None where there is a command, which
-    says it, or where any identity will do."""
+    """Return the permission that a request needs.
+
+    Returns None if any identity may send the request, or if its command determines the permission.
+    """
     kind = route.path.removeprefix("/v1").strip("/").replace(":", "/").partition("/")[0]
     if kind in ("cluster", "metrics"):
         return Need("read" if route.method == "GET" else "admin", "cluster")
@@ -216,13 +228,13 @@ def _needed(route: Route, call: Request) -> Need | None:
 
 
 def _prefix(route: Route, call: Request) -> str:
-    """What all names begin with that a list can answer; empty where that is not clear."""
+    """Return the name prefix that a list request is limited to; empty if there is none."""
     if "prefix" not in route.query:
         return ""
     try:
         return call.query(*route.query).get("prefix", "")
     except Malformed:
-        return ""  # nothing is answered
+        return ""  # the handler rejects the request
 
 
 def _watched(call: Request) -> Need:
@@ -236,28 +248,28 @@ def _watched(call: Request) -> Need:
 
 
 def is_open(route: Route) -> bool:
-    """Whether it is for everybody, for there are no data in it."""
+    """Return whether the route exposes no data and therefore needs no credential."""
     return route.path in _OPEN
 
 
 def reads(route: Route) -> bool:
-    """Whether it changes nothing."""
+    """Return whether the route is read-only."""
     return (route.method == "GET" and route.path not in SIMPLE) or route.path in _POSTED_READS
 
 
 class Guarded:
-    """Messages for as long as their reader may read them."""
+    """Message source that ends as soon as its reader loses the permission to read it."""
 
     def __init__(self, messages: Messages, check: Callable[[], None]) -> None:
         self._messages = messages
         self._check = check
 
     async def next(self) -> list[Message]:
-        """See `Messages`."""
+        """Return the next messages if the reader is still authorized."""
         found = await self._messages.next()
         self._check()
         return found
 
     def close(self) -> None:
-        """See `Messages`."""
+        """Close the underlying source."""
         self._messages.close()

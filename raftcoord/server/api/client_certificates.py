@@ -1,9 +1,9 @@
-"""Who a caller is by the certificate that he connected with.
+"""Identities from TLS client certificates.
 
-TLS has seen to it that an authority of `tls.clients_ca_file` signed it. It names an identity by a
-URI among its alternative names (`raftcoord:worker-1`), or else by its common name. A certificate
-with DNS names or addresses is a host's, and its common name is nobody: else a member of the
-cluster, or a web server of the same authority, would be an identity by accident.
+The TLS handshake has already verified the certificate against `tls.clients_ca_file`. The identity
+is a URI among the subject alternative names (`raftcoord:worker-1`), or else the common name. The
+common name of a host certificate (one with DNS names or IP addresses) is ignored. Otherwise a
+cluster member, or a web server signed by the same authority, could match an identity by accident.
 """
 
 import asyncio
@@ -19,16 +19,15 @@ _OF_HOSTS: Final = ("DNS", "IP Address")
 
 
 def shown_by(transport: asyncio.BaseTransport | None) -> Any:
-    """The certificate of who is at the other end, as `SSLSocket.getpeercert` gives it; None where
-    there is none."""
+    """Return the client's certificate in the format of `SSLSocket.getpeercert`, or None."""
     return (None if transport is None else transport.get_extra_info("peercert")) or None
 
 
 def identity_in(certificate: Any) -> str | None:
-    """The identity that it names; None where it names none, or several.
+    """Return the identity that a certificate names; None if it names none or several.
 
     Raises:
-        Unauthenticated: it has ended, on a connection that goes on.
+        Unauthenticated: the certificate expired while the connection was open.
     """
     others = certificate.get("subjectAltName", ())
     names = [

@@ -11,15 +11,15 @@ from raftcoord.server.api.media import wants_msgpack
 HEADERS: Final = ("If-Match", "If-None-Match")
 ANY: Final = "*"
 MOST: Final = 16
-"""Entity tags in a condition of a change: each may cost an entry of the log."""
+"""Maximum number of entity tags in the precondition of a write; each may cost a log entry."""
 _TAG: Final = re.compile(r'[\s,]*((?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*")[\s,]*')
 _PACKED: Final = "+msgpack"
 
 
 def entity_tag(request: BaseRequest, version: int) -> str:
-    """Return the entity tag of a GET response in the format for this client.
+    """Return the entity tag of a GET response in the format that the client prefers.
 
-    A strong tag stands for bytes, so JSON and MessagePack have one each: `"7"` and `"7+msgpack"`.
+    A strong tag identifies exact bytes, so JSON and MessagePack differ: `"7"` and `"7+msgpack"`.
     """
     return f'"{version}{_PACKED * wants_msgpack(request)}"'
 
@@ -50,7 +50,7 @@ def tags_in(request: BaseRequest, header: str) -> list[str] | None:
 
 
 def is_known(request: BaseRequest, tag: str) -> bool:
-    """Whether If-None-Match contains the tag of the GET response.
+    """Return whether If-None-Match contains the tag of the GET response.
 
     The comparison is weak: it ignores `W/`, which proxies add when they compress.
     """
@@ -59,19 +59,19 @@ def is_known(request: BaseRequest, tag: str) -> bool:
 
 
 def is_excluded(request: BaseRequest, tag: str) -> bool:
-    """Whether If-Match excludes the GET response: it names other tags, or weak ones."""
+    """Return whether If-Match is present and lists only other tags or weak ones."""
     tags = tags_in(request, "If-Match")
     return "If-Match" in request.headers and not {ANY, tag} & set(tags or ())
 
 
 class Condition(NamedTuple):
-    """Precondition of a change, from If-Match and If-None-Match.
+    """Precondition of a write, from If-Match and If-None-Match.
 
-    Args:
-        versions: that If-Match allows, the latest first; (None,) for any, () if a tag in it is
-            weak or of no version, which never matches.
+    Attributes:
+        versions: the versions that If-Match allows, latest first. (None,) allows any. () allows
+            none, because weak and unknown tags never match.
         exists: True for `If-Match: *`, False for `If-None-Match: *`.
-        excluded: versions in If-None-Match.
+        excluded: the versions in If-None-Match.
     """
 
     versions: tuple[int | None, ...] = (None,)

@@ -1,7 +1,7 @@
-"""Answers that go on: messages one after the other, here as server-sent events (WHATWG HTML §9.2).
+"""Streaming responses: server-sent events (WHATWG HTML §9.2) and file downloads.
 
-A message is written when there is room for it: what a reader does not read stays where it comes
-from. One that reads nothing for `SLOW` seconds is told why, as far as it still reads, and cut off.
+Data is fetched from its source only as fast as the client reads it. A client that reads nothing for
+`SLOW_READER_TIMEOUT` seconds is disconnected; an event stream first tries to send it the reason.
 """
 
 import asyncio
@@ -17,22 +17,23 @@ from raftcoord.server.api.response import Response, WrittenResponse, opening
 
 SLOW = 15.0
 LINGER = 2.0
-"""Seconds for the last words to a slow reader."""
+"""Seconds that a slow reader has to read the final error message."""
 
 UNBUFFERED = b"X-Accel-Buffering: no\r\n"
-"""Tells nginx, and proxies that follow its convention, to forward each event at once. By default
-nginx holds a response back until 4 or 8 KB have come."""
+"""Makes nginx, and proxies that follow its convention, forward each event immediately. By default
+nginx buffers 4 or 8 KB of a response.
+"""
 
 _to_json = msgspec.json.Encoder().encode
 
 
 class Message(NamedTuple):
-    """One message.
+    """One server-sent event.
 
-    Args:
-        kind: empty for the usual one; `end` is the last.
-        id: where a reader can go on behind it.
-        value: None where only the id is news.
+    Attributes:
+        kind: the event type; empty for the default, `end` for the last message.
+        id: the position from which a client can resume after this message.
+        value: the payload; None if the message only updates the id.
     """
 
     kind: str
@@ -41,17 +42,17 @@ class Message(NamedTuple):
 
 
 class Messages(Protocol):
-    """Where messages come from."""
+    """Source of the messages of an event stream."""
 
     async def next(self) -> list[Message]:
-        """The next ones, once there are some. Raises RaftcoordError where there will be no more."""
+        """Wait for the next messages. Raises RaftcoordError when the stream ends."""
 
     def close(self) -> None:
-        """Nobody asks for more."""
+        """Release the source."""
 
 
 class EventStream(WrittenResponse):
-    """The response to who reads messages. It ends with its connection."""
+    """Response that sends server-sent events until its connection closes."""
 
     def __init__(self, answer: Response, messages: Messages, revision: int) -> None:
         answer.headers += UNBUFFERED
@@ -59,7 +60,7 @@ class EventStream(WrittenResponse):
         self._messages = messages
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
-        """Write messages until there are no more, or nobody reads them."""
+        """Write messages until the source ends or the client stops reading."""
         try:
             await super().prepare(request)
             while True:

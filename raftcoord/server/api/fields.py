@@ -1,5 +1,4 @@
-"""Checks of what callers send: names, durations, attachments. Every refusal names the field and
-what is allowed."""
+"""Validation of request fields. Every error names the field and its allowed values."""
 
 import math
 import re
@@ -12,16 +11,16 @@ from raftcoord.errors import Malformed
 
 NAME_ALLOWED = "1-256 bytes of UTF-8 without control characters, not . or .."
 Id = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
-"""An id or a token in a body: what the log can hold."""
+"""An id or token in a request body, limited to the range that the log can store."""
 SHOWN = 40
-"""Characters of a wrong value that a refusal repeats."""
+"""Maximum number of characters of an invalid value that an error quotes."""
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
-"""Milliseconds: what a sum of decimal seconds may be off by in binary without counting as more."""
+"""Tolerance in milliseconds for the floating-point error of decimal seconds."""
 
 
 def name(field: str, value: str) -> str:
-    """A name of a lock, ring, member, owner or participant."""
+    """Validate the name of a lock, ring, member, owner or participant."""
     if value.isascii() and value.isprintable() and 0 < len(value) <= 256 and value[0] != ".":
         return value
     problem = bounds.name_problem(value)
@@ -31,8 +30,8 @@ def name(field: str, value: str) -> str:
 
 
 def text(field: str, value: str) -> str:
-    """A short text that is no name: the beginning of names, the value of a simple lock."""
-    # What is said of a name holds, but for the two names that mean something in a path.
+    """Validate a short text, such as a name prefix or the value of a simple lock."""
+    # The rules for names apply, except that "." and ".." are allowed outside a path.
     if value not in (".", "..") and (problem := bounds.name_problem(value)) is not None:
         allowed = "1-256 bytes of UTF-8 without control characters"
         raise Malformed(f"{field} {problem}", field=field, allowed=allowed)
@@ -40,11 +39,11 @@ def text(field: str, value: str) -> str:
 
 
 def milliseconds(field: str, seconds: float, low: int, high: int) -> int:
-    """A duration in milliseconds, rounded up.
+    """Validate a duration in seconds and return it in milliseconds, rounded up.
 
     Args:
-        low, high: bounds in milliseconds. With low 0, a duration may be absent: 0 is allowed,
-            and nothing else below one millisecond.
+        low: minimum in milliseconds. 0 allows exactly 0, but no other value below 1 ms.
+        high: maximum in milliseconds.
     """
     if not -high <= seconds <= high or seconds * 1000 > high + _ROUNDING:
         raise _bad_duration(field, seconds, low, high)
@@ -71,7 +70,7 @@ def _bad_duration(field: str, seconds: float, low: int, high: int) -> Malformed:
 
 
 def duration(field: str, text: str, low: int, high: int) -> int:
-    """The same, of a text: decimal digits, with a point or without."""
+    """Parse a decimal number of seconds, then validate and convert it like `milliseconds`."""
     if not _DECIMAL.fullmatch(text):
         allowed = f"seconds, {_lowest(low)} to {high // 1000}"
         raise Malformed(
@@ -81,12 +80,12 @@ def duration(field: str, text: str, low: int, high: int) -> int:
 
 
 def shown(value: float) -> str:
-    """A number as it was sent, or how that begins."""
+    """Format a number for an error message, truncated if it is long."""
     return repr(value).removesuffix(".0")[:SHOWN]
 
 
 def number(field: str, value: float, low: float, high: float) -> None:
-    """A number within bounds; NaN is in none."""
+    """Check that a number is within bounds. NaN is always rejected."""
     if not low <= value <= high:
         allowed = f"{low:g} to {high:g}"
         raise Malformed(
@@ -98,12 +97,12 @@ def number(field: str, value: float, low: float, high: float) -> None:
 
 
 def meta(value: dict[str, Any] | None) -> dict[str, Any] | None:
-    """What a caller attaches: a JSON object of bounded size and depth."""
+    """Validate client metadata: a JSON object of bounded size and depth."""
     return None if value is None else _bounded("meta", value, "object")
 
 
 def any_value(field: str, value: Any) -> Any:
-    """Any JSON value of bounded size and depth."""
+    """Validate an arbitrary JSON value of bounded size and depth."""
     return _bounded(field, value, "value")
 
 
@@ -123,7 +122,7 @@ def _bounded(field: str, value: Any, kind: str) -> Any:
 
 
 def _is_json(value: Any) -> bool:
-    """MessagePack can say more: keys that are no text, bytes, times, NaN."""
+    """Return False for values that only MessagePack has: non-string keys, bytes, times, NaN."""
     if isinstance(value, dict):
         return all(isinstance(key, str) and _is_json(item) for key, item in value.items())
     if isinstance(value, list):

@@ -16,21 +16,24 @@ class Download(Protocol):
     """An open file."""
 
     async def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`. Raises OSError."""
+        """Read up to `size` bytes at `offset`. Raises OSError."""
 
     def close(self) -> None:
-        """Nobody asks for more."""
+        """Close the file."""
 
 
 class FileStream(WrittenResponse):
-    """The response. It ends with its connection; one that ends before its length is no file."""
+    """Response that sends a file and closes the connection.
+
+    The client detects a failed download by comparing its size with Content-Length.
+    """
 
     def __init__(self, answer: Response, file: Download, revision: int) -> None:
         super().__init__(opening(answer, b"application/octet-stream", revision), keep_alive=False)
         self._file = file
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
-        """Write all of it, unless nobody reads it any more."""
+        """Write the whole file, unless the client stops reading."""
         offset = 0
         try:
             await super().prepare(request)

@@ -1,4 +1,4 @@
-"""Media types: which format a request is in, and which one its client prefers for the response."""
+"""Content negotiation: the format of a request body, and the preferred format of the response."""
 
 from functools import lru_cache
 from typing import Final
@@ -16,12 +16,12 @@ def media_type(header: str | None) -> str:
 
 
 def is_msgpack(header: str | None) -> bool:
-    """Whether a Content-Type is MessagePack."""
+    """Return whether a Content-Type is MessagePack."""
     return media_type(header) in _MSGPACK
 
 
 def wants_msgpack(request: BaseRequest) -> bool:
-    """Whether the client prefers MessagePack for the response (see `prefers_msgpack`)."""
+    """Return whether the response should be MessagePack (see `prefers_msgpack`)."""
     headers = request.headers
     accept = headers.get("Accept")
     if accept == JSON:
@@ -33,13 +33,14 @@ def wants_msgpack(request: BaseRequest) -> bool:
 
 @lru_cache(maxsize=512)
 def prefers_msgpack(accept: str | None, content: str | None) -> bool:
-    """Whether a client prefers MessagePack to JSON (RFC 9110 §12.5.1).
+    """Return whether a client prefers MessagePack to JSON (RFC 9110 §12.5.1).
 
-    Of two formats with the same weight, the client gets the one that its list names, and else the
-    one that it sent. A client that accepts neither gets JSON.
+    If both have the same weight, MessagePack wins if the client lists it explicitly or sent its
+    body in it. A client that accepts neither gets JSON.
 
     Args:
-        accept: its Accept header. content: its Content-Type header.
+        accept: the Accept header.
+        content: the Content-Type header.
     """
     weights = _weights("*/*" if accept is None or not accept.strip() else accept)
     json = _weight(weights, JSON)
@@ -51,7 +52,7 @@ def prefers_msgpack(accept: str | None, content: str | None) -> bool:
 
 
 def accepts_html(request: BaseRequest) -> bool:
-    """Whether the client is a browser that wants a page: it names HTML, and prefers it to JSON."""
+    """Return whether the client is a browser: it lists HTML and ranks it no lower than JSON."""
     weights = _weights(",".join(request.headers.getall("Accept", ())))
     html = weights.get("text/html", 0.0)
     return html > 0 and html >= _weight(weights, JSON)

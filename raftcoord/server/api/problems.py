@@ -1,4 +1,4 @@
-"""Errors on the wire: problem details as JSON (RFC 9457)."""
+"""Error responses: problem details in JSON (RFC 9457)."""
 
 from math import ceil
 from typing import Any
@@ -19,11 +19,11 @@ _TITLES: dict[str, str] = {}
 def problem(
     error: RaftcoordError, revision: int = 0, *, headers: bytes = b"", **fields: Any
 ) -> Response:
-    """The answer for an error.
+    """Build the response for an error.
 
     Args:
-        revision: as in `Response`; the error's own where it is 0.
-        **fields: named fields beside the error's own.
+        revision: as in `Response`; 0 uses the error's revision.
+        **fields: fields to add to those of the error.
     """
     if error.blame == "state" and LOCK in f"{error.fields.get('name')} {error.detail}":
         error = _of_elections(error)
@@ -47,13 +47,13 @@ def problem(
 
 
 def _of_elections(error: RaftcoordError) -> RaftcoordError:
-    """What a lock says that is an election's, in words about the election."""
+    """Reword an error about the lock underlying an election so that it names the election."""
     detail = error.detail.replace(f"lock {LOCK}", "election ").replace(LOCK, "election ")
     return type(error)(detail, **_without_lock(error.fields))
 
 
 def _without_lock(fields: dict[str, Any]) -> dict[str, Any]:
-    """The fields without the mark of the election's lock; a holder's meta is the caller's own."""
+    """Strip the internal lock prefix from the name, and unwrap each holder's own metadata."""
     told: dict[str, Any] = {}
     for field, value in fields.items():
         if field == "name":

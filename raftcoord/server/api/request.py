@@ -1,4 +1,4 @@
-"""One request as a handler reads it: names in the path, the query, the body."""
+"""The request object that handlers receive: path parameters, query and body."""
 
 import asyncio
 import re
@@ -18,10 +18,10 @@ from raftcoord.server.gateway.waiters import AcquireWait
 
 MAX_BODY = 1 << 20
 BODY_PATIENCE = 10.0
-"""Seconds for a body to arrive."""
+"""Seconds to wait for a request body."""
 MAX_QUERY_FIELDS = 32
 SHOWN = 200
-"""Characters of a caller's own text that a refusal repeats."""
+"""Maximum number of characters of client input that an error quotes."""
 
 _T = TypeVar("_T")
 _AT = re.compile(r" - at (?:`key` in )?`\$\.?(.*)`$")
@@ -35,15 +35,16 @@ _WORDS = {
     "array": "an array",
     "object": "an object",
 }
-"""Types in messages of msgspec → what JSON calls them."""
+"""JSON terms for the type names in msgspec's error messages."""
 _JSON_TYPES = ("application/json", "application/msgpack")
 
 
 class Body(Generic[_T]):
-    """A body of a known shape, as JSON or MessagePack.
+    """Decoder for one type of request body, in JSON or MessagePack.
 
     Args:
-        allowed: field → what it may be, for the refusals.
+        schema: the struct to decode into.
+        allowed: description of each field's allowed values, for errors and /openapi.json.
     """
 
     def __init__(self, shape: type[_T], allowed: dict[str, str]) -> None:
@@ -52,7 +53,7 @@ class Body(Generic[_T]):
         self._msgpack = msgspec.msgpack.Decoder(shape)
 
     def decode(self, data: bytes, *, msgpack: bool) -> _T:
-        """The body. Raises Malformed with the field and what is allowed."""
+        """Decode a body. Raises Malformed, naming the field and its allowed values."""
         try:
             if msgpack:
                 return self._msgpack.decode(data or b"\x80")
@@ -60,7 +61,7 @@ class Body(Generic[_T]):
         except msgspec.ValidationError as error:
             self._refuse(str(error))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            if data.startswith(BOM_UTF8) and not msgpack:  # editors put it there (RFC 8259 §8.1)
+            if data.startswith(BOM_UTF8) and not msgpack:  # added by editors (RFC 8259 §8.1)
                 return self.decode(data.removeprefix(BOM_UTF8), msgpack=False)
             kind = "MessagePack" if msgpack else "JSON"
             raise Malformed(
@@ -74,7 +75,7 @@ class Body(Generic[_T]):
     def _refuse(self, text: str) -> NoReturn:
         at = _AT.search(text)
         said = _AT.sub("", text)
-        # What a caller sent comes back, but not a megabyte of it.
+        # Errors quote the client's input, truncated because it can be a megabyte long.
         named = _NAMED.search(said)
         if named is not None:
             field = named[1] if at is None or not at[1] else f"{at[1]}.{named[1]}"
@@ -93,18 +94,24 @@ class Body(Generic[_T]):
 
 
 def _in_words(quoted: re.Match[str]) -> str:
-    """Return `float | null` as "a number"."""
+    """Translate a msgspec type such as `float | null` into words such as "a number"."""
     types = quoted[1].removesuffix(" | null").split(" | ")
     return " or ".join(_WORDS.get(one, one) for one in types)
 
 
 class Request:
-    """A request and the names in its path, which stands in `path` as it was sent.
+    """A request, as its handler sees it. Implements `PendingRequest`.
 
-    wait: where its handler acquired something. caller: who asks, where he has to say it.
-    nameless: he did not say it, and has an identity that is for all who do not.
-    judged: the log was asked whether he may, and tells of it. mark: what goes with its command to
-    the leader, for logs and traces. The rest: see `requests.Asked`.
+    Attributes:
+        http: the underlying aiohttp request.
+        path: the path as sent, still percent-encoded.
+        names: the decoded path parameters, in order.
+        caller: the authenticated caller, if access control is enabled.
+        anonymous: the client sent no credential and has the simple protocol's default identity.
+        submitted: the gateway returned a result for the command, so a permission error has already
+            been audited.
+        mark: request id and trace context that accompany the command to the leader.
+        wait: the acquire that the handler started, if any.
     """
 
     __slots__ = (
@@ -141,30 +148,32 @@ class Request:
 
     @classmethod
     def of(cls, request: BaseRequest, method: str, target: str) -> "Request":
-        """A request that nobody has looked at yet. target: path and query, as they were sent."""
+        """Wrap a request that is not routed yet. `target` is its path and query as sent."""
         call = cls(request, [], "")
         call.method, call.target = method, target
         call.id = call.mark = given_id(request.headers)
         return call
 
     def acquires(self, wait: AcquireWait) -> None:
-        """Its handler has begun to acquire something."""
+        """Record the acquire that the handler started."""
         self.wait = wait
         self.submission = wait.submission
 
     def submits(self, submission: Submission) -> None:
-        """Its handler has sent a command."""
+        """Record the command that the handler submitted."""
         self.submission = submission
 
     def line(self) -> tuple[str, str]:
-        """Its method and its target."""
+        """Return the method and target."""
         return self.method, self.target
 
     async def read(self) -> bytes:
-        """The body's bytes.
+        """Read the raw body.
 
         Raises:
-            BodyTooLarge, UnsupportedMedia (a content coding), Malformed (it did not come whole).
+            BodyTooLarge: it exceeds `MAX_BODY`.
+            UnsupportedMedia: it has a content encoding.
+            Malformed: it is incomplete.
         """
         content, headers = self.request.content, self.request.headers
         if "Content-Encoding" in headers and headers["Content-Encoding"] != "identity":
@@ -204,7 +213,7 @@ class Request:
         return bytes(data)
 
     async def body(self, shape: Body[_T]) -> _T:
-        """The body in its shape; an empty one counts as an empty object.
+        """Read and decode the body. An empty body counts as an empty object.
 
         Raises:
             Malformed, UnsupportedMedia, BodyTooLarge.
@@ -225,7 +234,7 @@ class Request:
         return shape.decode(data, msgpack=False)
 
     def query(self, *allowed: str) -> dict[str, str]:
-        """The query's fields. Raises Malformed for others than those allowed, and for two."""
+        """Parse the query. Raises Malformed for an unknown or repeated parameter."""
         if not self.query_string:
             return {}
         try:
@@ -257,7 +266,7 @@ class Request:
 def whole_number(
     fields: dict[str, Any], field: str, default: int | None, low: int, high: int
 ) -> int | None:
-    """A whole number of a query. Raises Malformed outside of low .. high."""
+    """Parse an integer query parameter. Raises Malformed unless `low` <= value <= `high`."""
     text = fields.get(field)
     if text is None:
         return default

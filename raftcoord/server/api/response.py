@@ -1,7 +1,8 @@
-"""What goes back to a caller, and its bytes.
+"""Responses and their serialization.
 
-An answer is written in one piece by hand: building it through the library's response costs more
-than all the rest of a request (39,000 requests/s against 26,000 with an empty handler).
+A response is serialized by hand and written in one piece, because building aiohttp's response
+object costs more than the rest of the request (39,000 against 26,000 requests/s with an empty
+handler).
 """
 
 import asyncio
@@ -25,7 +26,7 @@ NO_STORE = b"Cache-Control: no-store\r\n"
 SAFE = ("GET", "HEAD")
 """Methods whose responses may be cached."""
 VARY, _VARY_CONTENT = b"Vary: Accept\r\n", b"Vary: Accept, Content-Type\r\n"
-"""What `wants_msgpack` decided by, for caches between client and node (RFC 9110 §12.5.5)."""
+"""The headers that select the format, declared for caches (RFC 9110 §12.5.5)."""
 
 _HEAD = b"%bContent-Type: %b\r\nContent-Length: %d\r\nRaftcoord-Revision: %d\r\n%b%b%b\r\n"
 to_json = msgspec.json.Encoder().encode
@@ -37,17 +38,18 @@ _NO_BODY = frozenset((204, 304))
 
 
 class Response:
-    """What a handler gives back.
+    """The result of a handler.
 
-    value: plain values or structs, durations in seconds.
-    revision: of the state it was evaluated at; 0 where the door may take the present one.
-    headers: further ones, each ended by CR LF.
-    close: the connection cannot be used any more.
-    messages: what follows, where the answer goes on (`event_stream`); then there is no value.
-    upgrade: the connection becomes a WebSocket (`stream`).
-    file: what follows, where the answer is one (`file_stream`); then there is no value.
-    media: of a value that is bytes and goes out as it is.
-    wait: what its handler acquired, to be abandoned where this cannot be written; the door sets it.
+    Attributes:
+        value: the body, as plain values or structs. Durations are in seconds.
+        revision: revision of the state that the response reflects; 0 for the current one.
+        headers: additional header lines, each ending in CR LF.
+        close: whether to close the connection afterwards.
+        messages: source of server-sent events to send instead of a value.
+        upgrade: whether the connection becomes a WebSocket (`http.stream`).
+        file: file to send instead of a value.
+        media: the media type, if the value is bytes to send unchanged.
+        wait: the acquire to abandon if the response cannot be written; set by `HttpApp`.
     """
 
     __slots__ = (
@@ -92,23 +94,27 @@ class Response:
 
 
 class WrittenResponse(StreamResponse):
-    """A response whose bytes are ready. unwritten: called where they cannot be written."""
+    """An aiohttp response that is already serialized.
+
+    Attributes:
+        on_write_failed: called if the bytes cannot be written.
+    """
 
     def __init__(self, data: bytes, keep_alive: bool) -> None:
-        # Nothing of the base is set up: all it would do is to make these bytes.
+        # The base class is not initialized: its state only serves to build these bytes.
         self._data = data
         self._keep_alive = keep_alive
         self._payload_writer = None
         self.unwritten: Callable[[], None] | None = None
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
-        """Write it. Raises ConnectionError where the connection is closed already."""
+        """Write the response. Raises ConnectionError if the connection is closed."""
         protocol = request.protocol
         try:
             await request.writer.write(self._data)
             if protocol.writing_paused:
-                # aiohttp waits for who reads slowly within one answer, but not from one answer to
-                # the next: who asks on without reading would be answered until memory ends.
+                # aiohttp applies backpressure within a response, but not between responses. A
+                # client that pipelines requests without reading would exhaust the node's memory.
                 await request.writer.drain()
         except (ConnectionError, asyncio.CancelledError):
             if self.unwritten is not None:
@@ -117,11 +123,11 @@ class WrittenResponse(StreamResponse):
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
-        """All is written."""
+        """Do nothing: `prepare` has written everything."""
 
 
 class _Date:
-    """The Date header (RFC 9110 §6.6.1), made once a second."""
+    """The Date header (RFC 9110 §6.6.1), formatted once per second."""
 
     def __init__(self) -> None:
         self._second = 0
@@ -139,15 +145,15 @@ _date = _Date()
 
 
 def date() -> str:
-    """What the Date header says now."""
+    """Return the current value of the Date header."""
     return _date.line()[len(b"Date: ") : -2].decode()
 
 
 def write(answer: Response, request: BaseRequest, revision: int) -> WrittenResponse:
-    """The response for an answer, in the format that the request wants.
+    """Serialize a response in the format that the client prefers.
 
     Args:
-        revision: what stands in its header.
+        revision: value of the Raftcoord-Revision header.
     """
     keep_alive = request.keep_alive and not answer.close
     kind, body = _body(answer, msgpack=wants_msgpack(request))
@@ -160,16 +166,16 @@ def write(answer: Response, request: BaseRequest, revision: int) -> WrittenRespo
 
 
 def plain(answer: Response, revision: int) -> bytes:
-    """The bytes of an answer to who reads JSON and keeps an HTTP/1.1 connection open."""
+    """Serialize a response as JSON for a persistent HTTP/1.1 connection."""
     kind, body = _body(answer, msgpack=False)
     return _head(answer, kind, len(body), revision, b"") + body
 
 
 class Success:
-    """Successful JSON responses that differ only in their value, revision and request number.
+    """Format string for responses that differ only in body, revision and request id.
 
     Args:
-        headers: further lines, with one place for the number.
+        headers: additional header lines, with one placeholder for the request id.
     """
 
     def __init__(self, headers: bytes) -> None:
@@ -178,8 +184,10 @@ class Success:
         self._template = b""
 
     def template(self) -> bytes:
-        """Return the bytes of a response of this second, with places for the size of its body, the
-        revision, the request's number and the body."""
+        """Return the format string with the current date.
+
+        Its placeholders are the body size, the revision, the request id and the body.
+        """
         date = _date.line()
         if date is not self._date:
             self._date = date
@@ -195,7 +203,7 @@ class Success:
 
 
 def opening(answer: Response, kind: bytes, revision: int) -> bytes:
-    """The head of an answer that ends with its connection."""
+    """Serialize the head of a response that ends when its connection closes."""
     return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%bConnection: close\r\n\r\n" % (
         _STATUS_LINES[answer.status],
         kind,
@@ -206,7 +214,7 @@ def opening(answer: Response, kind: bytes, revision: int) -> bytes:
 
 
 def _head(answer: Response, kind: bytes, size: int, revision: int, connection: bytes) -> bytes:
-    if answer.status in _NO_BODY:  # nor a length or type of one (RFC 9110 §8.6, §15.4.5)
+    if answer.status in _NO_BODY:  # no length or type either (RFC 9110 §8.6, §15.4.5)
         return b"%bRaftcoord-Revision: %d\r\n%b%b%b\r\n" % (
             _STATUS_LINES[answer.status],
             revision,

@@ -1,6 +1,6 @@
-"""Which handler answers a path: a tree of path segments.
+"""Routing: finds the handler for a path in a tree of path segments.
 
-A segment in braces takes any text. Names are sent with their `/` as %2F, so a path is split
+A segment in braces matches any text. Clients send a `/` within a name as %2F, so a path is split
 before it is decoded (RFC 3986 §2.4).
 """
 
@@ -16,20 +16,25 @@ from raftcoord.server.api.response import Response
 Handler = Callable[[Any, Request], Awaitable[Response]]
 
 _CACHED_LENGTH = 256
-"""Characters of a segment whose decoding is remembered: it takes a tenth of a short request."""
+"""Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
+short request.
+"""
 
 
 class Route(NamedTuple):
-    """One thing that can be asked.
+    """One operation of the API.
 
-    Args:
-        path: like "/v1/locks/{name}/acquire".
-        answer: its shape; None where it is none (a stream, a file).
-        body: the shape of what it brings; query: the fields of its query. For /openapi.json: the
-            handler reads them.
-        head: whether a GET may be asked as a HEAD.
-        conditional: whether its handler checks If-Match and If-None-Match; else a change with one
-            of them is rejected.
+    Attributes:
+        path: a pattern such as "/v1/locks/{name}/acquire".
+        handler: its docstring describes the operation in /openapi.json.
+        response: type of the response body; None for a stream or file.
+        body: decoder of the request body, for /openapi.json; the handler applies it.
+        query: the query parameters, for /openapi.json; the handler parses them.
+        head: whether a GET route also serves HEAD.
+        conditional: whether the handler checks If-Match and If-None-Match. If not, a write with
+            either header is rejected.
+        id_prefix: first part of the OpenAPI operation id, if it is not the name of the handler's
+            module. Generated clients depend on these ids.
     """
 
     method: str
@@ -43,7 +48,7 @@ class Route(NamedTuple):
 
 
 class _Branch:
-    """What may follow a segment: given words, or any text."""
+    """Node of the routing tree. Its children are either literal segments or one wildcard."""
 
     __slots__ = ("any", "methods", "words")
 
@@ -54,7 +59,7 @@ class _Branch:
 
 
 class Router:
-    """All routes of a door."""
+    """The routing table of a node."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._root = _Branch()
@@ -77,14 +82,15 @@ class Router:
             branch.methods["HEAD"] = route.handler
 
     def resolve(self, method: str, path: str) -> tuple[Handler, list[str]]:
-        """The handler, and the texts in the places of the braces.
+        """Return the handler and the decoded path parameters.
 
         Args:
-            path: as it was sent, without the query.
+            path: the path as sent, without the query.
 
         Raises:
-            NotFound: there is no such route. MethodNotAllowed: the route has other methods.
-            Malformed: the path is not UTF-8 in percent encoding.
+            NotFound: no route has this path.
+            MethodNotAllowed: the path does not support this method.
+            Malformed: the path is not percent-encoded UTF-8.
         """
         segments = path.split("/")
         if "%" in path:
@@ -114,7 +120,7 @@ class Router:
 
 
 def decode(segment: str) -> str:
-    """The text of a segment of a path. Raises Malformed where it is not UTF-8."""
+    """Percent-decode a path segment. Raises Malformed if it is not UTF-8."""
     if "%" not in segment:
         return segment
     return _unquote(segment) if len(segment) > _CACHED_LENGTH else _unquote_cached(segment)

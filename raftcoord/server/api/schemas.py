@@ -13,7 +13,9 @@ Meta = dict[str, Any]
 
 
 class Problem(TypedDict):
-    """An error (RFC 9457): `type` is its slug, `detail` a sentence; other fields come with each."""
+    """An error (RFC 9457). `type` is its slug and `detail` its message; further fields depend on
+    the type.
+    """
 
     type: str
     title: str
@@ -32,7 +34,7 @@ class SessionOpened(TypedDict):
 
 
 class Session(TypedDict):
-    """A session as it stands."""
+    """The current state of a session."""
 
     id: int
     ttl: float
@@ -41,15 +43,17 @@ class Session(TypedDict):
 
 
 class Sessions(TypedDict):
-    """A page of sessions; `next` is the `after` of the following one."""
+    """A page of sessions. Pass `next` as `after` to get the next page."""
 
     sessions: list[Session]
     next: int | None
 
 
 class Revoked(TypedDict):
-    """A grant that an operator released by force. kind: locks or elections. by: the operator's
-    identity, if the cluster requires credentials."""
+    """A grant that an operator released by force.
+
+    `kind` is "locks" or "elections". `by` is the operator's identity, if access control is enabled.
+    """
 
     kind: str
     name: str
@@ -58,15 +62,17 @@ class Revoked(TypedDict):
 
 
 class KeptAlive(TypedDict):
-    """The time that the session has left, and its revoked grants. `revoked` is missing while the
-    cluster is being upgraded."""
+    """The session's remaining time and its revoked grants.
+
+    `revoked` is absent while the cluster is being upgraded.
+    """
 
     expires_in: float
     revoked: NotRequired[list[Revoked]]
 
 
 class SessionClosed(TypedDict):
-    """Which one."""
+    """The id of the closed session."""
 
     id: int
 
@@ -75,14 +81,14 @@ class SessionClosed(TypedDict):
 
 
 class Owner(TypedDict):
-    """A holder by its name, and the session that it holds by."""
+    """The name of a holder, and its session if it has one."""
 
     owner: str
     session: NotRequired[int]
 
 
 class Granted(TypedDict):
-    """A grant. count: how often the holder has it, where it is reentrant."""
+    """A granted lock. `count` is the hold count of a reentrant lock."""
 
     name: str
     token: int
@@ -92,7 +98,7 @@ class Granted(TypedDict):
 
 
 class Released(TypedDict):
-    """A grant that is given back. count: how often the holder has it still."""
+    """A released grant. `count` is the remaining hold count of a reentrant lock."""
 
     name: str
     token: int
@@ -100,7 +106,7 @@ class Released(TypedDict):
 
 
 class Refreshed(TypedDict):
-    """A lease that begins anew."""
+    """A renewed lease."""
 
     name: str
     token: int
@@ -108,14 +114,14 @@ class Refreshed(TypedDict):
 
 
 class Cancelled(TypedDict):
-    """Whether somebody waited, and does not any more."""
+    """Whether a waiter was removed from the queue."""
 
     name: str
     cancelled: bool
 
 
 class ForceReleased(TypedDict):
-    """The grants that were taken. more: there are others still."""
+    """The tokens of the revoked grants. `more` is true if further grants remain."""
 
     name: str
     tokens: tuple[int, ...]
@@ -123,7 +129,7 @@ class ForceReleased(TypedDict):
 
 
 class Holder(TypedDict):
-    """Who has a lock, how, and for how long."""
+    """A holder of a lock, with its mode and lease."""
 
     owner: str
     token: int
@@ -136,7 +142,10 @@ class Holder(TypedDict):
 
 
 class Lock(TypedDict):
-    """A lock; a free one has no holders. queue: how many wait. opens_in: closed for so long."""
+    """The state of a lock; a free lock has no holders.
+
+    `queue` is the number of waiters. `opens_in` is the time until a delayed lock can be acquired.
+    """
 
     name: str
     holders: list[Holder]
@@ -154,7 +163,7 @@ class Locks(TypedDict):
 
 
 class Checked(TypedDict):
-    """Whether the grant holds, and whose it is."""
+    """Whether the token still holds the lock and, if so, its holder."""
 
     name: str
     token: int
@@ -163,7 +172,7 @@ class Checked(TypedDict):
 
 
 class AllGranted(TypedDict):
-    """Several locks at once: name → token."""
+    """Several locks granted together, with their tokens by lock name."""
 
     tokens: dict[str, int]
     holder: Owner
@@ -171,7 +180,7 @@ class AllGranted(TypedDict):
 
 
 class AllReleased(TypedDict):
-    """Name → token."""
+    """The released tokens by lock name."""
 
     tokens: dict[str, int]
 
@@ -180,7 +189,7 @@ class AllReleased(TypedDict):
 
 
 class Elected(TypedDict):
-    """Who asked leads."""
+    """The term that the candidate has won."""
 
     name: str
     token: int
@@ -189,21 +198,21 @@ class Elected(TypedDict):
 
 
 class Led(TypedDict):
-    """A term by its token."""
+    """The name of an election and the token of the term."""
 
     name: str
     token: int
 
 
 class Deposed(TypedDict):
-    """The term that ended; None where nobody led."""
+    """The token of the ended term; null if there was no leader."""
 
     name: str
     token: int | None
 
 
 class Term(TypedDict):
-    """Somebody's time as leader. ended_ago: where it is over."""
+    """One leader's term. `ended_ago` is present once it has ended."""
 
     owner: str
     token: int
@@ -215,7 +224,11 @@ class Term(TypedDict):
 
 
 class Election(TypedDict):
-    """An election. last: who led, while nobody leads. value_token: the term that set the value."""
+    """The state of an election.
+
+    `last` is the previous term while there is no leader. `value_token` identifies the term that set
+    the value.
+    """
 
     name: str
     leader: Term | None
@@ -237,7 +250,7 @@ class Elections(TypedDict):
 
 
 class SlotClaimed(TypedDict):
-    """The slot is the caller's."""
+    """A slot that the caller has claimed."""
 
     name: str
     slot: str
@@ -246,7 +259,7 @@ class SlotClaimed(TypedDict):
 
 
 class Claimant(TypedDict):
-    """Whose a slot is."""
+    """The owner of a slot."""
 
     owner: str
     claimed_ago: float
@@ -263,14 +276,14 @@ class Slot(TypedDict):
 
 
 class SlotOfName(TypedDict):
-    """A slot in the list of its name."""
+    """An entry in a list of slots."""
 
     slot: str
     claimant: Claimant
 
 
 class Slots(TypedDict):
-    """A page of slots that are taken."""
+    """A page of claimed slots."""
 
     slots: list[SlotOfName]
     next: str | None
@@ -279,11 +292,11 @@ class Slots(TypedDict):
 # Rings.
 
 State = Literal["advice", "settled", "moving"]
-"""Whether a key's member excludes others: never, by now, or not yet."""
+"""Whether a member owns a key exclusively: never (advice), now (settled) or not yet (moving)."""
 
 
 class RingChanged(TypedDict):
-    """The version that a request led to, or found."""
+    """The ring's version after the request, and whether the request changed the ring."""
 
     name: str
     version: int
@@ -291,7 +304,7 @@ class RingChanged(TypedDict):
 
 
 class RingVersion(TypedDict):
-    """A ring by its version."""
+    """The name and version of a ring."""
 
     name: str
     version: int
@@ -329,7 +342,10 @@ class Rings(TypedDict):
 
 
 class Place(TypedDict):
-    """Whose a key is. token, session: of who may serve it, where the ring hands over."""
+    """The members responsible for a key.
+
+    In a ring with handoff, `token` and `session` identify the member that may serve the key.
+    """
 
     members: list[str]
     version: int
@@ -339,14 +355,14 @@ class Place(TypedDict):
 
 
 class Server(TypedDict, total=False):
-    """Who may serve a key."""
+    """The token and session of the member that may serve a key."""
 
     token: int | None
     session: int | None
 
 
 class Places(TypedDict):
-    """Key → its members; and who may serve those that are settled."""
+    """The members responsible for each key, and the serving member of each settled key."""
 
     members: dict[str, list[str]]
     version: int
@@ -355,7 +371,7 @@ class Places(TypedDict):
 
 
 class Range(TypedDict):
-    """Positions from `first` to `last`, hexadecimal; `share` of the ring."""
+    """The hexadecimal positions from `first` to `last`. `share` is their fraction of the ring."""
 
     first: str
     last: str
@@ -365,7 +381,7 @@ class Range(TypedDict):
 
 
 class Ranges(TypedDict):
-    """What belongs to a member."""
+    """A page of the ranges that a member owns."""
 
     member: str
     version: int
@@ -383,15 +399,17 @@ Plan = TypedDict(
 
 
 class Share(TypedDict):
-    """How much of a ring belongs to a member."""
+    """The fraction of a ring that a member owns."""
 
     id: str
     share: float
 
 
 class Shares(TypedDict):
-    """Who has how much. around: whose the positions are that divide the ring evenly, as places in
-    `members`."""
+    """Each member's share of a ring.
+
+    `around` lists the owners of evenly spaced positions, as indexes into `members`.
+    """
 
     name: str
     version: int
@@ -403,7 +421,7 @@ class Shares(TypedDict):
 
 
 class Decided(TypedDict):
-    """Where a transaction stands. guard: the one that failed."""
+    """The state and decision of a transaction. `guard` is the guard that failed, if any."""
 
     id: int
     state: TransactionState
@@ -413,7 +431,7 @@ class Decided(TypedDict):
 
 
 class Callback(TypedDict):
-    """What a participant is still to be told."""
+    """A pending notification of a participant."""
 
     url: str
     attempts: int
@@ -422,7 +440,7 @@ class Callback(TypedDict):
 
 
 class Participant(TypedDict):
-    """What a participant said."""
+    """A participant's vote and acknowledgement."""
 
     vote: Vote | None
     acked: bool
@@ -457,7 +475,7 @@ class Transactions(TypedDict):
 
 
 class Welcome(TypedDict):
-    """Who this is, and where to go on."""
+    """The node's name, cluster and version, with links to the main routes."""
 
     node: str
     cluster: str
@@ -467,13 +485,13 @@ class Welcome(TypedDict):
 
 
 class Alive(TypedDict):
-    """It is."""
+    """A passed health check."""
 
     status: str
 
 
 class Peer(TypedDict):
-    """Another member as this node sees it; None where only the leader would know."""
+    """Another member as this node sees it. A field is null if only the leader knows it."""
 
     connected: bool
     voter: bool
@@ -485,7 +503,7 @@ class Peer(TypedDict):
 
 
 class Alarm(TypedDict):
-    """A bug that was met and undone. index: of the log entry."""
+    """An internal error whose effects were rolled back. `index` identifies the log entry."""
 
     index: int
     what: str
@@ -493,15 +511,18 @@ class Alarm(TypedDict):
 
 
 class Ancestor(TypedDict):
-    """A cluster whose backup this one began with."""
+    """A cluster from whose backup this cluster was restored."""
 
     cluster: str
     last_transaction: int
 
 
 class Status(TypedDict):
-    """The state of this node and its view of the cluster. cut_off: it hears no majority of the
-    voters; the others may have a leader, and this view may be out of date."""
+    """The state of this node and its view of the cluster.
+
+    `cut_off` is true if the node cannot reach a majority of the voters. The others may then have a
+    leader, and this view may be out of date.
+    """
 
     node: str
     cluster: str
@@ -525,7 +546,7 @@ class Status(TypedDict):
 
 
 class ClusterMember(TypedDict):
-    """A member of the cluster. None: the node that was asked cannot know; ask the leader."""
+    """A member of the cluster. A field is null if this node cannot know it; query the leader."""
 
     id: str
     role: str | None
@@ -538,8 +559,11 @@ class ClusterMember(TypedDict):
 
 
 class Cluster(TypedDict):
-    """The members, and problems in sentences, as `node` sees them. cut_off: it hears no majority of
-    the voters, and cannot tell whether the others have a leader."""
+    """The members and problems of the cluster, as `node` sees them.
+
+    `cut_off` is true if the node cannot reach a majority of the voters, and so does not know
+    whether the others have a leader.
+    """
 
     cluster: str
     node: str
@@ -553,7 +577,7 @@ class Cluster(TypedDict):
 
 
 class MemberRemoved(TypedDict):
-    """Who is no member any more."""
+    """The id of the removed member."""
 
     id: str
 
@@ -569,7 +593,10 @@ class Transferred(TypedDict):
 
 
 class Access(TypedDict):
-    """What who asks may do; everything, and by no name, where nobody is asked who he is."""
+    """The caller's identity and permissions.
+
+    Without access control, `identity` is null and everything is allowed.
+    """
 
     begun: bool
     identity: str | None
@@ -577,20 +604,20 @@ class Access(TypedDict):
 
 
 class CredentialGiven(TypedDict):
-    """A credential, shown this once. What stands before its point is its public part."""
+    """A new credential, shown only this once. The text before the dot is its public part."""
 
     identity: str
     credential: str
 
 
 class AccessChanged(TypedDict):
-    """What was changed."""
+    """The name of the changed identity or role."""
 
     name: str
 
 
 class Identity(TypedDict):
-    """An identity; credentials: the public parts of those that stand for it."""
+    """An identity, with its roles and the public parts of its credentials."""
 
     name: str
     roles: list[str]
@@ -598,21 +625,21 @@ class Identity(TypedDict):
 
 
 class Identities(TypedDict):
-    """A page of identities; `next` is the `after` of the following one."""
+    """A page of identities. Pass `next` as `after` to get the next page."""
 
     identities: list[Identity]
     next: str | None
 
 
 class Role(TypedDict):
-    """A role, and what it may do."""
+    """A role and its permissions."""
 
     name: str
     rules: list[Rule]
 
 
 class Roles(TypedDict):
-    """A page of roles; `next` is the `after` of the following one."""
+    """A page of roles. Pass `next` as `after` to get the next page."""
 
     roles: list[Role]
     next: str | None
@@ -622,7 +649,7 @@ class Roles(TypedDict):
 
 
 class SimpleLock(TypedDict):
-    """A lock by its key."""
+    """The state of a lock in the simple protocol."""
 
     key: str
     state: str
@@ -632,7 +659,7 @@ class SimpleLock(TypedDict):
 
 
 class SimpleTransaction(TypedDict):
-    """A transaction by its key."""
+    """The state of a transaction in the simple protocol."""
 
     key: str
     state: str

@@ -10,12 +10,12 @@ _T = TypeVar("_T")
 async def in_slices(
     items: Iterable[_T], size: int, cost: Callable[[_T], int] = lambda item: 1
 ) -> AsyncIterator[_T]:
-    """The items, of which so many are reckoned in one turn of the loop.
+    """Iterate over items, yielding to the event loop after every `size` of them.
 
-    They must not rest on what changes meanwhile.
+    The items must not depend on state that can change in between.
 
     Args:
-        cost: as how many an item counts.
+        cost: returns how much an item counts towards `size`.
     """
     spent = 0
     for item in items:

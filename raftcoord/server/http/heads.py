@@ -1,8 +1,8 @@
-"""Heads of requests, as far as they can be judged without a parser: which are plain, and where in
-a stream of requests the next one begins.
+"""Inspection of request heads without a full parser.
 
-Whatever is not written exactly as nearly all clients write it is not judged here but left to the
-parser: what two readers could understand differently is how requests are smuggled (RFC 9112 §11.2).
+The fast path needs to know whether a request is plain, and at which byte the next request starts.
+Any unusual syntax is left to aiohttp's parser, because two parsers that disagree allow request
+smuggling (RFC 9112 §11.2).
 """
 
 import re
@@ -14,12 +14,13 @@ from raftcoord.server.api.media import JSON, media_type, prefers_msgpack
 
 END = b"\r\n\r\n"
 MAX_BODY = 8_192
-"""Bytes of the body of a plain request."""
+"""Maximum body size of a plain request, in bytes."""
 MAX_LINES = 2_048
-"""Bytes of its header lines; much less than any line may have for the parser."""
+"""Maximum total size of a plain request's headers, well below aiohttp's limit for a single line."""
 _REMEMBERED = 512
-"""Clients send the same header lines with each request: so many blocks are known again without
-reading them (0.1 µs against 5 µs)."""
+"""Number of cached header blocks. Clients repeat the same headers in every request, and a cache hit
+takes 0.1 µs instead of 5 µs.
+"""
 _FOLLOWED = 16_384
 
 _REQUEST = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) [!-~]+ HTTP/1\.1\r\n")
@@ -43,14 +44,14 @@ _HARMLESS = frozenset(
 
 
 class Head(Struct, frozen=True):
-    """What header lines say.
+    """Summary of a request's headers.
 
-    length: bytes of the body behind which the next request stands; -1 where only the parser can
-        tell, or none follows.
-    plain: the request is from a caller with a right Host, who sends JSON and reads it; nothing
-        else is said that could mean something, but who asks.
-    authorization: what is said of that; None for nothing.
-    typed: whether there is a Content-Type.
+    Attributes:
+        length: body size in bytes; -1 if only the parser can determine it, or no request follows.
+        plain: the Host is valid, request and response are JSON, and no header other than
+            Authorization affects the result.
+        authorization: the Authorization header, or None.
+        has_content_type: whether there is a Content-Type header.
     """
 
     length: int
@@ -63,17 +64,21 @@ _ODD = Head(-1, False)
 
 
 class Heads:
-    """Reads header lines, and remembers them. knows: whether a Host is a name of ours."""
+    """Caching reader of header blocks.
+
+    Args:
+        is_known_host: returns whether a Host header is valid for this node.
+    """
 
     def __init__(self, knows: Callable[[str], bool]) -> None:
         self._knows = knows
         self._remembered: dict[bytes, Head] = {}
 
     def read(self, block: bytes) -> Head:
-        """The header lines of a request.
+        """Summarize the headers of a request.
 
         Args:
-            block: each line ended by CR LF, and the empty line.
+            block: the header lines, each ending in CR LF, and the final empty line.
         """
         return self._remembered.get(block) or self._judge(block)
 
@@ -88,7 +93,7 @@ class Heads:
         plain = known and short and _is_plain(fields, length)
         authorization = None if said is None else said.decode()
         head = Head(length, plain, authorization, b"content-type" in fields)
-        # A name that is not known now may be known after the first request under it.
+        # An unknown host is not cached: it may become known after its first request.
         if known and short:
             if len(self._remembered) >= _REMEMBERED:
                 self._remembered.clear()
@@ -97,7 +102,7 @@ class Heads:
 
 
 def _fields(block: bytes) -> dict[bytes, bytes] | None:
-    """Values by names in lower case; None where a line is odd or a name comes twice."""
+    """Return the headers by lower-case name; None if a line is unusual or a name is repeated."""
     fields: dict[bytes, bytes] = {}
     for line in block.removesuffix(END).split(b"\r\n"):
         found = _FIELD.fullmatch(line)
@@ -131,11 +136,12 @@ def _is_plain(fields: dict[bytes, bytes], length: int) -> bool:
 
 
 class Place:
-    """Where the bytes that a parser was given end: between two requests, or within one.
+    """Tracker of the request boundaries in the bytes passed to aiohttp's parser.
 
-    between: whether the next byte is the first of a request.
-    given: requests whose heads were in these bytes.
-    lost: something came that is not followed here; nothing is known any more.
+    Attributes:
+        at_boundary: whether the next byte starts a request.
+        request_count: number of complete heads so far.
+        lost: unusual input was seen, so boundaries are unknown from now on.
     """
 
     __slots__ = ("_begun", "_heads", "_owed", "between", "given", "lost")
@@ -149,7 +155,7 @@ class Place:
         self.lost = False
 
     def feed(self, data: bytes) -> None:
-        """The parser gets these bytes."""
+        """Advance over bytes that the parser receives."""
         if self.lost:
             return
         if self._begun:

@@ -1,12 +1,12 @@
-"""Who may talk to the door: no page of another site in somebody's browser.
+"""Protection against cross-site requests and DNS rebinding.
 
-A browser sends a page's requests to 127.0.0.1 as well. Origin and Sec-Fetch-Site give such a
-page away (Fetch Metadata, W3C; RFC 6454), and an unknown Host gives a name away that was bound
-to this address to get around them (DNS rebinding). That takes a name: a Host that is an IP address
-is always accepted, so that probes, published ports and load balancers need no configuration.
+Any web page can make a browser send requests to 127.0.0.1. Origin and Sec-Fetch-Site reveal such a
+request (W3C Fetch Metadata; RFC 6454). An unknown Host reveals a name that was rebound to this
+address to evade those checks. Rebinding needs a name, so an IP address is always accepted as Host,
+and probes, published ports and load balancers need no configuration.
 
-Over plain HTTP to another machine browsers send no Sec-Fetch-Site, and with a GET no Origin. What
-is left is Referer, which a page can suppress. It is looked at where a GET changes something.
+Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
+leaves Referer, which a page can suppress. It is checked for the simple protocol, whose GET writes.
 """
 
 from collections.abc import Iterable
@@ -21,13 +21,14 @@ from raftcoord.server.api.auth import SIMPLE
 _CACHED = 1_000
 _FRIENDLY_SITES = ("same-origin", "none")
 _PAGES = ("/", "/docs")
-"""What a link may lead to, wherever it stands: these hold no data, and change nothing."""
+"""Pages that any site may link to: they hold no data and change nothing."""
 
 
 class Origins:
-    """Checks which site a request comes from.
+    """Validator of a request's host and origin.
 
-    hosts: names of this node besides localhost, without ports.
+    Args:
+        hosts: host names of this node besides localhost, without ports.
     """
 
     def __init__(self, hosts: Iterable[str]) -> None:
@@ -35,7 +36,7 @@ class Origins:
         self._known: set[str] = set()
 
     def check(self, request: BaseRequest) -> None:
-        """Raises Forbidden for an unknown Host and for a request that another site's page made."""
+        """Raise Forbidden if the Host is unknown or the request is cross-site."""
         headers = request.headers
         host = headers.get("Host")
         if host is not None and host not in self._known:
@@ -54,7 +55,7 @@ class Origins:
             raise Forbidden("a page of another site may not ask", reason="cross-site")
 
     def knows(self, authority: str) -> bool:
-        """Whether a Host header has an IP address or a name of this node."""
+        """Return whether a Host header is an IP address or a name of this node."""
         if authority in self._known:
             return True
         host = host_of(authority)
@@ -71,7 +72,7 @@ class Origins:
 
 
 def _follows_link(request: BaseRequest) -> bool:
-    """Whether somebody goes to one of our pages, in a window and not in a frame."""
+    """Return whether the request navigates a window, not a frame, to one of our pages."""
     headers = request.headers
     return (
         request.method == "GET"

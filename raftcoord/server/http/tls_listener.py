@@ -1,8 +1,7 @@
-"""The door behind TLS.
+"""TLS listener that counts unfinished handshakes towards the connection limit.
 
-The loop's own listener tells nobody of a connection before TLS is agreed on, so that strangers who
-open many and say nothing use up the files that a node needs to go on (400 of them ended one). Here
-they count from the first moment.
+The event loop's own listener reports a connection only after the handshake. Clients that connect
+and stay silent could then exhaust the node's file descriptors (400 of them crashed a node).
 """
 
 import asyncio
@@ -15,19 +14,19 @@ from typing import Final
 from raftcoord.server.http.server import HttpServer
 
 PATIENCE: Final = 5.0
-"""Seconds a caller has to agree on TLS, and to agree on its end."""
+"""Seconds allowed for the TLS handshake, and for the TLS shutdown."""
 AT_ONCE: Final = 100
-"""Connections taken in one turn of the loop."""
+"""Maximum number of connections accepted per event loop iteration."""
 PAUSE: Final = 0.5
-"""Seconds after the system could not give another socket."""
+"""Seconds to pause after the system failed to provide a socket."""
 
 
 class SecureListener:
-    """Takes connections for the door, from now until `close`.
+    """Listener that accepts TLS connections for a server until it is closed.
 
     Args:
-        listener: listens, and does not block.
-        context: gives the present certificate.
+        listener: a non-blocking listening socket.
+        context: returns the TLS context with the current certificate.
     """
 
     def __init__(
@@ -42,7 +41,7 @@ class SecureListener:
         self._listen()
 
     def close(self) -> None:
-        """Take nobody any more; connections that are open stay."""
+        """Stop accepting connections. Established connections stay open."""
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._listener)
@@ -59,7 +58,7 @@ class SecureListener:
                 connection, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
-            except OSError:  # no file or no memory is left: what waits is taken later
+            except OSError:  # out of file descriptors or memory: accept the backlog later
                 self._loop.remove_reader(self._listener)
                 self._pause = self._loop.call_later(PAUSE, self._listen)
                 return
@@ -72,7 +71,7 @@ class SecureListener:
             task.add_done_callback(self._agreeing.discard)
 
     async def _agree(self, connection: socket.socket) -> None:
-        with suppress(OSError):  # TLS errors are some too: the caller is told, and went away
+        with suppress(OSError):  # includes TLS errors, which the client has already seen
             await self._loop.connect_accepted_socket(
                 self._door,
                 connection,

@@ -1,4 +1,5 @@
-"""The routes: each handler reads a request, submits a command or a query, and writes the answer.
+"""The handlers of the API, in one module per resource. Each module exports its `ROUTES`.
 
-A module for each resource; `ROUTES` says what it answers.
+A handler validates the request, submits a command or runs a query, and builds the response. Its
+docstring is published in /openapi.json.
 """

@@ -1,4 +1,4 @@
-"""/v1/access, /v1/identities and /v1/roles: who may do what."""
+"""/v1/access, /v1/identities and /v1/roles: management of access control."""
 
 from typing import Any
 
@@ -56,18 +56,18 @@ _IDENTITY = Body(_Identity, {"roles": "a list of roles that there are, at most 6
 
 
 async def begin(front: AppContext, call: Request) -> Response:
-    """POST /v1/access:begin {identity} → {identity, credential}"""
+    """Enable access control and create the first administrator."""
     name = fields.name("identity", (await _plain(call, _BEGIN)).identity)
     made = new_credential()
     return await _given(front, call, name, made, BeginAccess(name, made.public, made.digest))
 
 
 async def get_access(front: AppContext, call: Request) -> Response:
-    """GET /v1/access → {begun, identity, rules}: of who asks"""
+    """Get the caller's identity and permissions."""
     access, identity = front.machine.access, call.caller.identity
 
     def query() -> schemas.Access:
-        # Where nobody is asked who he is, everybody may do what the operator may.
+        # Without access control, every caller has the operator's permissions.
         rules = access.rules_of(identity if access.begun else OPERATOR)
         return {"begun": access.begun, "identity": identity or None, "rules": rules}
 
@@ -76,7 +76,7 @@ async def get_access(front: AppContext, call: Request) -> Response:
 
 
 async def add_credential(front: AppContext, call: Request) -> Response:
-    """POST /v1/identities/{name}/credentials → {identity, credential}"""
+    """Create a credential for an identity."""
     await _plain(call, NOTHING)
     name, made = fields.name("name", call.names[0]), new_credential()
     return await _given(front, call, name, made, PutCredential(name, made.public, made.digest))
@@ -85,7 +85,7 @@ async def add_credential(front: AppContext, call: Request) -> Response:
 async def _plain(call: Request, body: Body[Any]) -> Any:
     call.query()
     if KEY in call.request.headers:
-        # Its answer would be kept under the key, and a credential is kept nowhere.
+        # The response would be stored under the key, and credentials are never stored.
         raise Malformed(f"{KEY} is not heeded by this route", field=KEY, allowed="no such header")
     return await call.body(body)
 
@@ -97,7 +97,7 @@ async def _given(
     made: Credential,
     command: BeginAccess | PutCredential,
 ) -> Response:
-    """Show the credential, this once."""
+    """Submit a new credential and return the only response that ever shows it."""
     ended = await submit(front, call, command)
     if isinstance(ended.reply, RaftcoordError):
         return problem(ended.reply, ended.revision, headers=NO_STORE)
@@ -106,13 +106,13 @@ async def _given(
 
 
 async def delete_credential(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/credentials/{id} → {name}"""
-    public = _name(call).partition(".")[0]  # whoever sends all of it does not see it again
+    """Revoke a credential."""
+    public = _name(call).partition(".")[0]  # never echo the secret part
     return await _change(front, call, DeleteCredential(public))
 
 
 async def put_identity(front: AppContext, call: Request) -> Response:
-    """PUT /v1/identities/{name} {roles} → {name}"""
+    """Create an identity or replace its roles."""
     name, exists = _name(call), _exists(call)
     roles = (await call.body(_IDENTITY)).roles
     roles = tuple(dict.fromkeys(fields.name("roles", role) for role in roles))
@@ -120,12 +120,12 @@ async def put_identity(front: AppContext, call: Request) -> Response:
 
 
 async def delete_identity(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/identities/{name} → {name}"""
+    """Delete an identity."""
     return await _change(front, call, DeleteIdentity(_name(call)))
 
 
 async def put_role(front: AppContext, call: Request) -> Response:
-    """PUT /v1/roles/{name} {rules: [{verb, kind, prefix?}]} → {name}"""
+    """Create a role or replace its rules."""
     name, exists = _name(call), _exists(call)
     rules = (await call.body(_ROLE)).rules
     for rule in rules:
@@ -135,7 +135,7 @@ async def put_role(front: AppContext, call: Request) -> Response:
 
 
 async def delete_role(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/roles/{name} → {name}"""
+    """Delete a role."""
     return await _change(front, call, DeleteRole(_name(call)))
 
 
@@ -145,7 +145,7 @@ def _name(call: Request) -> str:
 
 
 def _exists(call: Request) -> bool | None:
-    """Return `Condition.exists`: these have no versions, and no other tag ever matches."""
+    """Return `Condition.exists`. Identities and roles have no versions, so only `*` can match."""
     condition = Condition.of(call.request)
     if not condition.versions or condition.versions[0] is not None:
         text = "identities and roles have no entity tags"
@@ -162,7 +162,7 @@ def _changed(reply: AccessChanged) -> schemas.AccessChanged:
 
 
 async def list_identities(front: AppContext, call: Request) -> Response:
-    """GET /v1/identities?prefix&limit&after → {identities, next}"""
+    """List identities."""
 
     def rows(*asked: Any) -> list[IdentityView]:
         return front.machine.access.page_of_identities(*asked)
@@ -171,7 +171,7 @@ async def list_identities(front: AppContext, call: Request) -> Response:
 
 
 async def list_roles(front: AppContext, call: Request) -> Response:
-    """GET /v1/roles?prefix&limit&after → {roles, next}"""
+    """List roles."""
 
     def rows(*asked: Any) -> list[RoleView]:
         return front.machine.access.page_of_roles(*asked)

@@ -1,4 +1,4 @@
-"""/v1/cluster: the members, what is wrong with them, and what operators change about them."""
+"""/v1/cluster and /v1/snapshot: membership, leadership transfer and backups."""
 
 from msgspec import Struct
 
@@ -21,7 +21,7 @@ _TRANSFER = Body(_Transfer, {"to": "a member that votes; whoever is furthest whe
 
 
 async def get_cluster(front: AppContext, call: Request) -> Response:
-    """GET /v1/cluster → leader, members, and what is wrong, as far as this node knows"""
+    """Get the leader, members and problems of the cluster, as this node sees them."""
     call.query()
     status = front.status()
     view: schemas.Cluster = {
@@ -61,7 +61,7 @@ def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
 
 
 async def remove_member(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/cluster/members/{id} → {id}"""
+    """Remove a member from the cluster."""
     call.query()
     members = _members(front, call, remove_member)
     name = fields.name("id", call.names[0])
@@ -69,7 +69,7 @@ async def remove_member(front: AppContext, call: Request) -> Response:
 
 
 async def transfer(front: AppContext, call: Request) -> Response:
-    """POST /v1/cluster/transfer {to?} → {leader, term}"""
+    """Transfer leadership to another member."""
     call.query()
     body = await call.body(_TRANSFER)
     to = None if body.to is None else fields.name("to", body.to)
@@ -79,12 +79,12 @@ async def transfer(front: AppContext, call: Request) -> Response:
 
 def _members(front: AppContext, call: Request, handler: Handler) -> Members:
     if KEY in call.request.headers:
-        # Members are no matter of the machine, which keeps the answers under a key.
+        # These requests bypass the state machine, which stores the responses for idempotency keys.
         raise Malformed(f"{KEY} is not heeded by this route", field=KEY, allowed="no such header")
     if front.members is None:
         raise NotReady("this cluster is in memory alone and has one member", reason="in-memory")
-    # No entry of the log decides this, so the state here has to know who may: a leader that has
-    # just begun may not know yet that anybody is asked.
+    # The state machine does not authorize these requests, so the local state must be current. A new
+    # leader may not have applied the entry that enabled access control yet.
     status = front.status()
     if status.role == "leader" and not status.ready:
         raise NotReady(f"{status.id} has just begun to lead; try again", reason="not-now")

@@ -1,7 +1,7 @@
-"""/, /docs and /console: pages for people, from this node alone.
+"""/, /docs and /console: the web console, served entirely by this node.
 
-Their browser holds them to it: nothing is loaded or run but these files, no other page can put them
-into a frame, and no text can become HTML (Content Security Policy 3, Trusted Types).
+The response headers make the browser load and run only these files, forbid framing, and prevent
+text from being parsed as HTML (Content Security Policy 3, Trusted Types).
 """
 
 import re
@@ -31,7 +31,7 @@ _GUARDS: Final = (
     b"Cross-Origin-Resource-Policy: same-origin\r\n"
 )
 _ADDRESS: Final = re.compile(r"[\w.-]+:\d{1,5}", re.ASCII)
-"""What can stand in a policy; an IPv6 address cannot."""
+"""Addresses that a policy can contain, which excludes IPv6 addresses."""
 _SEE: Final = {
     "/": "this address in a browser: the cluster, live",
     "/docs": "the API, to be tried in a browser",
@@ -42,7 +42,7 @@ _SEE: Final = {
 
 
 async def welcome(front: AppContext, call: Request) -> Response:
-    """GET / → the console for a browser, {node, cluster, leader, version, see} for others"""
+    """Get the web console in a browser, or a short description of the node otherwise."""
     call.query()
     if accepts_html(call.request):
         return _page(front, call, "console.html")
@@ -58,13 +58,13 @@ async def welcome(front: AppContext, call: Request) -> Response:
 
 
 async def docs(front: AppContext, call: Request) -> Response:
-    """GET /docs → a page that lists the API, and sends requests"""
+    """Get the interactive API reference."""
     call.query()
     return _page(front, call, "docs.html")
 
 
 async def file(front: AppContext, call: Request) -> Response:
-    """GET /console/{file} → a part of these pages"""
+    """Get a static file of the web console."""
     call.query()
     found = FILES.get(call.names[0])
     if found is None:
@@ -73,7 +73,7 @@ async def file(front: AppContext, call: Request) -> Response:
 
 
 def _page(front: AppContext, call: Request, name: str) -> Response:
-    """A page, which may find out whether other members answer, where this node does not."""
+    """Serve a page. Its policy lets it probe the other members if this node stops responding."""
     members = members_of(front.status()).values()
     others = [f" {one.http}" for one in members if _ADDRESS.fullmatch(one.http)]
     policy = _POLICY.format("".join(others))
@@ -82,7 +82,7 @@ def _page(front: AppContext, call: Request, name: str) -> Response:
 
 
 def _answer(call: Request, found: File, guards: bytes) -> Response:
-    # Asked for anew each time: after an upgrade the parts of a page belong together.
+    # Always revalidate, so that a page never mixes files from before and after an upgrade.
     headers = b"ETag: %b\r\nCache-Control: no-cache\r\n%b" % (found.tag.encode(), guards)
     if is_known(call.request, found.tag):
         return Response(None, status=304, headers=headers, media=found.media)

@@ -1,4 +1,4 @@
-"""/v1/elections: who leads, and what the leader proclaims. An election is a lock with a value."""
+"""/v1/elections: leader election. An election is a lock with a value that its leader publishes."""
 
 from typing import Any
 
@@ -101,8 +101,7 @@ _PROCLAIM = Body(_Proclaim, {**_LEADER, "value": _VALUE})
 
 
 async def campaign(front: AppContext, call: Request) -> Response:
-    """POST /v1/elections/{name}/campaign {owner, session?, ttl?, wait?, value?, meta?}
-    → {name, token, leader, expires_in}"""
+    """Become the leader of an election, optionally waiting in its queue."""
     name, body = await _asked(call, _CAMPAIGN)
     if body.session is None and body.ttl is None:
         raise Malformed("ttl is missing: there is no session", field="ttl", allowed=_TTL)
@@ -118,7 +117,7 @@ async def campaign(front: AppContext, call: Request) -> Response:
 
 
 async def resign(front: AppContext, call: Request) -> Response:
-    """POST /v1/elections/{name}/resign {owner, token, session?} → {name, token}"""
+    """Resign as leader."""
     name, body = await _asked(call, _RESIGN)
     owner = fields.name("owner", body.owner)
     command = ReleaseLock(LOCK + name, owner, body.token, body.session)
@@ -126,8 +125,7 @@ async def resign(front: AppContext, call: Request) -> Response:
 
 
 async def refresh(front: AppContext, call: Request) -> Response:
-    """POST /v1/elections/{name}/refresh {owner, token, session?, ttl?}
-    → {name, token, expires_in}"""
+    """Renew the leader's lease."""
     name, body = await _asked(call, _REFRESH)
     owner = fields.name("owner", body.owner)
     command = RefreshLock(LOCK + name, owner, body.token, body.session, _ttl(body.ttl))
@@ -135,14 +133,14 @@ async def refresh(front: AppContext, call: Request) -> Response:
 
 
 async def cancel(front: AppContext, call: Request) -> Response:
-    """POST /v1/elections/{name}/cancel {owner, session?} → {name, cancelled}"""
+    """Withdraw a waiting candidate."""
     name, body = await _asked(call, _CANCEL)
     command = CancelWait(LOCK + name, fields.name("owner", body.owner), body.session)
     return settled(await submit(front, call, command), _cancelled)
 
 
 async def depose(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/elections/{name}?token → {name, token}"""
+    """End the current leader's term by force."""
     asked = call.query("token")
     name = fields.name("name", call.names[0])
     command = ForceRelease(LOCK + name, whole_number(asked, "token", None, 1, MAX_REVISION))
@@ -150,7 +148,7 @@ async def depose(front: AppContext, call: Request) -> Response:
 
 
 async def proclaim(front: AppContext, call: Request) -> Response:
-    """POST /v1/elections/{name}/proclaim {owner, token, value, session?} → {name, token}"""
+    """Publish a new value as leader."""
     name, body = await _asked(call, _PROCLAIM)
     owner, value = fields.name("owner", body.owner), fields.any_value("value", body.value)
     command = ProclaimValue(name, owner, body.token, value, body.session)
@@ -158,7 +156,7 @@ async def proclaim(front: AppContext, call: Request) -> Response:
 
 
 async def get_election(front: AppContext, call: Request) -> Response:
-    """GET /v1/elections/{name} → {name, leader, last, value, value_token, value_ago, queue}"""
+    """Get the leader, value and queue length of an election."""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     found = await read(front, asked, lambda: _view(front, front.machine.elections.get(name)))
@@ -166,7 +164,7 @@ async def get_election(front: AppContext, call: Request) -> Response:
 
 
 async def list_elections(front: AppContext, call: Request) -> Response:
-    """GET /v1/elections?prefix&limit&after → {elections, next}"""
+    """List elections."""
 
     def rows(*asked: Any) -> list[ElectionView]:
         return front.machine.elections.page(*asked)

@@ -1,4 +1,4 @@
-"""/v1/locks: held alone, shared, or with permits; first come first served."""
+"""/v1/locks: exclusive locks, shared locks and semaphores, granted first in, first out."""
 
 from collections.abc import Callable
 from functools import lru_cache
@@ -101,7 +101,7 @@ ALLOWED = {
     "max_hold": _TTL,
     "reentrant": "true or false",
 }
-"""What the fields of an acquire may be."""
+"""Allowed values of the fields of an acquire."""
 
 _ACQUIRE = Body(_Acquire, ALLOWED)
 _RELEASE = Body(_Release, {"owner": fields.NAME_ALLOWED, "token": _TOKEN, "session": _SESSION})
@@ -113,16 +113,16 @@ _CHECK = Body(_Check, {"token": _TOKEN})
 
 
 class Change(Struct, frozen=True):
-    """A request that is one command about a lock.
+    """Definition of a lock write, shared by its handler and by `http.dispatch.DirectRequest`.
 
-    Args:
-        body: shape of its body.
-        command: makes the command from the lock's name and the body.
-        answer: makes the response's value from the machine's reply.
-        handler: of its route.
-        plain: makes the command from the lock's name, the bytes of a body that says nothing
-            unusual, and whether they are MessagePack; returns None for any other body.
-        reply: type of the machine's reply if it succeeded.
+    Attributes:
+        body: decoder of the request body.
+        command: builds the command from the lock name and the decoded body.
+        render: builds the response body from the state machine's reply.
+        handler: the route's handler.
+        plain: builds the command from the lock name, the raw body and whether that is MessagePack.
+            Returns None unless the body is valid and has only the most common fields.
+        reply: type of the state machine's reply on success.
     """
 
     body: Body[Any]
@@ -134,7 +134,7 @@ class Change(Struct, frozen=True):
 
 
 class _PlainAcquire(Struct, forbid_unknown_fields=True, gc=False):
-    """Body of nearly all acquires: reading it takes a fifth of the time that `_Acquire` takes."""
+    """Body of nearly all acquires. Reading it takes a fifth of the time of `_Acquire`."""
 
     owner: str
     session: fields.Id | None = None
@@ -191,14 +191,13 @@ def _usual_ttl(value: float) -> int:
 
 
 async def acquire(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks/{name}/acquire {owner, session?, ttl?, wait?, meta?, mode?, permits?, limit?,
-    delay?, hold_at_least?, max_hold?, reentrant?} → {name, token, holder, expires_in, count?}"""
+    """Acquire a lock or semaphore permits, optionally waiting in the queue."""
     command = await _command(ACQUIRE, call)
     return settled(await submit(front, call, command), ACQUIRE.answer)
 
 
 async def release(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks/{name}/release {owner, token, session?} → {name, token, count?}"""
+    """Release a lock."""
     command = await _command(RELEASE, call)
     return settled(await submit(front, call, command), RELEASE.answer)
 
@@ -233,7 +232,7 @@ def _longest(value: float) -> int:
 
 
 def _permits(body: _Acquire) -> tuple[int | None, int | None]:
-    """Permits and limit: both, or none."""
+    """Return a semaphore's permits and limit, or (None, None) for a lock."""
     if body.limit is None:
         if body.permits is not None:
             raise Malformed("limit is missing: there are permits", field="limit", allowed=_LIMIT)
@@ -252,7 +251,7 @@ def _release_command(name: str, body: _Release) -> ReleaseLock:
 
 
 async def refresh(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks/{name}/refresh {owner, token, session?, ttl?} → {name, token, expires_in}"""
+    """Renew the lease of a lock."""
     command = await _command(REFRESH, call)
     return settled(await submit(front, call, command), REFRESH.answer)
 
@@ -263,7 +262,7 @@ def _refresh_command(name: str, body: _Refresh) -> RefreshLock:
 
 
 async def cancel(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks/{name}/cancel {owner, session?} → {name, cancelled}"""
+    """Remove a waiter from the queue of a lock."""
     call.query()
     name = fields.name("name", call.names[0])
     body = await call.body(_CANCEL)
@@ -272,7 +271,7 @@ async def cancel(front: AppContext, call: Request) -> Response:
 
 
 async def force_release(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/locks/{name}?token → {name, tokens, more}"""
+    """Release a lock by force."""
     asked = call.query("token")
     name = fields.name("name", call.names[0])
     command = ForceRelease(name, whole_number(asked, "token", None, 1, MAX_REVISION))
@@ -280,7 +279,7 @@ async def force_release(front: AppContext, call: Request) -> Response:
 
 
 async def check(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks/{name}/check {token} → {name, token, holds, holder?}"""
+    """Check whether a token still holds a lock."""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     body = await call.body(_CHECK)
@@ -297,7 +296,7 @@ async def check(front: AppContext, call: Request) -> Response:
 
 
 async def get_lock(front: AppContext, call: Request) -> Response:
-    """GET /v1/locks/{name} → {name, holders, queue}"""
+    """Get the holders and queue length of a lock."""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     found = await read(front, asked, lambda: view(front, front.machine.locks.get(name)))
@@ -305,7 +304,7 @@ async def get_lock(front: AppContext, call: Request) -> Response:
 
 
 async def list_locks(front: AppContext, call: Request) -> Response:
-    """GET /v1/locks?prefix&limit&after → {locks, next}"""
+    """List locks."""
 
     def rows(*asked: Any) -> list[LockView]:
         return front.machine.locks.page(*asked)
@@ -352,7 +351,7 @@ def _refreshed(reply: Refreshed) -> schemas.Refreshed:
 
 
 def view(front: AppContext, lock: LockView) -> schemas.Lock:
-    """Return what a read shows of a lock."""
+    """Build the response body for a read of a lock."""
     holders = [_holder(front, holder) for holder in lock.holders]
     view: schemas.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
     if lock.taken is not None:
@@ -385,7 +384,7 @@ ACQUIRE = Change(_ACQUIRE, _acquire_command, _granted, acquire, _plain_acquire, 
 RELEASE = Change(_RELEASE, _release_command, _released, release, _plain_release, Released)
 REFRESH = Change(_REFRESH, _refresh_command, _refreshed, refresh, _plain_refresh, Refreshed)
 CHANGES = {"acquire": ACQUIRE, "release": RELEASE, "refresh": REFRESH}
-"""Those that most traffic consists of, by the last part of their path."""
+"""The most frequent writes, by the last segment of their path."""
 
 ROUTES = (
     Route("GET", "/v1/locks", list_locks, schemas.Locks, query=PAGES),

@@ -10,7 +10,7 @@ from raftcoord.server.operations.metrics import render
 
 
 async def get_metrics(front: AppContext, call: Request) -> Response:
-    """GET /metrics → what this node counts, in the text format of Prometheus"""
+    """Get this node's metrics in the Prometheus text format."""
     call.query()
     return Response(render(front), headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
 

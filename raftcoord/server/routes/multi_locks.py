@@ -51,8 +51,7 @@ _RELEASE = Body(_Release, {**locks.ALLOWED, "tokens": _TOKENS})
 
 
 async def acquire(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks:acquire {names, owner, session?, ttl?, wait?, meta?, mode?, delay?,
-    hold_at_least?, max_hold?} → {tokens, holder, expires_in}"""
+    """Acquire several locks atomically."""
     call.query()
     body = await call.body(_ACQUIRE)
     _check_count("names", len(body.names), len(set(body.names)), _NAMES)
@@ -74,7 +73,7 @@ async def acquire(front: AppContext, call: Request) -> Response:
 
 
 async def release(front: AppContext, call: Request) -> Response:
-    """POST /v1/locks:release {tokens, owner, session?} → {tokens}"""
+    """Release several locks atomically."""
     call.query()
     body = await call.body(_RELEASE)
     _check_count("tokens", len(body.tokens), len(body.tokens), _TOKENS)

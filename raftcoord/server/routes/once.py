@@ -47,7 +47,7 @@ _CLAIM = Body(
 
 
 async def claim(front: AppContext, call: Request) -> Response:
-    """POST /v1/once/{name}/{slot} {owner, retention?, meta?} → {name, slot, owner, retention}"""
+    """Claim a slot. Only the first claimant succeeds."""
     call.query()
     name, slot = _names(call)
     body = await call.body(_CLAIM)
@@ -58,8 +58,10 @@ async def claim(front: AppContext, call: Request) -> Response:
 
 
 async def _claimed(front: AppContext, call: Request, command: ClaimSlot) -> CommandResult:
-    """Ask the log only for a slot that is free, or for what was claimed under a key: all but one
-    claim come later than the first."""
+    """Submit a claim if the slot is free or the request has an idempotency key.
+
+    All claims but the first find the slot taken, and a read serves them without a log entry.
+    """
     await authorize(front, call, command)
 
     def query() -> SlotClaimed | SlotTaken | None:
@@ -74,7 +76,7 @@ async def _claimed(front: AppContext, call: Request, command: ClaimSlot) -> Comm
 
 
 async def get_slot(front: AppContext, call: Request) -> Response:
-    """GET /v1/once/{name}/{slot} → {name, slot, claimant}"""
+    """Get the claimant of a slot."""
     asked = call.query(*READ)
     name, slot = _names(call)
 
@@ -88,7 +90,7 @@ async def get_slot(front: AppContext, call: Request) -> Response:
 
 
 async def list_slots(front: AppContext, call: Request) -> Response:
-    """GET /v1/once/{name}?limit&after → {slots, next}"""
+    """List the claimed slots of a name."""
     asked = call.query("limit", "after", *READ)
     name, size = fields.name("name", call.names[0]), page_size(asked)
     after = fields.name("after", asked["after"]) if "after" in asked else None
@@ -105,7 +107,7 @@ async def list_slots(front: AppContext, call: Request) -> Response:
 
 
 async def list_under(front: AppContext, call: Request) -> Response:
-    """prefix&limit → {once, next}: slots of many names, for watchers who missed something."""
+    """List the slots of all names with a prefix. Not a route: watches use it to resync."""
     asked = call.query("prefix", "limit", *READ)
     size = page_size(asked)
 

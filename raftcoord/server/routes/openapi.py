@@ -1,7 +1,7 @@
-"""/openapi.json: the API as programs read it (OpenAPI 3.1).
+"""/openapi.json: the OpenAPI 3.1 description of the API.
 
-It is made of what the routes validate and answer with: bodies are the structs that requests are
-decoded into, answers the shapes that type checks hold the handlers to.
+It is generated from the structs that requests are decoded into, the types that responses are
+checked against, and the docstrings of the handlers.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ from raftcoord.server.context import KEY, PAGE, AppContext
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _NUMBERS: Final = ("sessions", "transactions")
-"""Collections whose entries have a number for a name."""
+"""Collections whose entries have numeric ids."""
 _WHOLE: Final = {"type": "integer", "minimum": 0}
 _TEXT: Final = {"type": "string"}
 _QUERY: Final[dict[str, tuple[dict[str, Any], str]]] = {
@@ -54,7 +54,7 @@ _NEEDED: Final = {
     "/v1/rings/{name}/plan": ("from",),
     "/v1/rings/{name}/ranges": ("member",),
 }
-"""What a query cannot do without."""
+"""Required query parameters, by path."""
 _TAGS: Final = {
     **dict.fromkeys(("identities", "credentials", "roles"), "access"),
     **dict.fromkeys(("status", "livez", "readyz", "metrics", "snapshot"), "node"),
@@ -62,7 +62,7 @@ _TAGS: Final = {
     **dict.fromkeys(("lock", "transaction"), "simple protocol"),
     **dict.fromkeys(("", "docs", "console", "openapi.json"), "pages"),
 }
-"""Under what routes stand whose path does not say it."""
+"""Tags of the routes that are not tagged with their first path segment."""
 _OTHER: Final = {
     "/console/{file}": ("200", "text/javascript", "A part of the pages at / and /docs."),
     "/docs": ("200", "text/html", "All of this as a page, to be tried."),
@@ -71,11 +71,11 @@ _OTHER: Final = {
     "/v1/stream": ("101", None, "A WebSocket; see the page of the API."),
     "/v1/watch": ("200", "text/event-stream", "Every change, in order and once."),
 }
-"""Answers that have no shape: status, media type, and what they are."""
+"""Status, media type and description of the responses that have no schema."""
 
 
 def described(*others: Route) -> tuple[Route, ...]:
-    """These routes, and /openapi.json, which describes all of them."""
+    """Return the given routes plus /openapi.json, which describes all of them."""
 
     async def describe(front: AppContext, call: Request) -> Response:
         call.query()
@@ -87,7 +87,7 @@ def described(*others: Route) -> tuple[Route, ...]:
 
 @cache
 def document(routes: tuple[Route, ...]) -> dict[str, Any]:
-    """The description of the routes."""
+    """Build the OpenAPI document."""
     answers = {route.answer for route in routes if route.answer is not None}
     named = sorted((*answers, schemas.Problem), key=lambda shape: str(shape.__name__))
     _, json_schemas = msgspec.json.schema_components(named, ref_template=_REFERENCE)
@@ -155,7 +155,7 @@ def _headers(route: Route) -> Iterable[dict[str, Any]]:
 
 
 def _of_body(body: Body[Any]) -> dict[str, Any]:
-    """What a request brings, with what is allowed in each field."""
+    """Return the schema of a request body, with each field's allowed values as its description."""
     (schema,), parts = msgspec.json.schema_components([body.shape], ref_template=_REFERENCE)
     whole: dict[str, Any] = _inlined(schema, parts)
     whole.pop("title", None)
@@ -166,7 +166,7 @@ def _of_body(body: Body[Any]) -> dict[str, Any]:
 
 
 def _inlined(schema: Any, parts: dict[str, Any]) -> Any:
-    """The schema with its parts in their places: they are of this request alone."""
+    """Replace references by their definitions, which only this request body uses."""
     if isinstance(schema, list):
         return [_inlined(item, parts) for item in schema]
     if not isinstance(schema, dict):

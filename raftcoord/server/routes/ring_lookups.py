@@ -1,4 +1,8 @@
-"""/v1/rings/{name}/lookup: the members for one key, or for many."""
+"""/v1/rings/{name}/lookup, /ranges, /plan and /shares: queries about the ownership of keys.
+
+The handlers iterate over an immutable version of the ring and regularly yield to the event loop, so
+a ring of 100,000 points does not delay other requests.
+"""
 
 from typing import Annotated, Final
 
@@ -18,11 +22,13 @@ LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25
 MAX_BALANCE = 100
 SLICE = 64
-"""Members that are found for keys before others have their turn."""
+"""Members looked up per event loop iteration."""
 SPREAD_SLICE = 8
-"""Keys that are placed by loads: where nearly all are full, each passes by a thousand members."""
+"""Keys placed by load per event loop iteration. If nearly all members are full, each key can visit
+a thousand of them.
+"""
 ADVICE: Final = "advice"
-"""The state of a key in a ring without handoff, which excludes nobody."""
+"""State of a key in a ring without handoff: its ownership is not exclusive."""
 SETTLED: Final = "settled"
 MOVING: Final = "moving"
 
@@ -46,7 +52,7 @@ _LOOKUP = Body(
 
 
 async def look_up(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings/{name}/lookup?key&n → {members, version, state, token?, session?}"""
+    """Look up the members responsible for a key."""
     asked = call.query("key", "n", *READ)
     name = fields.name("name", call.names[0])
     if "key" not in asked:
@@ -61,8 +67,7 @@ async def look_up(front: AppContext, call: Request) -> Response:
 
 
 async def look_up_many(front: AppContext, call: Request) -> Response:
-    """POST /v1/rings/{name}/lookup {keys, n?} or {keys, loads, balance?}
-    → {members: {key: [..]}, version, state, settled?: {key: {token, session}}}"""
+    """Look up the members responsible for many keys, optionally balancing their load."""
     asked = call.query(*READ)
     name = fields.name("name", call.names[0])
     body = await call.body(_LOOKUP)
@@ -79,7 +84,7 @@ async def look_up_many(front: AppContext, call: Request) -> Response:
 
 
 async def _spread(front: AppContext, asked: dict[str, str], name: str, body: _Lookup) -> Response:
-    """Look keys up by the loads of the members: one member for each, that has room."""
+    """Assign each key to one member that has spare capacity."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
     fields.number("balance", balance, 1, MAX_BALANCE)
     if body.n not in (None, 1):
@@ -106,7 +111,7 @@ def _state(place: Found) -> schemas.State:
 
 
 def _server(place: Found) -> schemas.Server:
-    """Who may serve a key, where the ring hands over and somebody may."""
+    """Return the token and session that may serve a key; empty without handoff or such a member."""
     return {} if place.token is None else {"token": place.token, "session": place.session}
 
 

@@ -12,11 +12,11 @@ from raftcoord.server.context import MAX_REVISION, READ, AppContext, read
 from raftcoord.server.routes.ring_spans import SLICE
 
 AROUND = 720
-"""Positions of the picture: two for each degree."""
+"""Positions sampled for a drawing of the ring: two per degree."""
 
 
 async def shares(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings/{name}/shares?version → {name, version, members, around}"""
+    """Get each member's share of a ring."""
     asked = call.query("version", *READ)
     name = fields.name("name", call.names[0])
     version = whole_number(asked, "version", None, 0, MAX_REVISION)
@@ -28,7 +28,7 @@ async def shares(front: AppContext, call: Request) -> Response:
     async for first, last, _, owner in in_slices(whole.moves, SLICE):
         assert owner is not None, "who owns nothing has no range"
         lengths[owner] += last - first + 1
-        # Whose the positions i / AROUND of the way around are: all of a ring is somebody's.
+        # The ranges cover the whole ring, so every sample up to `last` now has an owner.
         seen += [owner] * (last * AROUND // size + 1 - len(seen))
     members = sorted(lengths)
     places = {member: place for place, member in enumerate(members)}

@@ -17,13 +17,13 @@ from raftcoord.server.api.slices import in_slices
 from raftcoord.server.context import MAX_REVISION, PAGE, READ, AppContext, read
 
 SLICE = 256
-"""Ranges that are reckoned before others have their turn: half a millisecond."""
+"""Ranges computed per event loop iteration, which takes half a millisecond."""
 OWNED, MOVED = ("token", "settled"), ("from", "to")
-"""What is said of a range beside its ends; the first where the ring hands over."""
+"""Additional fields of an owned range (only with handoff) and of a moved range."""
 
 
 async def member_ranges(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings/{name}/ranges?member&limit&after → {member, version, share, ranges, next}"""
+    """List the ranges of a ring that a member owns."""
     asked = call.query("member", "limit", "after", *READ)
     name, member = (
         fields.name("name", call.names[0]),
@@ -42,7 +42,7 @@ async def member_ranges(front: AppContext, call: Request) -> Response:
 
 
 async def plan(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings/{name}/plan?from&to&limit&after → {from, to, share, ranges, next}"""
+    """List the ranges that change owner between two versions of a ring."""
     asked = call.query("from", "to", "limit", "after", *READ)
     name = fields.name("name", call.names[0])
     _asked(asked, "from")
@@ -68,7 +68,7 @@ def _asked(asked: dict[str, str], field: str) -> str:
 
 
 async def _all(pieces: Iterator[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
-    """All ranges (first, last, owners), neighbours of the same owners as one."""
+    """Collect ranges (first, last, *owners), merging adjacent ones that have the same owners."""
     found: list[tuple[Any, ...]] = []
     async for first, last, *owners in in_slices(pieces, SLICE):
         if found and found[-1][1:] == (first - 1, *owners):
@@ -89,7 +89,7 @@ def _page(
     asked: dict[str, str],
     names: tuple[str, ...],
 ) -> dict[str, Any]:
-    """The share of all ranges in the ring, and those behind the position `after`."""
+    """Return the total share of the ranges, and the page that follows the position `after`."""
     after = _position(asked, digits)
     rest = [found for found in ranges if found[0] > after]
     share = sum(last - first + 1 for first, last, *_ in ranges)

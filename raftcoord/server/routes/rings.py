@@ -1,4 +1,4 @@
-"""/v1/rings: who is responsible for which key."""
+"""/v1/rings: consistent hash rings and their members."""
 
 from typing import Any
 
@@ -96,8 +96,7 @@ _ACKNOWLEDGE = Body(
 
 
 async def put_ring(front: AppContext, call: Request) -> Response:
-    """PUT /v1/rings/{name} {virtual_nodes?, replicas?, hash?, handoff?}
-    → {name, version, changed}"""
+    """Create a ring or change its settings."""
     call.query()
     condition = Condition.of(call.request)
     name = fields.name("name", call.names[0])
@@ -117,7 +116,7 @@ async def put_ring(front: AppContext, call: Request) -> Response:
 
 
 async def delete_ring(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/rings/{name} → {name, version}"""
+    """Delete a ring."""
     call.query()
     condition = Condition.of(call.request)
     name = fields.name("name", call.names[0])
@@ -125,8 +124,7 @@ async def delete_ring(front: AppContext, call: Request) -> Response:
 
 
 async def put_member(front: AppContext, call: Request) -> Response:
-    """PUT /v1/rings/{name}/members/{id} {weight?, address?, zone?, meta?, session?, state?}
-    → {name, version, changed}"""
+    """Add a member to a ring, or update it."""
     call.query()
     condition = Condition.of(call.request)
     ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
@@ -149,7 +147,7 @@ async def put_member(front: AppContext, call: Request) -> Response:
 
 
 async def delete_member(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/rings/{name}/members/{id} → {name, version, changed}"""
+    """Remove a member from a ring."""
     call.query()
     condition = Condition.of(call.request)
     ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
@@ -162,10 +160,11 @@ async def delete_member(front: AppContext, call: Request) -> Response:
 async def _submit(
     front: AppContext, call: Request, command: _Change, ring: str, condition: Condition
 ) -> CommandResult:
-    """Submit a change under the condition of its request (RFC 9110 §13.2.2).
+    """Submit a command under the request's precondition (RFC 9110 §13.2.2).
 
     Raises:
-        As `submit`. VersionConflict, PreconditionFailed: the condition does not hold.
+        VersionConflict, PreconditionFailed: the precondition does not hold.
+        The errors of `submit`.
     """
     is_deletion = isinstance(command, DeleteRing | LeaveRing)
     if not condition.versions or condition.excluded or (condition.exists is False and is_deletion):
@@ -174,7 +173,7 @@ async def _submit(
     ended = None
     for version in condition.versions:
         ended = await submit(front, call, msgspec.structs.replace(command, if_version=version))
-        # Sent again after its second version matched, a request finds its key used with that one.
+        # A retry gets KeyReused here if its first attempt matched a version later in the list.
         if not isinstance(ended.reply, VersionConflict | KeyReused):
             break
     assert ended is not None, "_check raises without versions"
@@ -210,7 +209,7 @@ def _check(
 
 
 async def acknowledge(front: AppContext, call: Request) -> Response:
-    """POST /v1/rings/{name}/members/{id}/ack {version, session} → {name, version, changed}"""
+    """Acknowledge that a member has stopped serving the keys it lost up to a version."""
     call.query()
     ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
     body = await call.body(_ACKNOWLEDGE)
@@ -219,7 +218,7 @@ async def acknowledge(front: AppContext, call: Request) -> Response:
 
 
 async def get_ring(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings/{name}?version → the ring; ETag is its version"""
+    """Get the settings and members of a ring. The ETag is its version."""
     asked = call.query("version", *READ)
     name = fields.name("name", call.names[0])
     version = whole_number(asked, "version", None, 0, MAX_REVISION)
@@ -236,7 +235,7 @@ async def get_ring(front: AppContext, call: Request) -> Response:
 
 
 async def list_rings(front: AppContext, call: Request) -> Response:
-    """GET /v1/rings?limit&after → {rings, next}"""
+    """List rings."""
     asked = call.query("limit", "after", *READ)
     size = page_size(asked)
     after = fields.name("after", asked["after"]) if "after" in asked else None

@@ -1,4 +1,4 @@
-"""/v1/sessions: leases that carry what a client holds."""
+"""/v1/sessions: one lease for everything that a client holds."""
 
 from functools import partial
 from typing import Any
@@ -52,11 +52,11 @@ class _Nothing(Struct, forbid_unknown_fields=True, gc=False):
 
 _OPEN = Body(_Open, {"ttl": "seconds, 2 to 86400", "meta": "a JSON object of at most 4096 bytes"})
 NOTHING = Body(_Nothing, {})
-"""The body of a request that says all in its path."""
+"""Decoder for requests whose body has no fields."""
 
 
 async def open_session(front: AppContext, call: Request) -> Response:
-    """POST /v1/sessions {ttl, meta?} → {id, ttl}"""
+    """Open a session."""
     call.query()
     body = await call.body(_OPEN)
     ttl = fields.milliseconds("ttl", body.ttl, bounds.SESSION_TTL_MIN, bounds.SESSION_TTL)
@@ -64,7 +64,7 @@ async def open_session(front: AppContext, call: Request) -> Response:
 
 
 async def keep_alive(front: AppContext, call: Request) -> Response:
-    """POST /v1/sessions/{id}/keepalive → {expires_in, revoked?}"""
+    """Renew the lease of a session."""
     call.query()
     await call.body(NOTHING)
     session = session_id(call.names[0])
@@ -73,20 +73,20 @@ async def keep_alive(front: AppContext, call: Request) -> Response:
         expires_in, revision = await front.gateway.keep_alive(session)
         still_may(front, call, KeepAlive((session,)))
         ended = CommandResult(KeptAlive((expires_in,)), revision)
-    else:  # not gathered with others: it is kept apart from them
+    else:  # its response is stored under its key, so it cannot be merged with other keepalives
         ended = await submit(front, call, KeepAlive((session,)))
     return settled(ended, partial(kept_alive, front, session))
 
 
 async def close_session(front: AppContext, call: Request) -> Response:
-    """DELETE /v1/sessions/{id} → {id}"""
+    """Close a session and release everything it holds."""
     call.query()
     command = CloseSession(session_id(call.names[0]))
     return settled(await submit(front, call, command), _closed)
 
 
 async def get_session(front: AppContext, call: Request) -> Response:
-    """GET /v1/sessions/{id} → {id, ttl, expires_in, meta?}"""
+    """Get a session."""
     asked = call.query(*READ)
     session = session_id(call.names[0])
     found = await read(front, asked, lambda: _view(front, front.machine.sessions.get(session)))
@@ -94,7 +94,7 @@ async def get_session(front: AppContext, call: Request) -> Response:
 
 
 async def list_sessions(front: AppContext, call: Request) -> Response:
-    """GET /v1/sessions?limit&after → {sessions, next}"""
+    """List sessions."""
     asked = call.query("limit", "after", *READ)
     size = page_size(asked)
     after = whole_number(asked, "after", None, 0, MAX_ID)
@@ -110,14 +110,14 @@ async def list_sessions(front: AppContext, call: Request) -> Response:
 
 
 def session_id(text: str) -> int:
-    """The id in a path. Raises UnknownSession for what is none."""
+    """Parse the session id in a path. Raises UnknownSession if it is not a valid id."""
     if not is_id(text):
         raise _unknown(text[:40])
     return int(text)
 
 
 def is_id(text: str) -> bool:
-    """Whether it is written as an id is; a longer number may not fit into MessagePack."""
+    """Return whether the text is a valid id. A longer number might not fit into MessagePack."""
     return text.isascii() and text.isdigit() and len(text) <= 18
 
 
@@ -130,7 +130,7 @@ def _opened(reply: SessionOpened) -> schemas.SessionOpened:
 
 
 def kept_alive(front: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
-    """The answer to a keepalive. Raises UnknownSession where the session is gone."""
+    """Build the response body of a keepalive. Raises UnknownSession if the session has ended."""
     (expires_in,) = reply.expires_in
     if expires_in is None:
         raise _unknown(session)

@@ -1,6 +1,6 @@
-"""/lock and /transaction: the simple protocol, for scripts that know nothing but GET and POST.
+"""/lock and /transaction: the simple protocol, for scripts limited to GET and POST.
 
-Every answer is JSON, is not to be stored, and names the resource under /v1 behind it.
+Every response is JSON, must not be cached, and names the underlying resource under /v1.
 """
 
 from typing import Any
@@ -48,7 +48,7 @@ _TRANSACTION = Body(
 
 
 async def lock(front: AppContext, call: Request) -> Response:
-    """GET /lock?key=K&expire=E&value=V: E > 0 takes the lock, 0 with the same V frees it"""
+    """Acquire a lock for `expire` seconds, or release it with `expire=0` and the same value."""
     resource = "/v1/locks"
     try:
         asked = call.query("key", "expire", "value")
@@ -78,7 +78,7 @@ def _lock_answer(key: str, ended: CommandResult, resource: str) -> Response:
 
 
 async def transaction(front: AppContext, call: Request) -> Response:
-    """POST /transaction {key, expire, value, prepared?}: prepare, commit or roll back"""
+    """Prepare, commit or roll back a transaction."""
     try:
         call.query()
         command = _command(await _body(call))
@@ -100,7 +100,7 @@ async def transaction(front: AppContext, call: Request) -> Response:
 
 
 def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollback:
-    """What the three fields ask for."""
+    """Choose the command that the combination of fields stands for."""
     key = fields.name("key", str(body.key))
     expire = _expire(body.expire)
     value = fields.text("value", str(body.value))
@@ -129,7 +129,7 @@ async def _body(call: Request) -> _Transaction:
     if media_type(call.request.headers.get("Content-Type")) != _FORM:
         return await call.body(_TRANSACTION)
     data = await call.read()
-    if data.lstrip()[:1] == b"{":  # JSON from a script that did not say so, as curl -d sends it
+    if data.lstrip()[:1] == b"{":  # JSON labelled as a form, as `curl -d` sends it
         return _TRANSACTION.decode(data, msgpack=False)
     found: dict[str, str] = {}
     try:
@@ -160,7 +160,7 @@ def _given(asked: dict[str, str], field: str) -> str:
 
 
 def _expire(given: str | float) -> int:
-    """Milliseconds; 0 for zero however it is written."""
+    """Return `expire` in milliseconds; 0 for any spelling of zero."""
     if isinstance(given, str):
         return fields.duration("expire", given, 0, bounds.SIMPLE_EXPIRE)
     return fields.milliseconds("expire", given, 0, bounds.SIMPLE_EXPIRE)
@@ -171,7 +171,7 @@ def _resource(number: int | None) -> str:
 
 
 ROUTES = (
-    # Not as a HEAD: this GET changes something.
+    # No HEAD, because this GET is a write.
     Route("GET", "/lock", lock, schemas.SimpleLock, query=("key", "expire", "value"), head=False),
     Route("POST", "/transaction", transaction, schemas.SimpleTransaction, _TRANSACTION),
 )

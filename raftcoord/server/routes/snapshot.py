@@ -8,7 +8,7 @@ from raftcoord.server.context import AppContext
 
 
 async def get_snapshot(front: AppContext, call: Request) -> Response:
-    """GET /v1/snapshot → the state as one checked file, with all that was acknowledged before"""
+    """Download a backup: one checksummed file with every write acknowledged before the request."""
     call.query()
     if front.snapshot is None:
         raise NotReady("this cluster is in memory alone and has no backups", reason="in-memory")

@@ -1,4 +1,4 @@
-"""/v1/status, /livez and /readyz: what this node says of itself."""
+"""/v1/status, /livez, /readyz and /metrics: monitoring of this node."""
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
@@ -11,21 +11,20 @@ from raftcoord.server.operations.health import is_cut_off
 
 
 async def get_status(front: AppContext, call: Request) -> Response:
-    """GET /v1/status → node, role, leader, term, revision, peers with their lag, feature levels,
-    alarms, clusters that this one was restored from"""
+    """Get this node's role, term, revision, peers, feature levels and alarms."""
     call.query()
     status = front.status()
     return Response(_view(front, status), status.revision, headers=NO_STORE)
 
 
 async def live(front: AppContext, call: Request) -> Response:
-    """GET /livez → this process answers"""
+    """Check that the process responds."""
     call.query()
     return Response({"status": "live"}, headers=NO_STORE)
 
 
 async def ready(front: AppContext, call: Request) -> Response:
-    """GET /readyz → this node knows its leader and has what that had committed"""
+    """Check that this node knows the leader and has caught up with it."""
     call.query()
     status = front.status()
     if not status.ready or not front.gateway.is_open:
@@ -67,7 +66,7 @@ def _view(front: AppContext, status: NodeStatus) -> schemas.Status:
 
 
 def _open(front: AppContext, what: str) -> str:
-    """What failed; not which one it was, where not everybody may know: nobody is asked here."""
+    """Describe an alarm. Under access control, omit the resource name: this route is public."""
     return what.partition(" ")[0] if front.machine.access.begun else what
 
 

@@ -10,7 +10,7 @@ from raftcoord.server.context import AppContext
 
 
 async def stream(front: AppContext, call: Request) -> Response:
-    """GET /v1/stream → a WebSocket"""
+    """Open a WebSocket that carries many concurrent requests."""
     call.query()
     if "Upgrade" not in call.request.headers or not WebSocketResponse().can_prepare(call.request):
         detail = "this is no handshake of a WebSocket (RFC 6455 §4.1)"

@@ -46,7 +46,10 @@ BEGIN = Body(
 
 
 def command_of(body: Begin, allowed: AllowList) -> BeginTransaction:
-    """The command. `allowed`: URLs that may be told of decisions.
+    """Validate the body and build the command.
+
+    Args:
+        allowed: the permitted callback URLs.
 
     Raises:
         Malformed, Forbidden.

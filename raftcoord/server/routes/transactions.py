@@ -1,4 +1,4 @@
-"""/v1/transactions: one decision for all participants."""
+"""/v1/transactions: two-phase commit."""
 
 import asyncio
 from collections.abc import Callable
@@ -75,14 +75,14 @@ _ACK = Body(_Ack, {"participant": _PARTICIPANT, "decision": "commit, abort"})
 
 
 async def begin(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions {participants, timeout, decide?, votes?, …} → {id, state, …}"""
+    """Begin a transaction."""
     call.query()
     command = command_of(await call.body(BEGIN), front.callbacks)
     return settled(await submit(front, call, command), _answer)
 
 
 async def vote(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/votes {participant, vote} or {votes: {participant: vote}}"""
+    """Record the votes of one or more participants."""
     call.query()
     number = _number(call)
     command = VoteTransaction(number, _votes(await call.body(_VOTES)))
@@ -105,10 +105,10 @@ def _votes(body: _Votes) -> dict[str, Vote]:
 
 
 async def commit(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/commit → {id, state, decision, reason?}"""
+    """Commit a transaction whose participants have all voted to commit."""
     ended = await _ask(front, call, CommitTransaction)
     if isinstance(ended.reply, TransactionAnswer) and ended.reply.decision == "abort":
-        # Who looks at the status alone must not take it for a commit.
+        # A client that checks only the status code must not mistake this for a commit.
         said = _answer(ended.reply)
         refusal = TransactionDecided(f"a guard of transaction {ended.reply.id} failed", **said)
         ended = ended._replace(reply=refusal)
@@ -116,17 +116,17 @@ async def commit(front: AppContext, call: Request) -> Response:
 
 
 async def rollback(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/rollback → {id, state, decision, reason?}"""
+    """Abort a transaction."""
     return _told(front, call, await _ask(front, call, RollbackTransaction))
 
 
 async def retry(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/retry → {id, state, decision, reason?}"""
+    """Retry the pending callbacks of a transaction now."""
     return _told(front, call, await _ask(front, call, RetryCallbacks))
 
 
 async def forget(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/forget → {id, state, decision, reason?}"""
+    """Finish a decided transaction without waiting for the remaining acknowledgements."""
     return _told(front, call, await _ask(front, call, ForgetTransaction))
 
 
@@ -141,7 +141,7 @@ async def _ask(
 
 
 async def acknowledge(front: AppContext, call: Request) -> Response:
-    """POST /v1/transactions/{id}/acks {participant, decision?} → {id, state, decision, reason?}"""
+    """Acknowledge that a participant has applied the decision."""
     call.query()
     number = _number(call)
     body = await call.body(_ACK)
@@ -151,7 +151,7 @@ async def acknowledge(front: AppContext, call: Request) -> Response:
 
 
 async def get_transaction(front: AppContext, call: Request) -> Response:
-    """GET /v1/transactions/{id}?wait → the transaction, once it is decided or the wait over"""
+    """Get a transaction, optionally waiting for its decision."""
     asked = call.query("wait", *READ)
     number = _number(call)
     patience = _wait(asked)
@@ -173,12 +173,12 @@ async def _read(front: AppContext, call: Request, asked: dict[str, str], number:
     try:
         return await read(front, asked, query)
     except (UnknownTransaction, Forgotten):
-        # "Unknown" and "forgotten" decide what a participant does: never by an old state.
+        # Participants act on "unknown" and "forgotten", so these must never come from stale state.
         return await read(front, {**asked, "consistency": "linearizable"}, query)
 
 
 async def list_transactions(front: AppContext, call: Request) -> Response:
-    """GET /v1/transactions?state&key&limit&after → {transactions, next}"""
+    """List transactions."""
     asked = call.query("state", "key", "limit", "after", *READ)
     size = page_size(asked)
     after = whole_number(asked, "after", None, 0, MAX_REVISION)
@@ -223,7 +223,7 @@ def _wait(asked: dict[str, str]) -> float:
 
 
 def _told(front: AppContext, call: Request, ended: CommandResult) -> Response:
-    """The answer to who need not have begun it, so that he may know nothing of its guards."""
+    """Build the response to a command, omitting a guard that the caller may not read."""
     answer = settled(ended, _answer)
     guard = answer.value.get("guard")
     if guard is not None and not _may_read(front, call.caller, guard):
@@ -232,7 +232,7 @@ def _told(front: AppContext, call: Request, ended: CommandResult) -> Response:
 
 
 def _may_read(front: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
-    """Whether he may read what a guard is on, as whoever begins with one has to."""
+    """Return whether the caller may read the guarded resource, as setting the guard requires."""
     access = front.machine.access
     if not access.begun:
         return True
@@ -268,7 +268,7 @@ def _participant(front: AppContext, participant: ParticipantView) -> schemas.Par
 
 
 def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> schemas.Transaction:
-    """As this caller may see it."""
+    """Build the response body for a transaction, with only the guards that the caller may read."""
     view: schemas.Transaction = {
         "id": transaction.id,
         "state": transaction.state,

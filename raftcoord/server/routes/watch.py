@@ -1,4 +1,7 @@
-"""/v1/watch: every change, in order, once, from any revision that is kept."""
+"""/v1/watch and /v1/stream: the routes that keep their connection open.
+
+The WebSocket protocol of /v1/stream is implemented in `server.http.stream`.
+"""
 
 from typing import Any, cast
 from urllib.parse import quote
@@ -27,17 +30,18 @@ LISTS: dict[str, tuple[Handler, str]] = {
     "sessions": (sessions.list_sessions, "id"),
     "transactions": (transactions.list_transactions, "id"),
 }
-"""What a watcher is given who missed something: each collection's list, and what names an entry."""
+"""The list handler and key field of each collection, used to resync a watcher that missed
+events."""
 
 _BY_PREFIX = ("locks", "elections", "once")
-"""Whose lists can leave out what is not under the prefix."""
+"""Collections whose list handler can filter by prefix."""
 
 _NO_REQUEST = cast(BaseRequest, None)
-"""Lists look at their query and their caller alone."""
+"""Placeholder: list handlers use only the query and the caller."""
 
 
 async def watch(front: AppContext, call: Request) -> Response:
-    """GET /v1/watch?prefix&since → server-sent events"""
+    """Stream every change in order and exactly once, from any retained revision."""
     asked = call.query("prefix", "since")
     prefix = asked.get("prefix", "")
     for part in prefix.split("/", 1):
@@ -45,13 +49,13 @@ async def watch(front: AppContext, call: Request) -> Response:
             fields.text("prefix", part)
     cluster, last = front.status().cluster, call.request.headers.get("Last-Event-ID", "")
     ancestors = [lost.cluster for lost in front.machine.transactions.ancestors]
-    # Who watched a cluster in whose place this one is has lost his place, and not what he watches.
+    # A client that watched the cluster this one was restored from has to resync, but can go on.
     known = last.rpartition(":")[0]
     is_lost = known in ancestors and known != cluster
     since = None if is_lost else _resumed(last, cluster)
     if since is None and not is_lost:
         since = whole_number(asked, "since", None, 0, MAX_REVISION)
-    # A node that is cut off refuses: it would tell nothing, and look as if nothing happened.
+    # A partitioned node must reject the watch: its silence would look as if nothing had changed.
     _, now = await front.gateway.read(lambda: None)
     if since is None:
         since = now
@@ -62,7 +66,7 @@ async def watch(front: AppContext, call: Request) -> Response:
 
 
 def _resumed(last: str, cluster: str) -> int | None:
-    """The revision in an id that was given out here."""
+    """Return the revision in a Last-Event-ID of this cluster; None if the header is empty."""
     if not last:
         return None
     known, _, revision = last.rpartition(":")
@@ -78,8 +82,10 @@ def _resumed(last: str, cluster: str) -> int | None:
 
 
 class _Messages:
-    """What a watch tells: where it begins, or, where the watcher `is_lost`, what there is; and then
-    every change."""
+    """The messages of a watch: its start revision, then every change.
+
+    If `needs_resync` is set, the first message is the current state instead.
+    """
 
     def __init__(
         self, front: AppContext, place: Watch, cluster: str, caller: Caller, *, is_lost: bool
@@ -103,7 +109,7 @@ class _Messages:
         except RevisionForgotten:
             return await self._resync()
         if not found:
-            # Quiet, or cut off? Where no leader can say, that ends the watch.
+            # Distinguish an idle cluster from a partition: without a leader, this ends the watch.
             await self._front.gateway.read(lambda: None)
             return [self._message("", place.seen, None)]
         return [
@@ -124,10 +130,10 @@ class _Messages:
 
 
 async def present(front: AppContext, prefix: str, caller: Caller = NOBODY) -> dict[str, Any]:
-    """What there is under a prefix, as the lists show it to this caller.
+    """Return everything under a prefix, as the list routes show it to the caller.
 
-    Reads of what is here do not wait, so all of it is of one revision. complete: False where a list
-    has more than a page.
+    Stale reads never wait, so all lists have the same revision. `complete` is False if a list has
+    more than one page.
     """
     state: dict[str, Any] = {}
     revision, complete = front.gateway.watches.revision, True
