@@ -1,1 +1,1 @@
-"""Tests of the front door: over HTTP, with a real machine, and a node that does what it is told."""
+"""Tests of the server, mostly over HTTP with a real state machine and a scripted node."""

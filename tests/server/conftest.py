@@ -1,4 +1,4 @@
-"""What the tests of the front door share."""
+"""Fixtures shared by the server tests."""
 
 import pytest
 
@@ -7,14 +7,14 @@ from raftcoord.machine.store.tables import LEVEL, Store
 
 
 def begin_at(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let new machines have this feature level."""
+    """Start new state machines at this feature level."""
     at = property(lambda ledger: ledger.counters.get(LEVEL, level))
     monkeypatch.setattr(Store, "level", at)
 
 
 @pytest.fixture
 def highest_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run a test at the level that a new cluster soon has; without this it is level 1."""
+    """Run a test at the feature level that a new cluster soon reaches, instead of level 1."""
     begin_at(LEVELS.highest, monkeypatch)
 
 
@@ -26,7 +26,6 @@ def each_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.fixture(params=["hot", "long", "hot at level 1"])
 def each_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run a test with and without the short way of plain requests for locks, and with it at the
-    level that has no batches."""
+    """Run a test with the fast path, without it, and with it at level 1, which has no batches."""
     monkeypatch.setattr("tests.server.house.HOT", request.param != "long")
     begin_at(1 if request.param == "hot at level 1" else LEVELS.highest, monkeypatch)

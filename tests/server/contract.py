@@ -1,4 +1,4 @@
-"""Holds every answer that a test gets to what /openapi.json says of it."""
+"""Validation of every response that a test receives against its schema in /openapi.json."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ROUTES = {route.handler: route for route in ALL}
 
 
 def check(method: str, target: str, reply: Reply) -> None:
-    """Fail where the answer has another shape than it should."""
+    """Fail if the response does not match its schema."""
     if not reply.body or reply.headers["content-type"].startswith(("text/", "image/")):
         return
     packed = reply.headers["content-type"] == "application/msgpack"
@@ -32,7 +32,7 @@ def check(method: str, target: str, reply: Reply) -> None:
         return
     try:
         handler, _ = _ROUTER.resolve(method, target.partition("?")[0])
-    except RaftcoordError:  # an absolute URL, or a path that is only read so
+    except RaftcoordError:  # the target is not a plain path, for example an absolute URL
         return
     if _ROUTES[handler].answer is not None:
         _like(_ROUTES[handler].answer, value)

@@ -1,4 +1,4 @@
-"""A front door in this process, with a client that sends exactly what a test says."""
+"""An in-process server, and an HTTP client that sends exactly what a test specifies."""
 
 import asyncio
 import functools
@@ -18,11 +18,11 @@ from raftcoord.testing.house import InMemory
 from tests.server import contract
 
 PATIENCE = 60.0
-"""Seconds a test waits for what must happen."""
+"""Seconds that a test waits for an expected event."""
 
 
 class Reply(NamedTuple):
-    """An answer of the door; header names in lower case."""
+    """An HTTP response. Header names are in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -36,7 +36,7 @@ class Reply(NamedTuple):
 
 
 class Connection:
-    """One connection to the door."""
+    """A client connection to the server."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -45,7 +45,7 @@ class Connection:
     async def request(
         self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
     ) -> Reply:
-        """Send a request and read its answer. body: bytes, or what is sent as JSON."""
+        """Send a request and read its response. A body other than bytes is sent as JSON."""
         self.send(method, target, body, headers)
         return await self.answer(method)
 
@@ -79,10 +79,10 @@ class Connection:
 
 
 class House(InMemory):
-    """Machine, node, gateway and door."""
+    """An in-memory server with methods that send requests to it."""
 
     def allow(self, *urls: str) -> None:
-        """URLs that may be told of decisions."""
+        """Set the permitted callback URLs."""
         object.__setattr__(self.front, "callbacks", AllowList(urls))
 
     async def connect(self) -> Connection:
@@ -91,7 +91,7 @@ class House(InMemory):
     async def request(
         self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
     ) -> Reply:
-        """One request on a connection of its own."""
+        """Send one request on a new connection and validate the response against its schema."""
         connection = await self.connect()
         try:
             reply = await connection.request(method, target, body, headers)
@@ -130,12 +130,12 @@ def sent(entries: list[bytes]) -> list[Envelope]:
 
 
 def raise_level(house: House) -> None:
-    """Let the cluster be one whose members are all upgraded."""
+    """Raise the cluster to the highest feature level, as after a completed upgrade."""
     house.node.append(features(LEVELS).raising(LEVELS.highest))
 
 
 HOT = True
-"""Whether plain requests for locks may go the short way."""
+"""Whether the fast path is enabled by default."""
 
 
 def opened(
@@ -145,7 +145,7 @@ def opened(
     connections: int = 1_000,
     hot: bool | None = None,
 ) -> HttpServer:
-    """Open the house, and its door; there is no port yet. hot: as `HOT`, which holds by default."""
+    """Start the server without listening on a port. `fast_path` defaults to `FAST_PATH`."""
     return house.open(
         simple_protocol=simple_protocol,
         connections=connections,
@@ -162,7 +162,7 @@ async def served(
     host: str = "127.0.0.1",
     **gateway: int,
 ) -> AsyncIterator[House]:
-    """A house with its door open on a free port. host: the address that it listens on."""
+    """Run a server on a free port of the address `host`."""
     house = house or House(**gateway)
     manager = opened(house, simple_protocol=simple_protocol, connections=connections)
     server = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
@@ -176,7 +176,7 @@ async def served(
 
 
 def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Let pytest run an asynchronous test."""
+    """Wrap an asynchronous test so that pytest can run it."""
 
     @functools.wraps(test)
     def run(*args: Any, **kwargs: Any) -> None:
@@ -186,7 +186,7 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Let the loop run until the condition holds."""
+    """Run the event loop until the condition holds."""
     async with asyncio.timeout(PATIENCE):
         while not condition():
             await asyncio.sleep(0.001)

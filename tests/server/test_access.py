@@ -1,4 +1,4 @@
-"""Who may do what, where a cluster asks for credentials."""
+"""Authentication and authorization with access control enabled."""
 
 import asyncio
 import re
@@ -19,7 +19,7 @@ SECRET = b"what the members know"
 
 
 class Asker:
-    """Asks with a credential."""
+    """A client that sends a credential with every request."""
 
     def __init__(self, house: House, credential: str | None) -> None:
         self.house = house
@@ -37,7 +37,7 @@ class Asker:
 async def locked_down(
     *, host: str = "127.0.0.1", **auth: Any
 ) -> AsyncIterator[tuple[House, Asker]]:
-    """A door that asks, and its admin."""
+    """Run a server with access control enabled; yield it and its administrator."""
     async with served(host=host) as house:
         object.__setattr__(house.front, "auth", Auth(SECRET, **auth))
         found = await house.post("/v1/access:begin", {"identity": "root"})
@@ -46,7 +46,7 @@ async def locked_down(
 
 
 async def identity(admin: Asker, name: str, *rules: str) -> Asker:
-    """Somebody with a role of his own: "write locks a/"."""
+    """Create an identity with its own role, from rules such as "write locks a/"."""
     said = [dict(zip(("verb", "kind", "prefix"), rule.split(), strict=False)) for rule in rules]
     assert (await admin("PUT", f"/v1/roles/{name}", {"rules": said})).status == 200
     assert (await admin("PUT", f"/v1/identities/{name}", {"roles": [name]})).status == 200
@@ -84,7 +84,7 @@ QUERIES = {
 }
 ANY = {"owner": "o", "ttl": 5, "token": 1, "version": 1, "session": 1, "value": 1, "keys": ["a"]}
 HIS_OWN = ("POST /v1/sessions", "GET /v1/stream", "GET /v1/access")
-"""What any identity may."""
+"""Routes that every identity may use."""
 
 
 def body_of(route: Route) -> Any:
@@ -97,7 +97,7 @@ def body_of(route: Route) -> Any:
 @pytest.mark.parametrize("route", ALL, ids=named)
 @in_loop
 async def test_nothing_is_open_that_is_not_meant_to_be(route: Route) -> None:
-    """Of all routes there are, with and without a credential that may do nothing."""
+    """Try every route without a credential, and with one that has no permissions."""
     target = re.sub(r"{\w+}", "1", route.path.replace("{file}", "main.js")) + (
         QUERIES.get(route.path, "") if route.method == "GET" else ""
     )
@@ -111,7 +111,7 @@ async def test_nothing_is_open_that_is_not_meant_to_be(route: Route) -> None:
             if route.path in OPEN:
                 assert reply.status == 200
             elif refused == 403 and named(route) in HIS_OWN:
-                assert reply.status in (200, 400)  # it wants to be a WebSocket
+                assert reply.status in (200, 400)  # /v1/stream needs a WebSocket handshake
             else:
                 assert reply.status == refused, reply.json()
         if named(route) not in HIS_OWN:
@@ -171,7 +171,7 @@ async def test_a_rule_is_of_a_verb_a_kind_and_a_prefix() -> None:
         assert (await shop("GET", "/v1/locks?prefix=a/")).json()["locks"][0]["name"] == "a/1"
         assert (await shop("GET", "/v1/locks")).status == 403
         assert (await shop("GET", "/v1/locks?prefix=a/&prefix=")).status in (400, 403)
-        assert (await shop("DELETE", "/v1/locks/a%2F1")).status == 403  # by force: an admin's
+        assert (await shop("DELETE", "/v1/locks/a%2F1")).status == 403  # force needs admin
         assert (await shop("POST", "/v1/elections/a%2F1/campaign", ANY_CANDIDATE)).status == 403
         both = {"names": ["a/2", "b/2"], "owner": "me", "ttl": 5}
         assert (await shop("POST", "/v1/locks:acquire", both)).status == 403
@@ -215,7 +215,7 @@ async def test_what_one_holds_another_cannot_touch() -> None:
         ):
             refused = await bob(method, target, body)
             assert (refused.status, refused.json()["reason"]) == (403, "not-yours"), target
-        # Without sessions, the same owner is somebody else.
+        # Without a session, the same owner name under another identity is a different holder.
         token = (await ann.acquire("u")).json()["token"]
         assert (await bob.acquire("u")).json()["type"] == "lock-held"
         assert (await ann.acquire("u")).json()["type"] == "already-held"
@@ -265,7 +265,7 @@ async def test_a_guard_is_shown_to_who_may_read_what_it_is_on() -> None:
         listed = (await other("GET", "/v1/transactions")).json()["transactions"]
         assert [one["guards"] for one in listed] == [[open_to_him]]
         await admin("POST", "/v1/locks/secret/release", {"owner": "me", "token": token})
-        for _ in range(2):  # it decides, and is decided
+        for _ in range(2):  # the first request decides, the second finds it decided
             refused = (await other("POST", "/v1/transactions/1/commit")).json()
             assert (refused["reason"], "guard" in refused) == ("guard", False)
         assert "guard" not in (await other("GET", "/v1/transactions/1")).json()
@@ -324,7 +324,7 @@ async def test_a_credential_that_is_revoked_gets_no_lock_that_it_waited_for() ->
 
 @in_loop
 async def test_an_entry_from_a_door_that_does_not_know_yet_is_refused() -> None:
-    """By the machine, whatever the door thought of it."""
+    """The state machine checks permissions itself, even if the submitting node did not."""
     async with locked_down() as (house, admin):
         await identity(admin, "ann", "read locks")
         for who, slug in (

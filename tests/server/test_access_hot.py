@@ -1,4 +1,4 @@
-"""Callers who are asked who they are take the short way too, and get the same answers."""
+"""Authenticated requests also take the fast path, and get the same responses."""
 
 from collections.abc import Callable
 from typing import Any
@@ -18,7 +18,7 @@ Row = list[Any]
 
 
 async def streamed(house: House, asker: Asker, *requests: tuple[Any, ...]) -> list[Row]:
-    """Answers on a stream that was opened with the credential, by request; without revisions."""
+    """Send the requests on an authenticated stream; return the status and value of each."""
     url = f"http://127.0.0.1:{house.port}/v1/stream"
     async with (
         aiohttp.ClientSession() as http,
@@ -33,7 +33,7 @@ async def streamed(house: House, asker: Asker, *requests: tuple[Any, ...]) -> li
 
 
 async def posted(house: House, asker: Asker, *requests: tuple[Any, ...]) -> list[Row]:
-    """The same on one connection of HTTP."""
+    """Send the requests on one HTTP connection; return the status and value of each."""
     connection = await house.connect()
     found = []
     for method, target, *body in requests:
@@ -57,7 +57,7 @@ REQUESTS = [
     ("POST", "/v1/sessions/2/keepalive"),
 ]
 SHORT = 4
-"""Of these, over HTTP: what is about a lock, is allowed, and is said as it should be."""
+"""Number of `REQUESTS` that take the HTTP fast path: the valid, permitted lock writes."""
 
 
 def timeless(rows: list[Row]) -> list[Row]:
@@ -105,7 +105,7 @@ async def test_a_refusal_on_the_short_way_tells_a_stranger_nothing(ask: Callable
 
 @in_loop
 async def test_a_right_that_was_just_given_holds_on_the_short_way() -> None:
-    """The state here refuses, and the long way asks the cluster."""
+    """The local state rejects the request, so the ordinary path rechecks after a read barrier."""
     async with locked_down() as (house, admin):
         ann = await identity(admin, "ann")
         assert (await admin("PUT", "/v1/roles/all", {"rules": [ALL_LOCKS]})).status == 200

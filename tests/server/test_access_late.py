@@ -1,4 +1,4 @@
-"""What a door gives away that hears of a lost right only while it answers."""
+"""A node leaks nothing if it learns of a revocation only while it handles a request."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,12 +17,12 @@ from tests.server.test_access import SECRET, Asker, identity, locked_down
 
 
 def happens(house: House, command: AnyCommand) -> None:
-    """Another door brings it about."""
+    """Apply a command as if another node had submitted it."""
     house.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
 
 
 def behind(house: House, command: AnyCommand) -> None:
-    """The next barrier brings this entry, which the state here did not have."""
+    """Make the node lag by one command, which it applies at the next read barrier."""
     barrier = house.node.read_barrier
 
     def catching_up(done: Callable[[int | None], None]) -> None:
@@ -84,7 +84,7 @@ async def test_a_backup_is_not_for_who_was_an_admin() -> None:
 
 @in_loop
 async def test_who_changes_members_is_asked_when_it_is_done() -> None:
-    """A leader that has just begun may have heard of nothing yet."""
+    """A new leader may not have applied the entry that enabled access control yet."""
     async with served() as house:
         moved: list[str | None] = []
 
@@ -137,7 +137,7 @@ async def test_a_whole_credential_is_revoked_and_not_repeated() -> None:
 @pytest.mark.parametrize("credential", [operators(SECRET), None])
 @in_loop
 async def test_who_asks_a_node_that_does_not_know_yet_is_found_out(credential: str | None) -> None:
-    """It forwards a command of nobody's, and hears that everybody is asked now."""
+    """The node submits the command anonymously, then learns that access control is enabled."""
     async with served() as house:
         object.__setattr__(house.front, "auth", Auth(SECRET))
         house.node.hold()

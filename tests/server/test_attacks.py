@@ -1,6 +1,6 @@
-"""Callers who want a node to fail, at a node that is a process of its own.
+"""Abusive clients against a node in its own process.
 
-Each does what he can for a while; the node answers others meanwhile, and does not grow.
+During each attack, the node keeps serving other clients and its memory stays bounded.
 """
 
 import base64
@@ -20,14 +20,15 @@ from cluster.places import free_port
 from tests.server.test_process import PATIENCE, Serving, request
 
 GROWTH = 48 << 20
-"""Bytes that a node may grow by meanwhile. What is sent in each test would take several times as
-many if it were kept: a request of 60 bytes takes thousands once it is read."""
+"""Bytes that the node may grow by. Retaining a test's input would take several times as much,
+because a request of 60 bytes takes thousands once parsed.
+"""
 HOST = b"Host: 127.0.0.1\r\n"
 LIVE = b"GET /livez HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
 class Victim:
-    """A node, and how large it is."""
+    """A node process whose memory is measured."""
 
     def __init__(self, folder: Path) -> None:
         self.port = free_port(1)
@@ -35,7 +36,7 @@ class Victim:
         self.serving.ready(self.port)
 
     def size(self) -> int:
-        """Bytes of memory."""
+        """Return the resident memory in bytes."""
         status = Path(f"/proc/{self.serving.process.pid}/status").read_text()
         found = re.search(r"VmRSS:\s+(\d+) kB", status)
         assert found is not None
@@ -46,7 +47,7 @@ class Victim:
 
     @contextmanager
     def unharmed(self) -> Iterator[None]:
-        """In the block it does not grow much, and then answers as before."""
+        """Assert that the node grows little during the block and still works afterwards."""
         before = self.size()
         yield
         wanted, until = {"owner": "a", "ttl": 0.001}, time.monotonic() + PATIENCE
@@ -64,10 +65,10 @@ def victim(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Victim]:
 
 
 def flood(connection: socket.socket, data: Callable[[int], bytes], size: int) -> int:
-    """Send without reading until so much has left, or the node takes no more; bytes that left."""
+    """Send up to `size` bytes without reading; return how many the node accepted."""
     connection.settimeout(1.0)
     sent = number = 0
-    with suppress(OSError):  # it is not read any more, or was cut off
+    with suppress(OSError):  # the node stopped reading or closed the connection
         while sent < size:
             piece = data(number)
             connection.sendall(piece)
@@ -77,7 +78,7 @@ def flood(connection: socket.socket, data: Callable[[int], bytes], size: int) ->
 
 
 def stream(victim: Victim) -> socket.socket:
-    """A WebSocket, by hand."""
+    """Open a WebSocket on a raw socket."""
     connection = victim.connect()
     key = base64.b64encode(os.urandom(16))
     connection.sendall(
@@ -89,7 +90,7 @@ def stream(victim: Victim) -> socket.socket:
 
 
 def frame(kind: int, data: bytes) -> bytes:
-    """A frame of a client, masked with zeros (RFC 6455 §5.2). kind: with the bit for the last."""
+    """Build a client frame with a zero mask (RFC 6455 §5.2). `kind` includes the FIN bit."""
     size = len(data)
     length = bytes((0x80 | size,)) if size < 126 else b"\xfe" + size.to_bytes(2)
     return bytes((kind,)) + length + bytes(4) + data
@@ -159,7 +160,7 @@ def test_who_watches_and_does_not_read_costs_nothing(victim: Victim) -> None:
             connection.sendall(b"GET /v1/watch HTTP/1.1\r\n" + HOST + b"\r\n")
         asking = http.client.HTTPConnection("127.0.0.1", victim.port, timeout=PATIENCE)
         meta = "x" * 3_000
-        for number in range(500):  # 1.5 MB of events for each who watches
+        for number in range(500):  # 1.5 MB of events per watcher
             body = msgspec.json.encode({"owner": "a", "ttl": 0.001, "meta": {"text": meta}})
             headers = {"Content-Type": "application/json"}
             asking.request("POST", f"/v1/locks/w{number}/acquire", body, headers)
@@ -171,7 +172,7 @@ def test_who_watches_and_does_not_read_costs_nothing(victim: Victim) -> None:
 
 @pytest.mark.slow
 def test_who_sends_a_byte_at_a_time_has_his_connection_for_seconds(victim: Victim) -> None:
-    """Heads and bodies that would take hours."""
+    """At this rate, the heads and bodies would take far longer than their timeouts."""
     head = b"GET /livez HTTP/1.1\r\n" + HOST + b"X-Slow: " + b"x" * 4_000
     body = b"POST /v1/sessions HTTP/1.1\r\n" + HOST + b"Content-Length: 4000\r\n\r\n" + b" " * 4_000
     with victim.unharmed():

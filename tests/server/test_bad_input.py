@@ -1,4 +1,4 @@
-"""Bad input: every refusal is a problem that names the field and what is allowed."""
+"""Invalid input is rejected with a problem that names the field and its allowed values."""
 
 from typing import Any
 
@@ -94,7 +94,7 @@ CASES: list[tuple[str, Any, str]] = [
     (ACQUIRE, {"owner": "w", "ttl": 1, "max_hold": 86_401}, "max_hold"),
     ("POST /v1/sessions", {"ttl": 1.999}, "ttl"),
     ("POST /v1/sessions", {"ttl": 86_401}, "ttl"),
-    # Attachments.
+    # Metadata.
     (ACQUIRE, {"owner": "w", "ttl": 1, "meta": {"a": "x" * 4096}}, "meta"),
     (ACQUIRE, {"owner": "w", "ttl": 1, "meta": {"a": [[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]}}, "meta"),
     (ACQUIRE, {"owner": "w", "ttl": 1, "meta": {"a": 1 << 70}}, "meta"),
@@ -221,7 +221,7 @@ CASES: list[tuple[str, Any, str]] = [
 
 
 def assert_problem(reply: Reply, status: int, slug: str) -> dict[str, Any]:
-    """The shape of RFC 9457."""
+    """Assert that the response is this RFC 9457 problem, and return its body."""
     assert reply.status == status, reply.body
     assert reply.headers["content-type"] == "application/problem+json"
     assert "raftcoord-revision" in reply.headers

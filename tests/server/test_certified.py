@@ -1,4 +1,4 @@
-"""Callers who show a certificate instead of a credential."""
+"""Authentication with a client certificate instead of a credential."""
 
 import asyncio
 import http.client
@@ -30,7 +30,7 @@ from tests.cli.test_certs import init
 
 
 class Secure:
-    """A house that asks who comes, behind TLS. folder: of everybody's certificates."""
+    """A server with TLS and access control. `folder` holds all certificates."""
 
     def __init__(self, house: House, folder: Path) -> None:
         self.house = house
@@ -47,7 +47,7 @@ class Secure:
     async def ask(
         self, name: str | None, method: str, path: str, body: Any = None, credential: str = ""
     ) -> tuple[int, Any]:
-        """What somebody with this certificate is answered."""
+        """Send a request with the named certificate; return the status and body."""
 
         def asked() -> tuple[int, Any]:
             connection = http.client.HTTPSConnection(
@@ -64,7 +64,7 @@ class Secure:
         return await asyncio.to_thread(asked)
 
     async def be(self, name: str, *rules: dict[str, str]) -> None:
-        """Let there be an identity that may do this."""
+        """Create or update an identity with these rules."""
         for path, body in (
             (f"/v1/roles/{name}", {"rules": rules}),
             (f"/v1/identities/{name}", {"roles": [name]}),
@@ -110,7 +110,7 @@ async def test_a_certificate_is_its_identity(tmp_path: Path) -> None:
         status, said = await secure.ask("ann", "POST", "/v1/locks/b/acquire", HOLD)
         assert (status, said["identity"]) == (403, "ann")
         assert (await secure.ask("ann", "GET", "/lock?key=a2&expire=9&value=v"))[0] == 200
-        # What is taken from the identity is taken from who shows its certificate.
+        # Revoking the identity's permissions also affects clients that use its certificate.
         await secure.be("ann")
         assert (await secure.ask("ann", "POST", "/v1/locks/a3/acquire", HOLD))[0] == 403
 
@@ -126,7 +126,7 @@ async def test_an_identity_that_there_is_not_is_named(tmp_path: Path) -> None:
 
 @in_loop
 async def test_a_member_is_nobody_by_its_certificate(tmp_path: Path) -> None:
-    """Also where there is an identity of that name, and one authority for all."""
+    """This holds even if an identity has the node's name and one authority signs everything."""
     async with secured(tmp_path / "tls") as secure:
         await secure.be("n1", {"verb": "admin", "kind": "*"})
         status, said = await secure.ask("n1", "GET", "/v1/locks")
@@ -183,7 +183,7 @@ async def test_clients_show_one(tmp_path: Path) -> None:
 
 @in_loop
 async def test_a_client_shows_the_one_that_is_there_now(tmp_path: Path) -> None:
-    """A renewed one: the former ends while its client lives."""
+    """A certificate can expire while its client is running."""
     async with secured(tmp_path / "tls") as secure:
         own = [tmp_path / "own.pem", tmp_path / "own.key"]
 
@@ -219,7 +219,7 @@ async def _cut(connection: Any) -> None:
 
 @in_loop
 async def test_a_node_that_has_just_started_sends_nobody_away(tmp_path: Path) -> None:
-    """It does not know yet that callers are asked, and so not who they are."""
+    """The node does not know yet that access control is enabled, or which identities exist."""
     async with secured(tmp_path / "tls") as secure:
         await secure.be("ann", MAY)
         machine, propose = secure.house.machine, secure.house.node.propose

@@ -1,4 +1,4 @@
-"""Entity tags, conditional requests and formats, as RFC 9110 has them."""
+"""Entity tags, conditional requests and content negotiation (RFC 9110)."""
 
 from typing import Any
 
@@ -36,7 +36,7 @@ async def test_json_and_msgpack_have_different_tags() -> None:
         ):
             reply = await house.get(RING, {"If-None-Match": tag, **wanted})
             assert reply.status == status, (tag, wanted)
-        # Whichever a client has, it names a version that a change can be for.
+        # Either tag works as the precondition of a write.
         assert (await put(house, MEMBER, If_Match='"1+msgpack"')).status == 200
 
 
@@ -49,7 +49,7 @@ async def test_a_known_version_is_not_sent_again(method: str) -> None:
         for known in ('"1"', 'W/"1"', '"7", "1"', '"a,b",,"1"', "*"):
             reply = await house.request(method, RING, None, {"If-None-Match": known})
             assert (reply.status, reply.body) == (304, b""), known
-            # The fields of a 200, but for those about a body that is not there.
+            # A 304 has the headers of a 200, except those that describe the body.
             assert {*first.headers} - {*reply.headers} == {"content-type", "content-length"}
             assert (reply.headers["etag"], reply.headers["vary"]) == ('"1"', "Accept")
         for other in ('"2"', '"11"', '"1', "1,"):
@@ -212,7 +212,7 @@ async def test_the_format_that_a_client_prefers(accept: str, packed: bool) -> No
     async with served() as house:
         kind = "application/msgpack" if packed else "application/json"
         assert (await house.get("/v1/status", {"Accept": accept})).headers["content-type"] == kind
-        for name in ("a", "b"):  # which take the fast path where the client wants JSON
+        for name in ("a", "b"):  # these take the fast path if the client prefers JSON
             body = {"owner": "w", "ttl": 30}
             target = f"/v1/locks/{name}/acquire"
             reply = await house.request("POST", target, body, {"Accept": accept})

@@ -1,4 +1,4 @@
-"""Commands without an answer end in time, by one timer for all of them."""
+"""Commands without an outcome time out, driven by one shared timer."""
 
 import asyncio
 from typing import Any
@@ -18,7 +18,7 @@ COMMAND = OpenSession(2_000)
 
 
 def silent() -> PendingCommands:
-    """Submissions that no outcome comes for."""
+    """Return pending commands on a node that never reports an outcome."""
     node = LocalNode(Machine())
     node.hold()
     return PendingCommands(node, "n1", 1, 10_000, Machine())

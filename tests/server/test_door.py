@@ -1,4 +1,4 @@
-"""What the door keeps of a request, whatever became of it."""
+"""The state that `HttpApp` keeps for a failed request."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftcoord.testing.house import InMemory
 def test_an_acquire_of_unknown_outcome_can_still_be_given_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its caller may be gone when that is to be written, and the lock be granted later."""
+    """The client may disconnect before the error is written, and the lock be granted later."""
     begun = cast("Any", SimpleNamespace(waited=lambda: 0.0, submission=None))
 
     async def handler(front: Any, call: Request) -> Any:

@@ -1,4 +1,4 @@
-"""/v1/elections: a lock with a value, in words of its own."""
+"""/v1/elections."""
 
 import asyncio
 from typing import Any
@@ -19,7 +19,7 @@ async def campaign(house: House, owner: str, **fields: Any) -> Reply:
 
 
 async def campaigning(house: House, owner: str, **fields: Any) -> asyncio.Task[Reply]:
-    """A campaign that is in the queue."""
+    """Start a campaign and return once it is queued."""
     before = sum(wait.queued for wait in house.gateway.acquires._waits.values())
     task = asyncio.create_task(campaign(house, owner, wait=60, **fields))
     await until(
@@ -214,7 +214,7 @@ async def test_an_operator_deposes_a_leader_and_the_next_one_leads() -> None:
 async def test_who_was_elected_and_cannot_be_told_leads_no_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The connection closed in the moment between the grant and its answer."""
+    """The connection closes between the grant and its response."""
 
     def closing(writer: StreamWriter, chunk: bytes) -> None:
         assert house.machine.elections.get("jobs/nightly").leader is not None

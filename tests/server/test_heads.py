@@ -1,4 +1,4 @@
-"""What is said of heads without a parser is what the parser says of them, or nothing is said."""
+"""`http.heads` either agrees with aiohttp's parser or leaves the request to it."""
 
 import asyncio
 from itertools import pairwise
@@ -140,7 +140,7 @@ def test_a_host_is_asked_for_until_it_is_known() -> None:
     known.add("new.example")
     assert head(b"Host: new.example", known=asked).plain
     known.clear()
-    assert head(b"Host: new.example", known=asked).plain  # now it is remembered
+    assert head(b"Host: new.example", known=asked).plain  # cached
 
 
 def test_what_is_remembered_is_bounded() -> None:
@@ -153,7 +153,7 @@ def test_what_is_remembered_is_bounded() -> None:
 
 
 class Parser:
-    """aiohttp's, and what it found."""
+    """aiohttp's parser and the requests that it has parsed."""
 
     def __init__(self) -> None:
         self._parser = HttpRequestParser(
@@ -203,7 +203,7 @@ BITS = st.sampled_from(
 
 @st.composite
 def damaged(draw: st.DrawFn) -> bytes:
-    """A request with a few bytes put in, left out or replaced."""
+    """Draw a request with a few bytes inserted, deleted or replaced."""
     data = draw(REQUESTS)
     for _ in range(draw(st.integers(0, 3))):
         at = draw(st.integers(0, len(data)))

@@ -1,6 +1,6 @@
-"""The short way of plain requests for locks: that it is taken, and what happens around it.
+"""The fast path for lock writes: when it is used, and how it handles disconnects and errors.
 
-That its answers are those of the long way is in test_hot_same.
+`test_fast_path_equivalence` compares its responses with those of the ordinary path.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ def wired(**options: Any) -> tuple[House, Wire]:
     return house, Wire(house)
 
 
-# It is taken.
+# When the fast path is used.
 
 
 def test_this_aiohttp_has_what_is_needed() -> None:
@@ -125,7 +125,7 @@ async def test_python_is_taken_as_it_speaks() -> None:
                 connection.request("POST", f"/v1/locks/{owner}/acquire", BODY, headers)
                 assert json.load(connection.getresponse())["holder"] == {"owner": "w"}
             connection.close()
-            # It closes each connection, and says so: that is no plain request.
+            # urllib sends `Connection: close`, so its request is not plain.
             url = f"http://127.0.0.1:{house.port}/v1/locks/u/acquire"
             request = urllib.request.Request(url, BODY, {"Content-Type": "application/json"})
             with urllib.request.urlopen(request, timeout=60) as reply:
@@ -177,7 +177,7 @@ async def test_to_refuse_costs_a_small_part_of_an_answer() -> None:
     house, wire = wired()
 
     async def spent(count: int) -> float:
-        """Processor seconds until so many acquires have their answers."""
+        """Return the CPU seconds needed to respond to `count` acquires."""
         began = time.process_time()
         for _ in range(count):
             wire.written.clear()
@@ -217,7 +217,7 @@ async def test_requests_of_one_turn_are_one_entry_and_each_is_answered() -> None
         wire.send(post(target=f"/v1/locks/l{number % 280}/acquire"))
     for wire in wires:
         await quiet(house, wire)
-    # The last 20 want what the first ones got.
+    # The last 20 request locks that the first 20 already hold.
     assert [wire.written.startswith(b"HTTP/1.1 200 OK") for wire in wires] == (
         [True] * 280 + [False] * 20
     )
@@ -255,7 +255,7 @@ async def test_only_those_who_left_give_their_grants_back() -> None:
         wire.send(post(target=f"/v1/locks/l{number}/acquire"))
     await quiet(house, wires[0])
     wires[1].protocol.connection_lost(None)
-    wires[2].closing = True  # the transport knows, and has not said so yet
+    wires[2].closing = True  # closing, but connection_lost has not been called yet
     house.node.let_go()
     for wire in wires:
         await quiet(house, wire)
@@ -265,7 +265,7 @@ async def test_only_those_who_left_give_their_grants_back() -> None:
     assert cancels(house) == 2
 
 
-# Who goes away.
+# Disconnects.
 
 
 @in_loop
@@ -276,7 +276,7 @@ async def test_a_grant_that_is_not_written_yet_is_given_back() -> None:
     await quiet(house, wire)
     house.node.let_go()
     assert house.machine.locks.get("a").holders
-    assert not wire.written  # not within the turn of consensus
+    assert not wire.written  # responses are written after the consensus turn
     wire.protocol.connection_lost(None)
     await quiet(house, wire)
     assert not wire.written
@@ -291,7 +291,7 @@ async def test_nothing_is_written_to_a_connection_that_closes(data: bytes) -> No
     house.node.hold()
     wire.send(data)
     await quiet(house, wire)
-    wire.closing = True  # the transport knows, and has not said so yet
+    wire.closing = True  # closing, but connection_lost has not been called yet
     house.node.let_go()
     await quiet(house, wire)
     assert cancels(house) == (data is PLAIN)
@@ -302,7 +302,7 @@ async def test_nothing_is_written_to_a_connection_that_closes(data: bytes) -> No
         await house.manager._door.drained(10)
 
 
-# The connection's own life.
+# Connection lifecycle.
 
 
 @in_loop
@@ -333,7 +333,7 @@ async def test_a_connection_is_idle_when_its_last_answer_is_old() -> None:
     protocol = wire.protocol
 
     async def after(seconds: float) -> None:
-        """The timer rings, so many seconds after the connection was idle last."""
+        """Fire the keep-alive timer as if `seconds` more had passed."""
         protocol._next_keepalive_close_time -= seconds
         protocol._process_keepalive()
         await quiet(house, wire)
@@ -341,11 +341,11 @@ async def test_a_connection_is_idle_when_its_last_answer_is_old() -> None:
     await after(599)
     wire.send(PLAIN)
     await quiet(house, wire)
-    await after(599)  # since that answer
+    await after(599)  # since that response
     assert not wire.closing
     wire.send(WAIT)
     await quiet(house, wire)
-    await after(601)  # somebody waits: it is not idle
+    await after(601)  # a request is waiting, so the connection is not idle
     assert not wire.closing
     house.node.advance(60_000)
     await quiet(house, wire)
@@ -377,7 +377,7 @@ async def test_what_comes_before_the_answer_is_kept_up_to_a_bound(size: int) -> 
         while wire.written.count(b"HTTP/1.1 ") < 301:
             await quiet(house, wire)
     assert wire.written.count(b"HTTP/1.1 ") == 301
-    assert wire.written.count(b"HTTP/1.1 200 OK") == 1 + 200 + 1  # one release was the right one
+    assert wire.written.count(b"HTTP/1.1 200 OK") == 1 + 200 + 1  # only one release succeeds
 
 
 @in_loop
@@ -403,7 +403,7 @@ async def test_a_caller_who_does_not_read_is_left_to_aiohttp() -> None:
     assert taken(house) == 0
 
 
-# What goes wrong.
+# Errors.
 
 
 @pytest.mark.parametrize("where", ["request", "answer"])

@@ -1,6 +1,6 @@
-"""The fast path of reads: when it is taken, and what happens around it.
+"""The fast path for lock reads: when it is used, and how it handles disconnects and errors.
 
-That its responses are those of the ordinary way is in test_hot_same.
+`test_fast_path_equivalence` compares its responses with those of the ordinary path.
 """
 
 import pytest

@@ -1,8 +1,8 @@
-"""The short way of plain requests for locks answers as the long way, byte for byte.
+"""The fast path responds exactly like the ordinary path, byte for byte.
 
-Each play is done twice, on connections that differ in nothing else, and must look the same to the
-caller and to the log: answers but for their Date, in the same number of writes, the same entries,
-the same end of the connection, and the same that is given back after it.
+Each scenario runs once on either path. These must be equal: the responses except for their Date,
+the number of writes, the log entries, whether the connection closes, and the cleanup after it
+closes.
 """
 
 import json
@@ -33,7 +33,7 @@ def post(
     version: bytes = b"HTTP/1.1",
     method: bytes = b"POST",
 ) -> bytes:
-    """A request. lines: instead of the usual ones. length: its Content-Length line instead."""
+    """Build a request. `lines` replaces the usual headers, `length` the Content-Length line."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     path = (f"/v1/locks/a/{what}" if target is None else target).encode("latin-1")
     given_lines = LINES if lines is None else lines
@@ -50,7 +50,7 @@ SESSION = post(target="/v1/sessions", body=b'{"ttl":10}')
 
 
 def release(owner: str, token: int, name: str = "held") -> Step:
-    """Somebody else releases a lock."""
+    """Return a step in which another client releases a lock."""
 
     def step(house: House) -> None:
         command = ReleaseLock(name, owner, token)
@@ -68,13 +68,13 @@ def let_go(house: House) -> None:
 
 
 def lose_answer(house: House) -> None:
-    """Let the next command be sent twice, the second time at once."""
+    """Lose the outcome of the next command, so that it is retried immediately."""
     house.node.faults.append("answer-lost")
     house.gateway.submissions._pause = 0.0
 
 
 def get(name: str = "held", *lines: bytes) -> bytes:
-    """A read of a lock."""
+    """Build a request that reads a lock."""
     head = [b"GET /v1/locks/%b HTTP/1.1" % name.encode(), b"Host: 127.0.0.1", *lines]
     return b"\r\n".join(head) + b"\r\n\r\n"
 
@@ -296,7 +296,7 @@ ODD: dict[str, bytes] = {
     "another line": post(lines=[*LINES, b"X-Request-Id: 1"]),
     "cookie": post(lines=[*LINES, b"Cookie: a=b"]),
     "authorization": post(lines=[*LINES, b"Authorization: Bearer x"]),
-    # What two readers could take for two different requests.
+    # Input on which two parsers could disagree.
     "no length": post(length=b""),
     "length 0": post(length=b"Content-Length: 0", body=b""),
     "length +22": post(length=b"Content-Length: +22"),
@@ -464,7 +464,7 @@ def requests(draw: st.DrawFn) -> bytes:
 
 @st.composite
 def plays(draw: st.DrawFn) -> list[Step]:
-    """Some requests as one stream, in pieces, with events between them."""
+    """Draw several requests as one byte stream, cut into chunks with server events in between."""
     stream = b"".join(draw(st.lists(requests(), min_size=1, max_size=6)))
     ends = draw(st.lists(st.integers(0, len(stream)), max_size=6).map(sorted))
     starts = [0, *ends]
@@ -477,7 +477,7 @@ def plays(draw: st.DrawFn) -> list[Step]:
     pieces = [piece for piece in pieces if piece != b""]
     if draw(st.booleans()):
         return pieces
-    # The first bytes come at once.
+    # The first chunks arrive in the same event loop iteration.
     first = [piece for piece in pieces[:3] if isinstance(piece, bytes)]
     return [tuple(first), *pieces[len(first) :]] if first == pieces[: len(first)] else pieces
 

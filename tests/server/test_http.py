@@ -1,4 +1,4 @@
-"""HTTP itself: formats, headers, sizes, connections, strangers."""
+"""The HTTP layer: formats, headers, size limits, connections and cross-site requests."""
 
 import asyncio
 import socket
@@ -233,7 +233,7 @@ async def test_pages_of_other_sites_are_refused(target: str) -> None:
 @pytest.mark.parametrize("path", ["/lock", "/%6Cock"])
 @in_loop
 async def test_a_page_of_another_site_takes_no_lock_by_a_picture(path: str) -> None:
-    """Over plain HTTP to another machine a browser says no more than this."""
+    """Over plain HTTP to another machine, a browser sends only Referer."""
     async with served() as house:
         target = f"{path}?key=k&expire=1&value=v"
         for page in (

@@ -1,4 +1,4 @@
-"""`Idempotency-Key`: a request under a caller's own key may be sent again, through any node."""
+"""`Idempotency-Key`: a request with a key can be retried safely through any node."""
 
 import asyncio
 from typing import Any
@@ -32,7 +32,7 @@ def is_replayed(reply: Reply) -> bool:
 
 
 def another_node(house: House) -> Gateway:
-    """The gateway of another node of the same cluster."""
+    """Return the gateway of a second node of the same cluster."""
     gateway = Gateway(house.machine)
     gateway.open(house.node, "n2", 1)
 
@@ -130,7 +130,7 @@ async def test_what_an_acquire_got_itself_does_not_refuse_its_repeat() -> None:
         again = await keyed(house, "k", "POST", ACQUIRE, body)
         assert is_replayed(again)
         assert again.json() == {**first.json(), "expires_in": 20.0}
-        # Another's acquire is still refused without the log, under a key too.
+        # Another owner's acquire is still rejected without a log entry, even with a key.
         applied = house.node.applied
         refused = await keyed(house, "k2", "POST", ACQUIRE, {"owner": "y", "ttl": 30})
         assert (refused.status, house.node.applied) == (409, applied)
@@ -164,7 +164,7 @@ async def test_a_key_holds_on_the_stream_and_over_http_alike() -> None:
 
 
 async def queued(house: House, connection: Connection, name: str) -> None:
-    """Begin a keyed acquire that is in the queue."""
+    """Send an acquire with a key and return once it is queued."""
     before = len(house.gateway.acquires)
     connection.send("POST", ACQUIRE, BODY, key(name))
     await until(lambda: len(house.gateway.acquires) > before)
@@ -199,13 +199,13 @@ async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPa
         await queued(house, connection, "k")
         connection.close()
         await until(lambda: bool(house.gateway.acquires._lingering))
-        # The caller comes back in time, and has its place.
+        # The client retries in time and keeps its place in the queue.
         another = await house.connect()
         await queued(house, another, "k")
         await until(lambda: not house.gateway.acquires._lingering)
         await until(lambda: len(house.gateway.submissions) == 0)
         assert (await house.get("/v1/locks/a")).json()["queue"] == 1
-        # This time it does not, and the key is forgotten with the place.
+        # This time it does not retry, so both its place and its key are dropped.
         another.close()
         await until(lambda: not house.machine.locks.queues.waiters.rows)
         assert not house.machine.keys.table.rows
@@ -226,7 +226,7 @@ async def test_a_grant_that_was_fetched_again_is_not_given_back(
         fetched = await keyed(house, "k", "POST", ACQUIRE, BODY)
         assert (fetched.json()["token"], is_replayed(fetched)) == (2, True)
         applied = house.node.applied
-        await until(lambda: house.node.applied > applied)  # the first attempt's caller is gone
+        await until(lambda: house.node.applied > applied)  # the first attempt is cancelled
         assert (await house.get("/v1/locks/a")).json()["holders"][0]["token"] == 2
 
 

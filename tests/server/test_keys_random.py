@@ -1,7 +1,7 @@
-"""Random retries under keys, through several gateways that lose requests and answers.
+"""Random retries with idempotency keys through gateways that lose requests and responses.
 
-Whatever happens on the way: what was done under a key was done once, everybody who asked got the
-same answer, and who was granted a lock has it.
+Every command runs exactly once, all its attempts get the same reply, and a client that is granted a
+lock holds it.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ ROUNDS = 3
 
 
 class Cluster:
-    """One machine behind three gateways."""
+    """Three gateways that share one state machine."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -46,7 +46,7 @@ class Cluster:
             self.machine.restore(list(self.machine.pack()))
 
     async def ask(self, command: AnyCommand, key: str) -> Any:
-        """Send it until there is an answer, sometimes twice at once, sometimes hanging up."""
+        """Retry until there is a reply, sometimes with two concurrent attempts or a disconnect."""
         while True:
             count = self.random.choice((1, 1, 2))
             attempts = [asyncio.create_task(self._attempt(command, key)) for _ in range(count)]
@@ -68,7 +68,7 @@ class Cluster:
         return await gateway.submit(command, key=key, timeout=0.03)
 
     async def calm(self) -> None:
-        """Let all that is still on its way arrive, and what nobody wants be given back."""
+        """Wait until no command is pending and all abandoned grants are released."""
         for gateway in self.gateways:
             await until(lambda gateway=gateway: not gateway.acquires._lingering)  # type: ignore[misc]
             await until(lambda gateway=gateway: not len(gateway.submissions))  # type: ignore[misc]

@@ -199,7 +199,7 @@ async def test_several_locks_are_taken_together_or_not_at_all() -> None:
         refused = await house.post("/v1/locks:acquire", asked)
         assert (refused.status, refused.json()["name"]) == (409, "b")
         assert (await house.get("/v1/locks/a")).json()["holders"] == []
-        assert house.node.applied == 1  # the log did not hear of it
+        assert house.node.applied == 1  # rejected without a log entry
 
         waiting = asyncio.create_task(house.post("/v1/locks:acquire", {**asked, "wait": 30}))
         await until(lambda: house.machine.locks.get("a").queue == 1)

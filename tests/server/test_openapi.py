@@ -1,4 +1,4 @@
-"""/openapi.json says what the routes read; what they answer is checked in every other test here."""
+"""/openapi.json matches the input of the routes. `contract` checks their responses."""
 
 import re
 from pathlib import Path
@@ -31,7 +31,7 @@ async def test_it_is_served() -> None:
 async def test_it_names_the_fields_that_a_route_reads(route: Route) -> None:
     path = re.sub(r"{\w+}", "1", route.path)
     if route.path == "/v1/stream":
-        return  # it wants to be a WebSocket before anything else
+        return  # it needs a WebSocket handshake
     async with served() as house:
         reply = (await house.request(route.method, f"{path}?strange=1", {})).json()
         assert reply["field"] == "strange"
@@ -50,7 +50,7 @@ def test_each_field_of_a_body_says_what_it_may_be(route: Route) -> None:
 
 
 def test_the_page_says_the_same_of_bodies_and_answers() -> None:
-    """As far as it names their fields."""
+    """Compare the fields of those bodies that the manual lists."""
     lines = re.findall(r"^\| `(\w+) (\S+)` \| ?(.*?) ?\| (.*?) \|$", PAGE, re.M)
     said = {f"{method} {path}": (asked, answered) for method, path, asked, answered in lines}
     for route in ALL:

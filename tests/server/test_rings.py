@@ -147,7 +147,7 @@ async def test_zones_and_draining_members_are_heeded() -> None:
 
 
 async def all_ranges(house: House, target: str) -> tuple[float, list[dict[str, Any]]]:
-    """The share, and the ranges of all pages, of which each has thirty."""
+    """Return the share and all ranges, fetched in pages of 30."""
     ranges: list[dict[str, Any]] = []
     after = ""
     while True:
@@ -296,7 +296,7 @@ async def test_a_key_moves_until_its_former_owner_let_go() -> None:
 async def test_many_members_for_a_key_are_found_in_many_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """64 keys with 1,000 members each would take a quarter of a second in one turn."""
+    """64 keys with 1,000 members each would block the event loop for a quarter of a second."""
     turns = 0
 
     async def sleep(seconds: float) -> None:

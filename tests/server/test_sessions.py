@@ -88,7 +88,7 @@ async def test_a_keepalive_without_a_leader_is_refused_like_a_command(
 
 @in_loop
 async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> None:
-    """Again and again, since an answer may be lost; on any node, since the state has it."""
+    """Every keepalive lists them, because a response can be lost, and they survive a snapshot."""
     async with locked_down() as (house, admin):
         raise_level(house)
         await admin("POST", "/v1/sessions", {"ttl": 10})

@@ -1,7 +1,7 @@
-"""The simple protocol, as stories in data: what is asked, the status, and what is in the answer.
+"""The simple protocol, as scenarios of (request, expected status, expected fields).
 
-A step is `GET …` for the lock, `TX key expire value [prepared]` for the transaction, or
-`after N` to let N seconds of cluster time pass.
+A request is `GET …` for /lock or `TX key expire value [prepared]` for /transaction. `after N`
+advances cluster time by N seconds.
 """
 
 from typing import Any

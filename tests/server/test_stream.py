@@ -1,4 +1,4 @@
-"""GET /v1/stream: many requests on one connection, the same as over HTTP."""
+"""GET /v1/stream: concurrent requests on one WebSocket, with the same results as over HTTP."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def acquire(client: StreamClient, name: str, owner: str = "w", **fields: A
 
 @in_loop
 async def test_each_request_is_answered_as_over_http() -> None:
-    """Handlers, the short way, and errors of each: status, revision and value are the same."""
+    """Compare status, revision and value for handlers, direct requests and the errors of both."""
     asked: list[tuple[Any, ...]] = [
         ("POST", "/v1/sessions", {"ttl": 5}),
         ("POST", "/v1/sessions/1/keepalive"),
@@ -85,7 +85,7 @@ async def test_an_answer_that_cannot_be_written_takes_no_other_with_it(
 ) -> None:
     monkeypatch.setattr(sessions, "_opened", lambda reply: {"id": 1 << 64})
     async with served() as house, streaming(house) as client:
-        house.node.hold()  # so that all have their answers in one turn
+        house.node.hold()  # so that all responses are ready in the same turn
         asked = [
             asyncio.create_task(acquire(client, "a")),
             asyncio.create_task(client.ask("POST", "/v1/sessions", {"ttl": 5})),
@@ -141,7 +141,7 @@ async def test_a_cancelled_wait_ends_and_a_cancelled_grant_is_given_back() -> No
         await until(lambda: len(replies) == 2)
         house.node.let_go()
         await until(lambda: house.node.applied >= 5 and not held(house, "b"))
-        client.put(77, "CANCEL")  # nothing of this id is open
+        client.put(77, "CANCEL")  # no request has this id
         assert (await acquire(client, "b")).status == 200
 
 
@@ -273,14 +273,14 @@ async def test_who_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> 
     async with served() as house, streaming(house) as client:
         for number in range(200):
             await acquire(client, f"{number:0250d}", meta={"text": "x" * 3_000})
-        client._tasks[0].cancel()  # reads no more
+        client._tasks[0].cancel()  # stop reading
         [transport] = [handler.transport for handler in house.manager.connections]
         assert transport is not None
         number, most = 1_000, 0
         while house.manager._open:
             unread = transport.get_write_buffer_size()
             most = max(most, unread)
-            if not unread:  # the sockets between took all
+            if not unread:  # the socket buffers absorbed everything
                 rows = [(number + more, "GET", "/v1/locks") for more in range(10)]
                 await client.socket.send_bytes(msgspec.msgpack.encode(rows))
                 number += 10
@@ -290,7 +290,7 @@ async def test_who_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 class _Wire:
-    """A transport whose other end has gone, or not."""
+    """A fake transport that can be marked as closing."""
 
     def __init__(self, closing: bool) -> None:
         self.closing = closing
@@ -321,12 +321,12 @@ _LONG_WAY = [
 async def test_a_grant_whose_answer_was_not_written_is_given_back(
     closing: bool, target: str, body: dict[str, Any]
 ) -> None:
-    """Also where its handler had done with it, and only the writing was to come."""
+    """The handler has finished, and only writing its response remains."""
     async with served() as house:
         wire = _Wire(closing)
         calls = stream.Stream(house.manager._door, cast(asyncio.Transport, wire))
         calls.take(msgspec.msgpack.encode([[1, "POST", target, body]]))
-        while not calls._told:  # it has its answer, which leaves in the next turn
+        while not calls._told:  # a ready response is written in the next loop iteration
             await asyncio.sleep(0)
         assert house.machine.locks.grants.table.rows
         if closing:

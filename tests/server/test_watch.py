@@ -1,4 +1,4 @@
-"""GET /v1/watch: every change once and in order, resumed anywhere; nothing is kept for the slow."""
+"""GET /v1/watch: every change once and in order, resumable, with no buffer for slow readers."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ class Told(NamedTuple):
 
 
 class Watcher:
-    """Reads a watch as a browser does."""
+    """A client that reads server-sent events like a browser."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -39,7 +39,7 @@ class Watcher:
         return Told(fields.get("event", ""), self.last, data)
 
     async def paths(self, count: int) -> list[tuple[int, str, str]]:
-        """The next events: revision, kind, path."""
+        """Return the revision, kind and path of the next `count` events."""
         found: list[tuple[int, str, str]] = []
         while len(found) < count:
             told = await self.next()
@@ -123,7 +123,7 @@ async def test_a_watch_goes_on_behind_its_last_event() -> None:
         await watcher.paths(1)
         watcher.connection.close()
         await cycle(house, "b")
-        # The address still says since=0, as a browser's does.
+        # A browser reconnects to the same URL, which still has since=0.
         again = await watching(house, "?since=0", last=watcher.last)
         assert await again.paths(3) == [
             (2, "lock.released", "locks/a"),
@@ -146,7 +146,7 @@ async def test_quiet_watches_hear_how_far_they_are(monkeypatch: pytest.MonkeyPat
 
 @in_loop
 async def test_a_node_that_is_cut_off_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Quiet means that nothing happened, and never that nothing is heard of."""
+    """Silence must mean that nothing changed, never that the node is partitioned."""
     monkeypatch.setattr(watch, "HEARTBEAT", 0.05)
     monkeypatch.setattr(reading, "READ_TIMEOUT", 0.2)
     async with served() as house:
@@ -195,7 +195,7 @@ async def test_a_node_that_is_behind_waits(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize("behind", [False, True], ids=["kept", "forgotten"])
 @in_loop
 async def test_a_snapshot_under_a_watch(behind: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it brought is told; or, where that does not reach back to the watch, the state."""
+    """The watcher gets the snapshot's events, or the full state if they start too late."""
     monkeypatch.setattr(bounds, "FEED", 64)
     async with served() as house:
         await house.acquire("mine", "w")
@@ -224,7 +224,7 @@ async def test_a_snapshot_under_a_watch(behind: bool, monkeypatch: pytest.Monkey
 
 @in_loop
 async def test_the_state_told_anew_leaves_nothing_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Claimed slots are told, and a full page of others' locks hides nobody's."""
+    """A resync includes claimed slots, and a full page of other locks hides no matching lock."""
     monkeypatch.setattr(watch, "PAGE", 3)
     async with served() as house:
         for name in ("a", "b", "c", "d", "mine%2F1"):
@@ -323,7 +323,7 @@ async def test_watches_that_wait_cost_nothing_where_nothing_is_for_them() -> Non
 
 @in_loop
 async def test_many_that_come_back_from_far_behind_stop_nobody() -> None:
-    """However many read on at once, a turn of the loop reads for few of them."""
+    """One event loop iteration serves only a few watchers, however many are catching up."""
     machine = Machine()
     for revision in range(1, 2_001):
         released = LockReleased(revision, None, "w", "released")

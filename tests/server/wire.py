@@ -1,4 +1,4 @@
-"""A connection to the door without a socket: exactly these bytes, in exactly these pieces."""
+"""A connection without a socket, for exact control over bytes and how they are split."""
 
 import asyncio
 import re
@@ -11,17 +11,22 @@ from raftcoord.commands import AcquireLock, AnyCommand, Envelope, OpenSession, e
 from tests.server.house import House, opened
 
 _QUIET = 12
-"""Turns of the loop without a change after which nothing more will happen; the longest way of a
-request has 5 without one."""
+"""Loop iterations without a change after which the server counts as idle. The longest code path of
+a request has 5.
+"""
 _DATE = re.compile(rb"\r\nDate: [^\r]*GMT\r\n")
 
 Step = bytes | tuple[bytes, ...] | Callable[[House], None]
-"""Bytes that the caller sends, several pieces of them that come at once, or something that happens
-in the house."""
+"""Bytes from the client, several chunks that arrive together, or an event in the server."""
 
 
 class Wire(asyncio.Transport):
-    """The door's side of a connection. written: its answers. paused: it does not read."""
+    """The server's transport of a connection.
+
+    Attributes:
+        written: everything that the server wrote.
+        paused: whether the server has paused reading.
+    """
 
     def __init__(self, house: House) -> None:
         super().__init__()
@@ -37,7 +42,7 @@ class Wire(asyncio.Transport):
         self.protocol.connection_made(self)
 
     def send(self, data: bytes) -> None:
-        """The caller sends bytes, which nobody reads on a closed connection."""
+        """Deliver bytes from the client, unless the connection is closed."""
         if not self.closing:
             self.protocol.data_received(data)
 
@@ -73,7 +78,7 @@ class Wire(asyncio.Transport):
 
 
 class Record(NamedTuple):
-    """What a caller and the log see of a play. taken: requests that went the short way."""
+    """The observable results of a scenario. `handled` counts the requests on the fast path."""
 
     answers: bytes
     writes: int
@@ -84,12 +89,12 @@ class Record(NamedTuple):
     taken: int
 
     def seen(self) -> tuple[Any, ...]:
-        """All that may not depend on the way."""
+        """Return the results that must not depend on the path."""
         return self[:-1]
 
 
 async def quiet(house: House, wire: Wire) -> None:
-    """Let the loop run until nothing happens any more; nothing may have failed in it."""
+    """Run the event loop until the server is idle, and assert that no callback failed."""
     still, last = 0, None
     while still < _QUIET:
         await asyncio.sleep(0)
@@ -100,7 +105,8 @@ async def quiet(house: House, wire: Wire) -> None:
 
 
 def furnished() -> House:
-    """A house where another holds the lock "held", with token 1, and session 1 is open."""
+    """Return a server on which "other" holds the lock "held" with token 1, and session 1 is
+    open."""
     house = House()
     commands: list[AnyCommand] = [
         AcquireLock("held", "other", ttl=600_000),
@@ -113,7 +119,7 @@ def furnished() -> House:
 
 
 async def play(steps: Sequence[Step], *, hot: bool, house: House | None = None) -> Record:
-    """Do these steps on one connection, each when nothing happens any more, then hang up."""
+    """Run the steps on one connection, letting the server idle after each, then disconnect."""
     house = house or furnished()
     manager = opened(house, hot=hot)
     house.gateway.acquires._behind = lambda: 0  # what is left of a lease is the same each time
@@ -144,7 +150,7 @@ async def play(steps: Sequence[Step], *, hot: bool, house: House | None = None) 
 
 
 async def both(steps: Sequence[Step]) -> Record:
-    """Play the steps the short way and the long way; they must look the same."""
+    """Run the steps with and without the fast path, and assert that the results are equal."""
     hot, long = await play(steps, hot=True), await play(steps, hot=False)
     assert hot.seen() == long.seen()
     assert long.taken == 0
