@@ -27,5 +27,5 @@ def each_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 @pytest.fixture(params=["hot", "long", "hot at level 1"])
 def each_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a test with the fast path, without it, and with it at level 1, which has no batches."""
-    monkeypatch.setattr("tests.server.house.HOT", request.param != "long")
+    monkeypatch.setattr("tests.server.harness.HOT", request.param != "long")
     begin_at(1 if request.param == "hot at level 1" else LEVELS.highest, monkeypatch)

@@ -13,7 +13,7 @@ from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
 
 if TYPE_CHECKING:
-    from tests.server.house import Reply
+    from tests.server.harness import Reply
 
 _ROUTER = Router(ALL)
 _ROUTES = {route.handler: route for route in ALL}

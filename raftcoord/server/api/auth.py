@@ -19,10 +19,10 @@ from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.rights import Need
 from raftcoord.server.api.client_certificates import identity_in, shown_by
-from raftcoord.server.api.event_stream import Message, Messages
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
+from raftcoord.server.api.streaming import Message, Messages
 from raftcoord.server.gateway.gateway import Gateway
 
 HEADER: Final = "Authorization"

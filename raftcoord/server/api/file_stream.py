@@ -6,8 +6,8 @@ from typing import Final, Protocol
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.web import BaseRequest
 
-from raftcoord.server.api.event_stream import SLOW
 from raftcoord.server.api.response import Response, WrittenResponse, opening
+from raftcoord.server.api.streaming import SLOW
 
 CHUNK: Final = 256 << 10
 

@@ -16,12 +16,12 @@ from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 from raftcoord.errors import InternalError, LimitReached, Malformed, RaftcoordError
 from raftcoord.server.api import conditions
 from raftcoord.server.api.auth import SIMPLE, is_open, reads
-from raftcoord.server.api.event_stream import EventStream
 from raftcoord.server.api.file_stream import FileStream
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, SAFE, Response, plain, write
 from raftcoord.server.api.router import Handler, Router
+from raftcoord.server.api.streaming import EventStream
 from raftcoord.server.context import AppContext
 from raftcoord.server.http.fast_path import HEAD_PATIENCE, Hot, HotConnection, possible
 from raftcoord.server.http.origins import Origins

@@ -28,13 +28,14 @@ from aiohttp.web import BaseRequest, WebSocketResponse
 from raftcoord.commands import AcquireLock, Command, KeepAlive, KeptAlive
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, Unauthenticated
-from raftcoord.server.api import event_stream, fields
+from raftcoord.server.api import fields
+from raftcoord.server.api import streaming as event_stream
 from raftcoord.server.api.auth import HEADER
 from raftcoord.server.api.client_certificates import shown_by
-from raftcoord.server.api.event_stream import Messages
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response, date
 from raftcoord.server.api.router import decode
+from raftcoord.server.api.streaming import Messages
 from raftcoord.server.context import AppContext, check_refusal, settled
 from raftcoord.server.gateway.in_flight import AnswerGroup, Member
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, GroupResult, too_many

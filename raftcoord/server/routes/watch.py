@@ -11,10 +11,10 @@ from aiohttp.web import BaseRequest
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import RevisionForgotten
 from raftcoord.server.api import fields
-from raftcoord.server.api.event_stream import Message
 from raftcoord.server.api.request import Request, whole_number
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
+from raftcoord.server.api.streaming import Message
 from raftcoord.server.context import MAX_REVISION, PAGE, AppContext
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
 from raftcoord.server.gateway.watches import Watch

@@ -9,7 +9,7 @@ import pytest
 from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
 from raftcoord.server.routes.openapi import document
-from tests.server.house import in_loop, served
+from tests.server.harness import in_loop, served
 
 PAGE = (Path(__file__).parents[2] / "docs" / "api.md").read_text()
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from bench.stream_client import Reply, StreamClient
-from raftcoord.server.api import event_stream
+from raftcoord.server.api import streaming as event_stream
 from raftcoord.server.http import stream
 from raftcoord.server.routes import sessions
-from tests.server.house import PATIENCE, House, in_loop, raise_level, served, until
+from tests.server.harness import PATIENCE, House, in_loop, raise_level, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
 

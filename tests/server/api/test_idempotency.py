@@ -11,8 +11,8 @@ from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Applied
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import Fault
-from tests.server.house import Connection, House, Reply, in_loop, served, until
-from tests.server.test_bad_input import assert_problem
+from tests.server.api.test_bad_input import assert_problem
+from tests.server.harness import Connection, House, Reply, in_loop, served, until
 
 ACQUIRE = "/v1/locks/a/acquire"
 WANTS = AcquireLock("a", "x", ttl=30_000, wait=60_000)

@@ -3,8 +3,8 @@
 import asyncio
 
 from raftcoord.commands import KeepAlive, decode
-from tests.server.house import in_loop, raise_level, served
-from tests.server.test_access import locked_down
+from tests.server.api.test_access import locked_down
+from tests.server.harness import in_loop, raise_level, served
 
 
 @in_loop

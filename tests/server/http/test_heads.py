@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 from raftcoord.server.http import fast_path as hot
 from raftcoord.server.http import heads
 from raftcoord.server.http.heads import END, Head, Heads, Place
-from tests.server.test_hot_same import LINES, ODD, OTHER, PLAIN, SESSION, STATUS, post
+from tests.server.http.test_fast_path_equivalence import (
+    LINES,
+    ODD,
+    OTHER,
+    PLAIN,
+    SESSION,
+    STATUS,
+    post,
+)
 
 
 def knows(host: str) -> bool:

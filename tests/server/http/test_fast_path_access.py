@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from raftcoord.commands.access import PutIdentity
-from tests.server.house import House, in_loop
-from tests.server.test_access import Asker, identity, locked_down
-from tests.server.test_access_late import behind
+from tests.server.api.test_access import Asker, identity, locked_down
+from tests.server.api.test_access_revocation import behind
+from tests.server.harness import House, in_loop
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 

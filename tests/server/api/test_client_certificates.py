@@ -21,8 +21,8 @@ from raftcoord.server.api.client_certificates import identity_in
 from raftcoord.server.config.config import TlsConfig
 from raftcoord.server.http.tls_listener import SecureListener
 from raftcoord.server.operations.certificates import Certificates
-from tests.server.house import PATIENCE, House, in_loop, opened
-from tests.server.test_access import SECRET
+from tests.server.api.test_access import SECRET
+from tests.server.harness import PATIENCE, House, in_loop, opened
 
 pytest.importorskip("cryptography")
 

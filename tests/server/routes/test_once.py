@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord.commands import bounds
-from tests.server.house import in_loop, served
+from tests.server.harness import in_loop, served
 
 PATH = "/v1/once/report/2026-11-24T08:00"
 

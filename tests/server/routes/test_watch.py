@@ -10,11 +10,11 @@ from raftcoord.commands import AcquireLock, bounds
 from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
-from raftcoord.server.api import event_stream
+from raftcoord.server.api import streaming as event_stream
 from raftcoord.server.gateway import read_batcher as reading
 from raftcoord.server.gateway import watches
 from raftcoord.server.routes import watch
-from tests.server.house import PATIENCE, Connection, House, in_loop, served, until
+from tests.server.harness import PATIENCE, Connection, House, in_loop, served, until
 
 
 class Told(NamedTuple):

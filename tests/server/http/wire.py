@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from aiohttp.web import RequestHandler
 
 from raftcoord.commands import AcquireLock, AnyCommand, Envelope, OpenSession, encode
-from tests.server.house import House, opened
+from tests.server.harness import House, opened
 
 _QUIET = 12
 """Loop iterations without a change after which the server counts as idle. The longest code path of

@@ -12,8 +12,8 @@ from raftcoord.commands import AnyCommand, Envelope, encode
 from raftcoord.commands.access import OPERATOR, BeginAccess, DeleteCredential, PutIdentity
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.api.auth import Auth, operators
-from tests.server.house import PATIENCE, House, in_loop, served
-from tests.server.test_access import SECRET, Asker, identity, locked_down
+from tests.server.api.test_access import SECRET, Asker, identity, locked_down
+from tests.server.harness import PATIENCE, House, in_loop, served
 
 
 def happens(house: House, command: AnyCommand) -> None:

@@ -13,9 +13,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftcoord.commands import Envelope, ReleaseLock, encode
-from tests.server.house import House, in_loop
-from tests.server.test_bad_input import CASES
-from tests.server.wire import Step, both
+from tests.server.api.test_bad_input import CASES
+from tests.server.harness import House, in_loop
+from tests.server.http.wire import Step, both
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 

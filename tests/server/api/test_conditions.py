@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from tests.server.house import House, Reply, in_loop, served
-from tests.server.test_bad_input import assert_problem
+from tests.server.api.test_bad_input import assert_problem
+from tests.server.harness import House, Reply, in_loop, served
 
 PACKED = {"Accept": "application/msgpack"}
 RING = "/v1/rings/r"

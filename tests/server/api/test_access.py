@@ -13,7 +13,7 @@ from raftcoord.commands.access import Caller
 from raftcoord.server.api.auth import Auth, operators
 from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
-from tests.server.house import House, Reply, in_loop, served, until
+from tests.server.harness import House, Reply, in_loop, served, until
 
 SECRET = b"what the members know"
 

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from tests.server.house import House, in_loop, served, until
+from tests.server.harness import House, in_loop, served, until
 
 
 async def begin(house: House, **fields: Any) -> int:

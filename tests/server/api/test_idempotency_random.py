@@ -18,7 +18,7 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
 from raftcoord.testing.node import Fault, LocalNode
-from tests.server.house import until
+from tests.server.harness import until
 
 FAULTS: tuple[Fault, ...] = ("lost", "answer-lost", "answer-lost", "no-leader", "silent")
 CALLERS = 3

@@ -7,10 +7,10 @@ import pytest
 
 from raftcoord.commands import Envelope, encode
 from raftcoord.commands.access import BeginAccess
-from tests.server.house import House, in_loop, opened
-from tests.server.test_hot import taken, wired
-from tests.server.test_hot_same import PLAIN, find_leader, get, lose_leader
-from tests.server.wire import Wire, furnished, quiet
+from tests.server.harness import House, in_loop, opened
+from tests.server.http.test_fast_path import taken, wired
+from tests.server.http.test_fast_path_equivalence import PLAIN, find_leader, get, lose_leader
+from tests.server.http.wire import Wire, furnished, quiet
 
 
 def wires(count: int) -> tuple[House, list[Wire]]:

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.server.house import Reply, in_loop, served
+from tests.server.harness import Reply, in_loop, served
 
 ACQUIRE = "POST /v1/locks/a/acquire"
 LONG = "x" * 257

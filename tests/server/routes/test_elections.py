@@ -8,8 +8,8 @@ from aiohttp import ClientConnectionResetError
 from aiohttp.http_writer import StreamWriter
 
 from raftcoord.commands import CancelAcquire, decode, refusals
-from tests.server.house import House, Reply, in_loop, served, until
-from tests.server.test_watch import watching
+from tests.server.harness import House, Reply, in_loop, served, until
+from tests.server.routes.test_watch import watching
 
 PATH = "/v1/elections/jobs%2Fnightly"
 

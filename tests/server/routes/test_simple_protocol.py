@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.server.house import House, Reply, in_loop, served
-from tests.server.test_bad_input import assert_problem
+from tests.server.api.test_bad_input import assert_problem
+from tests.server.harness import House, Reply, in_loop, served
 
 Step = tuple[str, int, dict[str, Any]]
 

@@ -8,7 +8,7 @@ import pytest
 from raftcoord.commands import AcquireLock, Envelope, encode
 from raftcoord.commands.elections import LOCK
 from raftcoord.machine import Machine
-from tests.server.house import in_loop, served, until
+from tests.server.harness import in_loop, served, until
 
 pytestmark = pytest.mark.usefixtures("each_way")
 

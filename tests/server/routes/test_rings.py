@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftcoord.hashring import HashRing, position_hex
-from tests.server.house import House, in_loop, served
+from tests.server.harness import House, in_loop, served
 
 
 @in_loop

@@ -21,8 +21,8 @@ from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
 from raftcoord.server.http import fast_path as hot
 from raftcoord.server.http import fast_writes as hot_changes
 from tests.server.conftest import begin_at
-from tests.server.house import House, in_loop, opened, raise_level, sent, served, until
-from tests.server.test_hot_same import (
+from tests.server.harness import House, in_loop, opened, raise_level, sent, served, until
+from tests.server.http.test_fast_path_equivalence import (
     ODD,
     OTHER,
     PLAIN,
@@ -32,7 +32,7 @@ from tests.server.test_hot_same import (
     post,
     splits,
 )
-from tests.server.wire import Wire, furnished, quiet
+from tests.server.http.wire import Wire, furnished, quiet
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 

@@ -6,8 +6,8 @@ import socket
 import msgspec
 import pytest
 
-from tests.server.house import PATIENCE, Connection, in_loop, served, until
-from tests.server.test_bad_input import assert_problem
+from tests.server.api.test_bad_input import assert_problem
+from tests.server.harness import PATIENCE, Connection, in_loop, served, until
 
 MSGPACK = {"Content-Type": "application/msgpack"}
 
