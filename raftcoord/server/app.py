@@ -4,51 +4,46 @@ from collections.abc import Callable, Iterable
 
 from raftcoord.server.api.router import Router
 from raftcoord.server.context import AppContext
+from raftcoord.server.http.dispatch import HttpApp
 from raftcoord.server.http.origins import Origins
-from raftcoord.server.http.server import HttpApp
 from raftcoord.server.routes import (
     access,
     cluster,
     console,
     elections,
     locks,
-    metrics,
+    multi_locks,
     once,
     openapi,
     rings,
     sessions,
     simple,
-    snapshot,
     status,
-    stream,
     transactions,
     watch,
 )
-from raftcoord.server.routes import multi_locks as bundles
 
-V1 = (
+_WITHOUT_SIMPLE = (
     *status.ROUTES,
     *cluster.ROUTES,
     *access.ROUTES,
-    *snapshot.ROUTES,
     *sessions.ROUTES,
-    *bundles.ROUTES,
+    *multi_locks.ROUTES,
     *locks.ROUTES,
     *elections.ROUTES,
     *once.ROUTES,
     *rings.ROUTES,
     *transactions.ROUTES,
     *watch.ROUTES,
-    *stream.ROUTES,
+    *console.ROUTES,
 )
 
-_BESIDE = (*console.ROUTES, *metrics.ROUTES)
 
-ALL = openapi.described(*V1, *_BESIDE, *simple.ROUTES)
+ALL = openapi.with_openapi(*_WITHOUT_SIMPLE, *simple.ROUTES)
 
 
 def build(
-    front: AppContext,
+    context: AppContext,
     *,
     revision: Callable[[], int],
     incident: Callable[[], str],
@@ -63,6 +58,6 @@ def build(
         hosts: host names of this node besides localhost.
         simple_protocol: whether to serve /lock and /transaction.
     """
-    routes = ALL if simple_protocol else openapi.described(*V1, *_BESIDE)
-    front.requests.routes = {route.handler: route for route in routes}
-    return HttpApp(Router(routes), Origins(hosts), front, revision, incident)
+    routes = ALL if simple_protocol else openapi.with_openapi(*_WITHOUT_SIMPLE)
+    context.requests.routes = {route.handler: route for route in routes}
+    return HttpApp(Router(routes), Origins(hosts), context, revision, incident)

@@ -13,7 +13,7 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.gateway.gateway import Gateway
@@ -25,14 +25,14 @@ from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 from raftcoord.server.operations.traces import Traces
 
-PAGE = 1_000
-DEFAULT_PAGE = 100
+MAX_PAGE_SIZE = 1_000
+DEFAULT_PAGE_SIZE = 100
 MAX_REVISION = (1 << 63) - 1
-KEY = "Idempotency-Key"
+IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
-READ = ("consistency", "min_revision")
+READ_PARAMS = ("consistency", "min_revision")
 """Query parameters of every read."""
-PAGES = ("prefix", "limit", "after", *READ)
+LIST_PARAMS = ("prefix", "limit", "after", *READ_PARAMS)
 """Query parameters of `list_by_name`."""
 
 NO_URLS = AllowList(())
@@ -68,9 +68,9 @@ class AppContext:
     quotas: Quotas | None = None
     audit: Audit | None = None
     slow: float = 0.0
-    held_up: Callable[[float], dict[str, float]] = lambda began: {}
+    stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
-    worries: Callable[[], list[str]] = list
+    extra_problems: Callable[[], list[str]] = list
 
     @property
     def machine(self) -> Machine:
@@ -78,7 +78,7 @@ class AppContext:
         return self.gateway.machine
 
 
-class Found(NamedTuple):
+class ReadResult(NamedTuple):
     """The value of a read, with the revision and headers for its response."""
 
     value: Any
@@ -86,7 +86,7 @@ class Found(NamedTuple):
     headers: bytes
 
 
-async def submit(front: AppContext, call: Request, command: AnyCommand) -> CommandResult:
+async def submit(context: AppContext, request: Request, command: AnyCommand) -> CommandResult:
     """Authorize a command and submit it under the request's idempotency key.
 
     Handlers submit every write through this function. An acquire returns when its wait has ended.
@@ -94,36 +94,38 @@ async def submit(front: AppContext, call: Request, command: AnyCommand) -> Comma
     Raises:
         The errors of `authorize` and `Gateway.submit`.
     """
-    key = idempotency_key(call)
-    await authorize(front, call, command)
-    ended = await _send(front, call, command, key)
-    if isinstance(ended.reply, Unauthenticated) and call.caller == NOBODY:
+    key = idempotency_key(request)
+    await authorize(context, request, command)
+    result = await _send(context, request, command, key)
+    if isinstance(result.reply, Unauthenticated) and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.
-        front.auth.identify(front.machine.access, call)
-        await authorize(front, call, command)
-        ended = await _send(front, call, command, key)
-    call.judged = True
-    check_refusal(front, call, command, call.caller, ended)
-    return ended
+        context.auth.identify(context.machine.access, request)
+        await authorize(context, request, command)
+        result = await _send(context, request, command, key)
+    request.submitted = True
+    authorize_rejection(context, request, command, request.caller, result)
+    return result
 
 
 async def _send(
-    front: AppContext, call: Request, command: AnyCommand, key: str | None
+    context: AppContext, request: Request, command: AnyCommand, key: str | None
 ) -> CommandResult:
-    gateway, caller = front.gateway, call.caller
+    gateway, caller = context.gateway, request.caller
     if isinstance(command, Acquire):
         return await gateway.acquire(
-            command, key=key, caller=caller, mark=call.mark, begun=call.acquires
+            command, key=key, caller=caller, mark=request.mark, begun=request.set_wait
         )
-    return await gateway.submit(command, key=key, caller=caller, mark=call.mark, begun=call.submits)
+    return await gateway.submit(
+        command, key=key, caller=caller, mark=request.mark, begun=request.set_submission
+    )
 
 
-def check_refusal(
-    front: AppContext,
-    asked: PendingRequest,
+def authorize_rejection(
+    context: AppContext,
+    request: PendingRequest,
     command: AnyCommand,
     caller: Caller,
-    ended: CommandResult,
+    result: CommandResult,
 ) -> None:
     """Check that the caller may still see the rejection of its acquire.
 
@@ -132,16 +134,16 @@ def check_refusal(
     Raises:
         Unauthenticated, Forbidden: the rejection must not be sent.
     """
-    if isinstance(ended.reply, RaftcoordError) and isinstance(command, Acquire):
+    if isinstance(result.reply, RaftcoordError) and isinstance(command, Acquire):
         try:
-            front.machine.access.check(command, *caller)
+            context.machine.access.check(command, *caller)
         except (Unauthenticated, Forbidden) as error:
-            if front.audit is not None and ended.reply != error:
-                front.audit.withheld(asked, command, caller, error)
+            if context.audit is not None and result.reply != error:
+                context.audit.withheld(request, command, caller, error)
             raise
 
 
-async def authorize(front: AppContext, call: Request, command: AnyCommand) -> None:
+async def authorize(context: AppContext, request: Request, command: AnyCommand) -> None:
     """Reject a command that the caller has no permission for, without spending a log entry.
 
     Raises:
@@ -149,16 +151,16 @@ async def authorize(front: AppContext, call: Request, command: AnyCommand) -> No
     """
 
     def check() -> None:
-        front.machine.access.check(command, *call.caller)
+        context.machine.access.check(command, *request.caller)
 
-    if front.machine.access.begun:
+    if context.machine.access.begun:
         try:
             check()
         except (Unauthenticated, Forbidden):
-            await front.gateway.read(check)
+            await context.gateway.read(check)
 
 
-def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
+def reauthorize(context: AppContext, request: Request, command: AnyCommand) -> None:
     """Check that the caller may see the result of a command that has no log entry of its own.
 
     The local state may have applied a revocation since `authorize`.
@@ -166,63 +168,67 @@ def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
     Raises:
         Unauthenticated, Forbidden: the result must not be sent.
     """
-    access = front.machine.access
+    access = context.machine.access
     if access.begun:
-        if call.caller == NOBODY:
-            front.auth.identify(access, call)
-        access.check(command, *call.caller)
+        if request.caller == NOBODY:
+            context.auth.identify(access, request)
+        access.check(command, *request.caller)
 
 
-def idempotency_key(call: Request) -> str | None:
+def idempotency_key(request: Request) -> str | None:
     """Return the request's idempotency key, or None. Raises Malformed."""
-    keys = call.request.headers.getall(KEY, None)
+    keys = request.http.headers.getall(IDEMPOTENCY_KEY, None)
     if keys is None:
         return None
     if len(keys) > 1:
-        raise Malformed(f"{KEY} is given twice", field=KEY, allowed="one value")
-    return fields.name(KEY, keys[0])
+        raise Malformed(
+            f"{IDEMPOTENCY_KEY} is given twice", field=IDEMPOTENCY_KEY, allowed="one value"
+        )
+    return fields.name(IDEMPOTENCY_KEY, keys[0])
 
 
-def settled(ended: CommandResult, shape: Callable[[Any], Any], headers: bytes = b"") -> Response:
+def to_response(
+    result: CommandResult, render: Callable[[Any], Any], headers: bytes = b""
+) -> Response:
     """Build the response to a command: `render` applied to its reply, or a problem."""
-    headers += replayed(ended)
-    if isinstance(ended.reply, RaftcoordError):
-        return problem(ended.reply, ended.revision, headers=headers)
-    return Response(shape(ended.reply), ended.revision, headers=headers)
+    headers += replay_header(result)
+    if isinstance(result.reply, RaftcoordError):
+        return problem(result.reply, result.revision, headers=headers)
+    return Response(render(result.reply), result.revision, headers=headers)
 
 
-def replayed(ended: CommandResult) -> bytes:
+def replay_header(result: CommandResult) -> bytes:
     """Return the header that marks a replayed response; empty if it is not replayed."""
-    return REPLAYED if ended.replayed else b""
+    return REPLAYED if result.replayed else b""
 
 
-async def read(front: AppContext, asked: dict[str, str], query: Callable[[], Any]) -> Found:
+async def read(context: AppContext, params: dict[str, str], query: Callable[[], Any]) -> ReadResult:
     """Run a query on the state machine with the consistency that the parameters request.
 
     Raises:
         Malformed: a parameter is invalid. Errors of the gateway and the query pass through.
     """
-    consistency = asked.get("consistency", "linearizable")
+    consistency = params.get("consistency", "linearizable")
     if consistency not in ("linearizable", "stale"):
         raise Malformed(
             f"consistency is {consistency[:40]!r}; allowed: linearizable, stale",
             field="consistency",
             allowed="linearizable, stale",
         )
-    wanted = whole_number(asked, "min_revision", 0, 0, MAX_REVISION) or 0
+    min_revision = parse_int(params, "min_revision", 0, 0, MAX_REVISION) or 0
     stale = consistency == "stale"
-    value, revision = await front.gateway.read(query, stale=stale, min_revision=wanted)
-    return Found(value, revision, _age(front) if stale else b"")
+    value, revision = await context.gateway.read(query, stale=stale, min_revision=min_revision)
+    return ReadResult(value, revision, _age(context) if stale else b"")
 
 
-def _age(front: AppContext) -> bytes:
-    age = front.gateway.reading.age()
+def _age(context: AppContext) -> bytes:
+    age = context.gateway.reading.age()
     return b"Raftcoord-Age: unknown\r\n" if age is None else b"Raftcoord-Age: %.3f\r\n" % age
 
 
-def page_size(asked: dict[str, str]) -> int:
+def page_size(params: dict[str, str]) -> int:
     """Return the requested page size."""
-    return whole_number(asked, "limit", DEFAULT_PAGE, 1, PAGE) or DEFAULT_PAGE
+    return parse_int(params, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE) or DEFAULT_PAGE_SIZE
 
 
 def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T], Any]:
@@ -233,9 +239,9 @@ def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T],
 
 
 async def list_by_name(
-    front: AppContext,
-    call: Request,
-    what: str,
+    context: AppContext,
+    request: Request,
+    collection: str,
     rows: Callable[[str, str | None, int], list[Any]],
     view: Callable[[AppContext, Any], Any],
 ) -> Response:
@@ -246,17 +252,17 @@ async def list_by_name(
         rows: takes prefix, after and limit. It must look up the machine's tables on each call.
         view: converts a row into an entry.
     """
-    asked = call.query(*PAGES)
-    size = page_size(asked)
-    prefix = fields.text("prefix", asked["prefix"]) if asked.get("prefix") else ""
-    after = fields.name("after", asked["after"]) if "after" in asked else None
+    params = request.query(*LIST_PARAMS)
+    size = page_size(params)
+    prefix = fields.text("prefix", params["prefix"]) if params.get("prefix") else ""
+    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        some, following = page(rows(prefix, after, size + 1), size, lambda item: item.name)
-        return {what: [view(front, item) for item in some], "next": following}
+        entries, cursor = page(rows(prefix, after, size + 1), size, lambda item: item.name)
+        return {collection: [view(context, item) for item in entries], "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
 def seconds(milliseconds: int) -> float:
@@ -264,14 +270,14 @@ def seconds(milliseconds: int) -> float:
     return milliseconds / 1000
 
 
-def ago(front: AppContext, milliseconds: int) -> float:
+def seconds_ago(context: AppContext, milliseconds: int) -> float:
     """Convert an age at the state's cluster time into seconds as of now."""
-    return (milliseconds + front.gateway.behind()) / 1000
+    return (milliseconds + context.gateway.behind()) / 1000
 
 
-def left(front: AppContext, milliseconds: int) -> float:
+def seconds_left(context: AppContext, milliseconds: int) -> float:
     """Convert a remaining time at the state's cluster time into seconds as of now.
 
     The result is at least 1 ms, because the expiry has not been applied yet.
     """
-    return max(milliseconds - front.gateway.behind(), 1) / 1000
+    return max(milliseconds - context.gateway.behind(), 1) / 1000

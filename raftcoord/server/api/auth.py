@@ -18,7 +18,7 @@ from raftcoord.commands.access import NOBODY, OPERATOR, Caller, Kind
 from raftcoord.errors import Forbidden, Malformed, Unauthenticated
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.access.rights import Need
-from raftcoord.server.api.client_certificates import identity_in, shown_by
+from raftcoord.server.api.client_certificates import identity_in, peer_certificate
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
@@ -26,16 +26,16 @@ from raftcoord.server.api.streaming import Message, Messages
 from raftcoord.server.gateway.gateway import Gateway
 
 HEADER: Final = "Authorization"
-_OPEN: Final = (
+_PUBLIC_PATHS: Final = (
     *("/livez", "/readyz", "/openapi.json", "/v1/status"),
     *("/", "/docs", "/console/{file}"),
 )
 """Paths that need no credential: load balancer probes, leader discovery and static pages."""
-SIMPLE: Final = ("/lock", "/transaction")
+SIMPLE_PATHS: Final = ("/lock", "/transaction")
 _POSTED_READS: Final = ("/v1/locks/{name}/check", "/v1/rings/{name}/lookup")
 _NAMED: Final[tuple[Kind, ...]] = ("locks", "elections", "once", "rings")
 _KINDS: Final[tuple[Kind, ...]] = (*_NAMED, "transactions", "sessions")
-_FOR_GOOD: Final = ("missing", "malformed", "ended")
+_PERMANENT_REASONS: Final = ("missing", "malformed", "ended")
 """Rejection reasons that a newer state cannot change, and that therefore cost no read barrier."""
 _EVERYTHING: Final = Need("admin", "*")
 
@@ -61,7 +61,7 @@ def new_credential() -> Credential:
     return Credential(text, public, _digest(text))
 
 
-def operators(secret: bytes) -> str:
+def operator_credential(secret: bytes) -> str:
     """Derive the operator's credential from the secret that the cluster members share."""
     return f"operator.{hmac.digest(secret, b'raftcoord operator', 'sha256').hex()}"
 
@@ -79,11 +79,11 @@ class Auth:
     """
 
     def __init__(self, secret: bytes | None = None, simple: str = "") -> None:
-        self._operator = None if secret is None else _digest(operators(secret))
+        self._operator = None if secret is None else _digest(operator_credential(secret))
         self._simple = simple
 
     async def admit(
-        self, gateway: Gateway, call: Request, route: Route, count: Callable[[], None]
+        self, gateway: Gateway, request: Request, route: Route, charge_quota: Callable[[], None]
     ) -> None:
         """Authenticate the caller and, if the request is a read, authorize it.
 
@@ -95,52 +95,54 @@ class Auth:
             Unauthenticated, Forbidden; the errors of `Gateway.read` and `charge_quota`.
         """
         try:
-            self.check(gateway, call, route)
+            self.check(gateway, request, route)
         except (Unauthenticated, Forbidden) as error:
-            count()
-            if error.fields["reason"] in _FOR_GOOD:
+            charge_quota()
+            if error.fields["reason"] in _PERMANENT_REASONS:
                 raise
-            await gateway.read(lambda: self.check(gateway, call, route))
+            await gateway.read(lambda: self.check(gateway, request, route))
         else:
-            count()
+            charge_quota()
 
-    def check(self, gateway: Gateway, call: Request, route: Route) -> None:
+    def check(self, gateway: Gateway, request: Request, route: Route) -> None:
         """Run the checks of `admit` on the local state. Raises Unauthenticated, Forbidden."""
         access = gateway.machine.access
-        if access.begun and not is_open(route):
-            self.identify(access, call)
-            need = _needed(route, call)
+        if access.begun and not is_public(route):
+            self.identify(access, request)
+            need = _required_permission(route, request)
             if need is not None:
-                access.require(call.caller.identity, need)
+                access.require(request.caller.identity, need)
 
-    def answered(self, gateway: Gateway, call: Request, route: Route, answer: Response) -> None:
+    def check_response(
+        self, gateway: Gateway, request: Request, route: Route, response: Response
+    ) -> None:
         """Authorize a read again before responding; for an event stream, before every message.
 
         Raises:
             Unauthenticated, Forbidden: the response must not be sent.
         """
-        if answer.messages is not None:
-            check = partial(self.check, gateway, call, route)
-            answer.messages = Guarded(answer.messages, check)
-        elif reads(route):
+        if response.messages is not None:
+            check = partial(self.check, gateway, request, route)
+            response.messages = AuthorizedMessages(response.messages, check)
+        elif is_read(route):
             try:
-                self.check(gateway, call, route)
+                self.check(gateway, request, route)
             except (Unauthenticated, Forbidden):
-                if answer.file is not None:
-                    answer.file.close()
+                if response.file is not None:
+                    response.file.close()
                 raise
 
-    def identify(self, access: Access, call: Request) -> None:
+    def identify(self, access: Access, request: Request) -> None:
         """Set `request.caller` from the credential or certificate. Raises Unauthenticated."""
-        headers = call.request.headers
+        headers = request.http.headers
         if HEADER not in headers:
-            call.caller = self._without_credential(access, call)
+            request.caller = self._without_credential(access, request)
             return
         if len(headers.getall(HEADER)) > 1:
             raise Unauthenticated(f"{HEADER} is given twice", reason="malformed")
-        call.caller = self._shown(access, headers[HEADER])
+        request.caller = self._from_credential(access, headers[HEADER])
 
-    def permitted(
+    def try_authorize(
         self, access: Access, authorization: str | None, certificate: Any, command: Command
     ) -> Caller | None:
         """Authenticate the caller and authorize a command using only the local state.
@@ -152,15 +154,15 @@ class Auth:
         Returns:
             The caller; None if `admit` and `context.authorize` have to decide or report the error.
         """
-        shows = authorization is not None or certificate is not None
+        identifies = authorization is not None or certificate is not None
         if not access.begun:
             # A client that presents a credential may know that access control is enabled before
             # this node does, for example right after the node started.
-            return None if shows else NOBODY
+            return None if identifies else NOBODY
         try:
             if authorization is not None:
-                caller = self._shown(access, authorization)
-            elif (certified := self._certified(access, certificate)) is not None:
+                caller = self._from_credential(access, authorization)
+            elif (certified := self._from_certificate(access, certificate)) is not None:
                 caller = certified
             else:
                 return None
@@ -169,44 +171,44 @@ class Auth:
             return None
         return caller
 
-    def _shown(self, access: Access, authorization: str) -> Caller:
+    def _from_credential(self, access: Access, authorization: str) -> Caller:
         scheme, _, text = authorization.partition(" ")
         if scheme.lower() != "bearer":
-            raise Unauthenticated(f"{HEADER} is not one: Bearer …", reason="malformed")
-        shown = text.strip()
-        digest = _digest(shown)
+            raise Unauthenticated(f"{HEADER} must use the Bearer scheme", reason="malformed")
+        credential = text.strip()
+        digest = _digest(credential)
         if self._operator is not None and hmac.compare_digest(digest, self._operator):
             return Caller(OPERATOR)
-        public = shown.partition(".")[0]
+        public = credential.partition(".")[0]
         record = access.credentials.get(public)
         if record is None or not hmac.compare_digest(digest, record.digest):
-            raise Unauthenticated("this credential stands for nobody", reason="unknown")
+            raise Unauthenticated("the credential is unknown or revoked", reason="unknown")
         return Caller(record.identity, public)
 
-    def _certified(self, access: Access, certificate: Any) -> Caller | None:
+    def _from_certificate(self, access: Access, certificate: Any) -> Caller | None:
         name = None if certificate is None else identity_in(certificate)
         if name is None:
             return None
         if access.identities.get(name) is None:
-            text = f"the certificate is {name}'s, and there is no such identity"
+            text = f"the certificate names the identity {name}, which does not exist"
             raise Unauthenticated(text, reason="unknown")
         return Caller(name)
 
-    def _without_credential(self, access: Access, call: Request) -> Caller:
-        certificate = shown_by(call.request.transport)
-        caller = self._certified(access, certificate)
+    def _without_credential(self, access: Access, request: Request) -> Caller:
+        certificate = peer_certificate(request.http.transport)
+        caller = self._from_certificate(access, certificate)
         if caller is not None:
             return caller
-        if self._simple and call.path in SIMPLE:
-            call.nameless = True
+        if self._simple and request.path in SIMPLE_PATHS:
+            request.anonymous = True
             return Caller(self._simple)
-        text = f"this cluster wants a credential: {HEADER}: Bearer …"
+        text = f"this cluster requires a credential: {HEADER}: Bearer …"
         if certificate is not None:
-            text += "; the certificate is a host's, or names nobody"
+            text += "; the certificate is a host certificate or names no identity"
         raise Unauthenticated(text, reason="missing")
 
 
-def _needed(route: Route, call: Request) -> Need | None:
+def _required_permission(route: Route, request: Request) -> Need | None:
     """Return the permission that a request needs.
 
     Returns None if any identity may send the request, or if its command determines the permission.
@@ -217,29 +219,29 @@ def _needed(route: Route, call: Request) -> Need | None:
     if kind in ("stream", "lock", "transaction") or route.path == "/v1/access":
         return None
     if kind == "watch":
-        return _watched(call)
+        return _watch_permission(request)
     if kind not in _KINDS:
         return _EVERYTHING
     if route.method != "GET" and route.path not in _POSTED_READS:
         return None
     if kind not in _NAMED:
         return Need("read", kind)
-    return Need("read", kind, call.names[0] if call.names else _prefix(route, call))
+    return Need("read", kind, request.names[0] if request.names else _prefix(route, request))
 
 
-def _prefix(route: Route, call: Request) -> str:
+def _prefix(route: Route, request: Request) -> str:
     """Return the name prefix that a list request is limited to; empty if there is none."""
     if "prefix" not in route.query:
         return ""
     try:
-        return call.query(*route.query).get("prefix", "")
+        return request.query(*route.query).get("prefix", "")
     except Malformed:
         return ""  # the handler rejects the request
 
 
-def _watched(call: Request) -> Need:
+def _watch_permission(request: Request) -> Need:
     try:
-        kind, slash, name = call.query("prefix", "since").get("prefix", "").partition("/")
+        kind, slash, name = request.query("prefix", "since").get("prefix", "").partition("/")
     except Malformed:
         return _EVERYTHING
     if not slash or kind not in _KINDS:
@@ -247,17 +249,17 @@ def _watched(call: Request) -> Need:
     return Need("read", kind, name if kind in _NAMED else "")
 
 
-def is_open(route: Route) -> bool:
+def is_public(route: Route) -> bool:
     """Return whether the route exposes no data and therefore needs no credential."""
-    return route.path in _OPEN
+    return route.path in _PUBLIC_PATHS
 
 
-def reads(route: Route) -> bool:
+def is_read(route: Route) -> bool:
     """Return whether the route is read-only."""
-    return (route.method == "GET" and route.path not in SIMPLE) or route.path in _POSTED_READS
+    return (route.method == "GET" and route.path not in SIMPLE_PATHS) or route.path in _POSTED_READS
 
 
-class Guarded:
+class AuthorizedMessages:
     """Message source that ends as soon as its reader loses the permission to read it."""
 
     def __init__(self, messages: Messages, check: Callable[[], None]) -> None:
@@ -266,9 +268,9 @@ class Guarded:
 
     async def next(self) -> list[Message]:
         """Return the next messages if the reader is still authorized."""
-        found = await self._messages.next()
+        messages = await self._messages.next()
         self._check()
-        return found
+        return messages
 
     def close(self) -> None:
         """Close the underlying source."""

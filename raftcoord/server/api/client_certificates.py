@@ -15,10 +15,10 @@ from urllib.parse import unquote
 from raftcoord.errors import Unauthenticated
 
 SCHEME: Final = "raftcoord:"
-_OF_HOSTS: Final = ("DNS", "IP Address")
+_HOST_NAME_TYPES: Final = ("DNS", "IP Address")
 
 
-def shown_by(transport: asyncio.BaseTransport | None) -> Any:
+def peer_certificate(transport: asyncio.BaseTransport | None) -> Any:
     """Return the client's certificate in the format of `SSLSocket.getpeercert`, or None."""
     return (None if transport is None else transport.get_extra_info("peercert")) or None
 
@@ -29,18 +29,18 @@ def identity_in(certificate: Any) -> str | None:
     Raises:
         Unauthenticated: the certificate expired while the connection was open.
     """
-    others = certificate.get("subjectAltName", ())
+    alt_names = certificate.get("subjectAltName", ())
     names = [
         unquote(text.removeprefix(SCHEME))
-        for kind, text in others
+        for kind, text in alt_names
         if kind == "URI" and text.startswith(SCHEME)
     ]
-    if not names and not any(kind in _OF_HOSTS for kind, _ in others):
+    if not names and not any(kind in _HOST_NAME_TYPES for kind, _ in alt_names):
         parts = [part for group in certificate.get("subject", ()) for part in group]
         names = [text for kind, text in parts if kind == "commonName"]
     if len(names) != 1 or not names[0]:
         return None
     if ssl.cert_time_to_seconds(certificate["notAfter"]) <= time.time():
-        text = f"the certificate of {names[0]} has ended: connect with a new one"
+        text = f"the certificate of {names[0]} has expired; reconnect with a new one"
         raise Unauthenticated(text, reason="ended")
     return names[0]

@@ -10,10 +10,10 @@ from raftcoord.server.api.media import wants_msgpack
 
 HEADERS: Final = ("If-Match", "If-None-Match")
 ANY: Final = "*"
-MOST: Final = 16
+MAX_TAGS: Final = 16
 """Maximum number of entity tags in the precondition of a write; each may cost a log entry."""
 _TAG: Final = re.compile(r'[\s,]*((?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*")[\s,]*')
-_PACKED: Final = "+msgpack"
+_MSGPACK_SUFFIX: Final = "+msgpack"
 
 
 def entity_tag(request: BaseRequest, version: int) -> str:
@@ -21,12 +21,12 @@ def entity_tag(request: BaseRequest, version: int) -> str:
 
     A strong tag identifies exact bytes, so JSON and MessagePack differ: `"7"` and `"7+msgpack"`.
     """
-    return f'"{version}{_PACKED * wants_msgpack(request)}"'
+    return f'"{version}{_MSGPACK_SUFFIX * wants_msgpack(request)}"'
 
 
 def version_of(tag: str) -> int | None:
     """Return the version in one of our tags; None for any other tag."""
-    digits = tag.strip('"').removesuffix(_PACKED)
+    digits = tag.strip('"').removesuffix(_MSGPACK_SUFFIX)
     return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else None
 
 
@@ -49,7 +49,7 @@ def tags_in(request: BaseRequest, header: str) -> list[str] | None:
     return tags or None
 
 
-def is_known(request: BaseRequest, tag: str) -> bool:
+def is_cached(request: BaseRequest, tag: str) -> bool:
     """Return whether If-None-Match contains the tag of the GET response.
 
     The comparison is weak: it ignores `W/`, which proxies add when they compress.
@@ -110,16 +110,16 @@ def _tags(request: BaseRequest, header: str) -> list[str] | None:
     if text.isascii() and text.isdigit() and len(text) < 19:  # a version without its quotes
         return [f'"{text}"']
     tags = tags_in(request, header)
-    if tags is None or len(tags) > MOST:
+    if tags is None or len(tags) > MAX_TAGS:
         raise Malformed(
-            f"{header} is {text[:40]!r}; allowed: *, or up to {MOST} entity tags",
+            f"{header} is {text[:40]!r}; allowed: *, or up to {MAX_TAGS} entity tags",
             field=header,
             allowed='*, or entity tags like "7"',
         )
     return tags
 
 
-def refuse(request: BaseRequest) -> None:
+def reject_conditions(request: BaseRequest) -> None:
     """Reject a condition that the route does not check.
 
     Ignoring it would overwrite data that the client protects with it.

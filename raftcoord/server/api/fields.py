@@ -12,7 +12,7 @@ from raftcoord.errors import Malformed
 NAME_ALLOWED = "1-256 bytes of UTF-8 without control characters, not . or .."
 Id = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 """An id or token in a request body, limited to the range that the log can store."""
-SHOWN = 40
+MAX_QUOTED = 40
 """Maximum number of characters of an invalid value that an error quotes."""
 _DECIMAL = re.compile(r"[0-9]{1,12}(\.[0-9]{1,12})?")
 _ROUNDING = 1e-6
@@ -54,15 +54,15 @@ def milliseconds(field: str, seconds: float, low: int, high: int) -> int:
     return math.ceil(seconds * 1000 - _ROUNDING)
 
 
-def _lowest(low: int) -> str:
+def _format_minimum(low: int) -> str:
     return "0, or 0.001" if low == 0 else f"{low / 1000:g}"
 
 
 def _bad_duration(field: str, seconds: float, low: int, high: int) -> Malformed:
-    allowed = f"seconds, {_lowest(low)} to {high // 1000}"
+    allowed = f"seconds, {_format_minimum(low)} to {high // 1000}"
     limit = high / 1000 if seconds > 0 and seconds * 1000 > high else max(low, 1) / 1000
     return Malformed(
-        f"{field} is {shown(seconds)}; allowed: {allowed}",
+        f"{field} is {_format_number(seconds)}; allowed: {allowed}",
         field=field,
         limit=limit,
         allowed=allowed,
@@ -72,16 +72,16 @@ def _bad_duration(field: str, seconds: float, low: int, high: int) -> Malformed:
 def duration(field: str, text: str, low: int, high: int) -> int:
     """Parse a decimal number of seconds, then validate and convert it like `milliseconds`."""
     if not _DECIMAL.fullmatch(text):
-        allowed = f"seconds, {_lowest(low)} to {high // 1000}"
+        allowed = f"seconds, {_format_minimum(low)} to {high // 1000}"
         raise Malformed(
-            f"{field} is {text[:SHOWN]!r}; allowed: {allowed}", field=field, allowed=allowed
+            f"{field} is {text[:MAX_QUOTED]!r}; allowed: {allowed}", field=field, allowed=allowed
         )
     return milliseconds(field, float(text), low, high)
 
 
-def shown(value: float) -> str:
+def _format_number(value: float) -> str:
     """Format a number for an error message, truncated if it is long."""
-    return repr(value).removesuffix(".0")[:SHOWN]
+    return repr(value).removesuffix(".0")[:MAX_QUOTED]
 
 
 def number(field: str, value: float, low: float, high: float) -> None:
@@ -89,7 +89,7 @@ def number(field: str, value: float, low: float, high: float) -> None:
     if not low <= value <= high:
         allowed = f"{low:g} to {high:g}"
         raise Malformed(
-            f"{field} is {shown(value)}; allowed: {allowed}",
+            f"{field} is {_format_number(value)}; allowed: {allowed}",
             field=field,
             limit=high if value > high else low,
             allowed=allowed,
@@ -109,7 +109,7 @@ def any_value(field: str, value: Any) -> Any:
 def _bounded(field: str, value: Any, kind: str) -> Any:
     problem = bounds.meta_problem(value)
     if problem is None and not _is_json(value):
-        problem = "holds what JSON cannot say"
+        problem = "contains a value that JSON cannot represent"
     if problem is not None:
         raise Malformed(
             f"{field} {problem}",

@@ -1,7 +1,7 @@
 """Error responses: problem details in JSON (RFC 9457)."""
 
 from math import ceil
-from typing import Any
+from typing import Any, TypedDict
 
 from raftcoord.commands.elections import LOCK
 from raftcoord.errors import (
@@ -16,6 +16,17 @@ from raftcoord.server.api.response import Response
 _TITLES: dict[str, str] = {}
 
 
+class Problem(TypedDict):
+    """An error (RFC 9457). `type` is its slug and `detail` its message; further fields depend on
+    the type.
+    """
+
+    type: str
+    title: str
+    status: int
+    detail: str
+
+
 def problem(
     error: RaftcoordError, revision: int = 0, *, headers: bytes = b"", **fields: Any
 ) -> Response:
@@ -26,7 +37,7 @@ def problem(
         **fields: fields to add to those of the error.
     """
     if error.blame == "state" and LOCK in f"{error.fields.get('name')} {error.detail}":
-        error = _of_elections(error)
+        error = _as_election_error(error)
     value = {
         "type": error.slug,
         "title": _title(error.slug),
@@ -46,7 +57,7 @@ def problem(
     return Response(value, revision, status=error.status, headers=headers, problem=True)
 
 
-def _of_elections(error: RaftcoordError) -> RaftcoordError:
+def _as_election_error(error: RaftcoordError) -> RaftcoordError:
     """Reword an error about the lock underlying an election so that it names the election."""
     detail = error.detail.replace(f"lock {LOCK}", "election ").replace(LOCK, "election ")
     return type(error)(detail, **_without_lock(error.fields))
@@ -54,15 +65,15 @@ def _of_elections(error: RaftcoordError) -> RaftcoordError:
 
 def _without_lock(fields: dict[str, Any]) -> dict[str, Any]:
     """Strip the internal lock prefix from the name, and unwrap each holder's own metadata."""
-    told: dict[str, Any] = {}
+    stripped: dict[str, Any] = {}
     for field, value in fields.items():
         if field == "name":
-            told[field] = value.removeprefix(LOCK)
+            stripped[field] = value.removeprefix(LOCK)
         elif field == "holders":
-            told[field] = [{**one, "meta": (one["meta"] or {}).get("meta")} for one in value]
+            stripped[field] = [{**one, "meta": (one["meta"] or {}).get("meta")} for one in value]
         else:
-            told[field] = value
-    return told
+            stripped[field] = value
+    return stripped
 
 
 def _title(slug: str) -> str:

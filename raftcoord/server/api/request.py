@@ -17,10 +17,10 @@ from raftcoord.server.gateway.request_ids import given_id
 from raftcoord.server.gateway.waiters import AcquireWait
 
 MAX_BODY = 1 << 20
-BODY_PATIENCE = 10.0
+BODY_TIMEOUT = 10.0
 """Seconds to wait for a request body."""
 MAX_QUERY_FIELDS = 32
-SHOWN = 200
+MAX_QUOTED = 200
 """Maximum number of characters of client input that an error quotes."""
 
 _T = TypeVar("_T")
@@ -36,7 +36,7 @@ _WORDS = {
     "object": "an object",
 }
 """JSON terms for the type names in msgspec's error messages."""
-_JSON_TYPES = ("application/json", "application/msgpack")
+_BODY_TYPES = ("application/json", "application/msgpack")
 
 
 class Body(Generic[_T]):
@@ -47,10 +47,10 @@ class Body(Generic[_T]):
         allowed: description of each field's allowed values, for errors and /openapi.json.
     """
 
-    def __init__(self, shape: type[_T], allowed: dict[str, str]) -> None:
-        self.shape, self.allowed = shape, allowed
-        self._json = msgspec.json.Decoder(shape)
-        self._msgpack = msgspec.msgpack.Decoder(shape)
+    def __init__(self, schema: type[_T], allowed: dict[str, str]) -> None:
+        self.schema, self.allowed = schema, allowed
+        self._json = msgspec.json.Decoder(schema)
+        self._msgpack = msgspec.msgpack.Decoder(schema)
 
     def decode(self, data: bytes, *, msgpack: bool) -> _T:
         """Decode a body. Raises Malformed, naming the field and its allowed values."""
@@ -59,7 +59,7 @@ class Body(Generic[_T]):
                 return self._msgpack.decode(data or b"\x80")
             return self._json.decode(data or b"{}")
         except msgspec.ValidationError as error:
-            self._refuse(str(error))
+            self._reject(str(error))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             if data.startswith(BOM_UTF8) and not msgpack:  # added by editors (RFC 8259 §8.1)
                 return self.decode(data.removeprefix(BOM_UTF8), msgpack=False)
@@ -72,25 +72,25 @@ class Body(Generic[_T]):
                 "the body is nested too deep", field="body", allowed="less nesting"
             ) from None
 
-    def _refuse(self, text: str) -> NoReturn:
+    def _reject(self, text: str) -> NoReturn:
         at = _AT.search(text)
-        said = _AT.sub("", text)
+        message = _AT.sub("", text)
         # Errors quote the client's input, truncated because it can be a megabyte long.
-        named = _NAMED.search(said)
+        named = _NAMED.search(message)
         if named is not None:
             field = named[1] if at is None or not at[1] else f"{at[1]}.{named[1]}"
         else:
             field = "body" if at is None or not at[1] else at[1]
-        field = field[:SHOWN]
-        if "unknown field" in said:
+        field = field[:MAX_QUOTED]
+        if "unknown field" in message:
             allowed = ", ".join(self.allowed) or "no fields"
-            raise Malformed(f"{field} is no field of this request", field=field, allowed=allowed)
+            raise Malformed(f"{field} is not a field of this request", field=field, allowed=allowed)
         word = re.split(r"[.\[]", field, maxsplit=1)[0]
         allowed = self.allowed.get(word, "a JSON object with " + ", ".join(self.allowed))
-        if "required field" in said:
+        if "required field" in message:
             raise Malformed(f"{field} is missing", field=field, allowed=allowed)
-        said = _QUOTED.sub(_in_words, said[:SHOWN]).replace("Expected", "expected", 1)
-        raise Malformed(f"{field}: {said}; allowed: {allowed}", field=field, allowed=allowed)
+        message = _QUOTED.sub(_in_words, message[:MAX_QUOTED]).replace("Expected", "expected", 1)
+        raise Malformed(f"{field}: {message}; allowed: {allowed}", field=field, allowed=allowed)
 
 
 def _in_words(quoted: re.Match[str]) -> str:
@@ -115,51 +115,51 @@ class Request:
     """
 
     __slots__ = (
+        "anonymous",
         "began",
         "caller",
+        "http",
         "id",
-        "judged",
         "mark",
         "method",
-        "nameless",
         "names",
         "path",
         "query_string",
-        "request",
         "submission",
+        "submitted",
         "target",
         "wait",
         "waited",
     )
 
     def __init__(
-        self, request: BaseRequest, names: list[str], query_string: str, path: str = ""
+        self, http: BaseRequest, names: list[str], query_string: str, path: str = ""
     ) -> None:
-        self.request = request
+        self.http = http
         self.names = names
         self.path = path
         self.query_string = query_string
         self.wait: AcquireWait | None = None
         self.caller = NOBODY
-        self.judged = self.nameless = False
+        self.submitted = self.anonymous = False
         self.began = self.waited = 0.0
         self.id = self.mark = self.method = self.target = ""
         self.submission: Submission | None = None
 
     @classmethod
-    def of(cls, request: BaseRequest, method: str, target: str) -> "Request":
+    def of(cls, http: BaseRequest, method: str, target: str) -> "Request":
         """Wrap a request that is not routed yet. `target` is its path and query as sent."""
-        call = cls(request, [], "")
-        call.method, call.target = method, target
-        call.id = call.mark = given_id(request.headers)
-        return call
+        request = cls(http, [], "")
+        request.method, request.target = method, target
+        request.id = request.mark = given_id(http.headers)
+        return request
 
-    def acquires(self, wait: AcquireWait) -> None:
+    def set_wait(self, wait: AcquireWait) -> None:
         """Record the acquire that the handler started."""
         self.wait = wait
         self.submission = wait.submission
 
-    def submits(self, submission: Submission) -> None:
+    def set_submission(self, submission: Submission) -> None:
         """Record the command that the handler submitted."""
         self.submission = submission
 
@@ -175,23 +175,23 @@ class Request:
             UnsupportedMedia: it has a content encoding.
             Malformed: it is incomplete.
         """
-        content, headers = self.request.content, self.request.headers
+        content, headers = self.http.content, self.http.headers
         if "Content-Encoding" in headers and headers["Content-Encoding"] != "identity":
-            raise UnsupportedMedia("coded bodies are not read here", allowed=["identity"])
+            raise UnsupportedMedia("Content-Encoding is not supported", allowed=["identity"])
         try:
             if content.is_eof():
                 data = content.read_nowait()
                 if len(data) > MAX_BODY:
                     raise _too_large()
                 return data
-            return await self._read_slowly()
+            return await self._read_chunks()
         except RequestPayloadError as error:
             raise Malformed(
-                f"the body did not come whole: {error}", field="body", allowed="a whole body"
+                f"the body is incomplete: {error}", field="body", allowed="a complete body"
             ) from None
 
-    async def _read_slowly(self) -> bytes:
-        request = self.request
+    async def _read_chunks(self) -> bytes:
+        request = self.http
         declared = request.content_length
         if declared is not None and declared > MAX_BODY:
             raise _too_large()
@@ -199,39 +199,39 @@ class Request:
             await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         data = bytearray()
         try:
-            async with asyncio.timeout(BODY_PATIENCE):
+            async with asyncio.timeout(BODY_TIMEOUT):
                 while chunk := await request.content.readany():
                     data += chunk
                     if len(data) > MAX_BODY:
                         raise _too_large()
         except TimeoutError:
             raise Malformed(
-                f"the body did not come within {BODY_PATIENCE:g} s",
+                f"the body did not arrive within {BODY_TIMEOUT:g} s",
                 field="body",
-                allowed="a whole body",
+                allowed="a complete body",
             ) from None
         return bytes(data)
 
-    async def body(self, shape: Body[_T]) -> _T:
+    async def body(self, decoder: Body[_T]) -> _T:
         """Read and decode the body. An empty body counts as an empty object.
 
         Raises:
             Malformed, UnsupportedMedia, BodyTooLarge.
         """
         data = await self.read()
-        media = self.request.headers.get("Content-Type")
+        media = self.http.headers.get("Content-Type")
         if media is None or media == "application/json":
-            return shape.decode(data, msgpack=False)
+            return decoder.decode(data, msgpack=False)
         if is_msgpack(media):
-            return shape.decode(data, msgpack=True)
+            return decoder.decode(data, msgpack=True)
         if media_type(media) != "application/json" and data:
             raise UnsupportedMedia(
                 f"a body of type {media[:100]!r} is not supported; send Content-Type:"
-                f" {_JSON_TYPES[0]} (curl --json) or {_JSON_TYPES[1]}",
+                f" {_BODY_TYPES[0]} (curl --json) or {_BODY_TYPES[1]}",
                 field="Content-Type",
-                allowed=list(_JSON_TYPES),
+                allowed=list(_BODY_TYPES),
             )
-        return shape.decode(data, msgpack=False)
+        return decoder.decode(data, msgpack=False)
 
     def query(self, *allowed: str) -> dict[str, str]:
         """Parse the query. Raises Malformed for an unknown or repeated parameter."""
@@ -253,7 +253,7 @@ class Request:
         for key, value in pairs:
             if key not in allowed:
                 raise Malformed(
-                    f"{key[:100]} is no field of this query",
+                    f"{key[:100]} is not a query parameter of this route",
                     field=key[:100],
                     allowed=", ".join(allowed) or "no fields",
                 )
@@ -263,7 +263,7 @@ class Request:
         return found
 
 
-def whole_number(
+def parse_int(
     fields: dict[str, Any], field: str, default: int | None, low: int, high: int
 ) -> int | None:
     """Parse an integer query parameter. Raises Malformed unless `low` <= value <= `high`."""

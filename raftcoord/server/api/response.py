@@ -23,8 +23,8 @@ JSON = b"application/json"
 PROBLEM = b"application/problem+json"
 MSGPACK = b"application/msgpack"
 NO_STORE = b"Cache-Control: no-store\r\n"
-SAFE = ("GET", "HEAD")
-"""Methods whose responses may be cached."""
+SAFE_METHODS = ("GET", "HEAD")
+"""Methods with cacheable responses."""
 VARY, _VARY_CONTENT = b"Vary: Accept\r\n", b"Vary: Accept, Content-Type\r\n"
 """The headers that select the format, declared for caches (RFC 9110 §12.5.5)."""
 
@@ -93,7 +93,7 @@ class Response:
         self.wait: AcquireWait | None = None
 
 
-class WrittenResponse(StreamResponse):
+class SerializedResponse(StreamResponse):
     """An aiohttp response that is already serialized.
 
     Attributes:
@@ -105,7 +105,7 @@ class WrittenResponse(StreamResponse):
         self._data = data
         self._keep_alive = keep_alive
         self._payload_writer = None
-        self.unwritten: Callable[[], None] | None = None
+        self.on_write_failed: Callable[[], None] | None = None
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
         """Write the response. Raises ConnectionError if the connection is closed."""
@@ -117,8 +117,8 @@ class WrittenResponse(StreamResponse):
                 # client that pipelines requests without reading would exhaust the node's memory.
                 await request.writer.drain()
         except (ConnectionError, asyncio.CancelledError):
-            if self.unwritten is not None:
-                self.unwritten()
+            if self.on_write_failed is not None:
+                self.on_write_failed()
             raise
         return None
 
@@ -149,41 +149,43 @@ def date() -> str:
     return _date.line()[len(b"Date: ") : -2].decode()
 
 
-def write(answer: Response, request: BaseRequest, revision: int) -> WrittenResponse:
+def serialize(response: Response, request: BaseRequest, revision: int) -> SerializedResponse:
     """Serialize a response in the format that the client prefers.
 
     Args:
         revision: value of the Raftcoord-Revision header.
     """
-    keep_alive = request.keep_alive and not answer.close
-    kind, body = _body(answer, msgpack=wants_msgpack(request))
-    if request.method in SAFE and answer.media is None and not answer.problem:
-        answer.headers += _VARY_CONTENT if "Content-Type" in request.headers else VARY
-    head = _head(answer, kind, len(body), revision, _connection(request, keep_alive))
+    keep_alive = request.keep_alive and not response.close
+    kind, body = _body(response, msgpack=wants_msgpack(request))
+    if request.method in SAFE_METHODS and response.media is None and not response.problem:
+        response.headers += _VARY_CONTENT if "Content-Type" in request.headers else VARY
+    head = _head(response, kind, len(body), revision, _connection(request, keep_alive))
     if request.method == "HEAD":
         body = b""
-    return WrittenResponse(head + body, keep_alive)
+    return SerializedResponse(head + body, keep_alive)
 
 
-def plain(answer: Response, revision: int) -> bytes:
+def serialize_json(response: Response, revision: int) -> bytes:
     """Serialize a response as JSON for a persistent HTTP/1.1 connection."""
-    kind, body = _body(answer, msgpack=False)
-    return _head(answer, kind, len(body), revision, b"") + body
+    kind, body = _body(response, msgpack=False)
+    return _head(response, kind, len(body), revision, b"") + body
 
 
-class Success:
+class ResponseTemplate:
     """Format string for responses that differ only in body, revision and request id.
 
     Args:
         headers: additional header lines, with one placeholder for the request id.
     """
 
-    def __init__(self, headers: bytes) -> None:
+    def __init__(self, status: int, media: bytes, headers: bytes) -> None:
+        self._status = status
+        self._media = media
         self._headers = headers
         self._date = b""
         self._template = b""
 
-    def template(self) -> bytes:
+    def current(self) -> bytes:
         """Return the format string with the current date.
 
         Its placeholders are the body size, the revision, the request id and the body.
@@ -192,8 +194,8 @@ class Success:
         if date is not self._date:
             self._date = date
             head = _HEAD.replace(b"%d", b"%%d") % (
-                _STATUS_LINES[200],
-                JSON,
+                _STATUS_LINES[self._status],
+                self._media,
                 self._headers,
                 date,
                 b"",
@@ -202,47 +204,47 @@ class Success:
         return self._template
 
 
-def opening(answer: Response, kind: bytes, revision: int) -> bytes:
+def streaming_head(response: Response, kind: bytes, revision: int) -> bytes:
     """Serialize the head of a response that ends when its connection closes."""
     return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%bConnection: close\r\n\r\n" % (
-        _STATUS_LINES[answer.status],
+        _STATUS_LINES[response.status],
         kind,
         revision,
-        answer.headers,
+        response.headers,
         _date.line(),
     )
 
 
-def _head(answer: Response, kind: bytes, size: int, revision: int, connection: bytes) -> bytes:
-    if answer.status in _NO_BODY:  # no length or type either (RFC 9110 §8.6, §15.4.5)
+def _head(response: Response, kind: bytes, size: int, revision: int, connection: bytes) -> bytes:
+    if response.status in _NO_BODY:  # no length or type either (RFC 9110 §8.6, §15.4.5)
         return b"%bRaftcoord-Revision: %d\r\n%b%b%b\r\n" % (
-            _STATUS_LINES[answer.status],
+            _STATUS_LINES[response.status],
             revision,
-            answer.headers,
+            response.headers,
             _date.line(),
             connection,
         )
     return _HEAD % (
-        _STATUS_LINES[answer.status],
+        _STATUS_LINES[response.status],
         kind,
         size,
         revision,
-        answer.headers,
+        response.headers,
         _date.line(),
         connection,
     )
 
 
-def _body(answer: Response, *, msgpack: bool) -> tuple[bytes, bytes]:
-    if answer.status in _NO_BODY:
+def _body(response: Response, *, msgpack: bool) -> tuple[bytes, bytes]:
+    if response.status in _NO_BODY:
         return JSON, b""
-    if answer.problem:
-        return PROBLEM, to_json(answer.value)
-    if answer.media is not None:
-        return answer.media, answer.value
+    if response.problem:
+        return PROBLEM, to_json(response.value)
+    if response.media is not None:
+        return response.media, response.value
     if msgpack:
-        return MSGPACK, _to_msgpack(answer.value)
-    return JSON, to_json(answer.value)
+        return MSGPACK, _to_msgpack(response.value)
+    return JSON, to_json(response.value)
 
 
 def _connection(request: BaseRequest, keep_alive: bool) -> bytes:

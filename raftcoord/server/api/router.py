@@ -40,21 +40,22 @@ class Route(NamedTuple):
     method: str
     path: str
     handler: Handler
-    answer: Any = None
+    response: Any = None
     body: Body[Any] | None = None
     query: tuple[str, ...] = ()
     head: bool = True
     conditional: bool = False
+    id_prefix: str = ""
 
 
-class _Branch:
+class _Node:
     """Node of the routing tree. Its children are either literal segments or one wildcard."""
 
-    __slots__ = ("any", "methods", "words")
+    __slots__ = ("literals", "methods", "wildcard")
 
     def __init__(self) -> None:
-        self.words: dict[str, _Branch] = {}
-        self.any: _Branch | None = None
+        self.literals: dict[str, _Node] = {}
+        self.wildcard: _Node | None = None
         self.methods: dict[str, Handler] = {}
 
 
@@ -62,24 +63,24 @@ class Router:
     """The routing table of a node."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._root = _Branch()
+        self._root = _Node()
         for route in routes:
             self._add(route)
 
     def _add(self, route: Route) -> None:
-        branch = self._root
+        node = self._root
         for segment in route.path.split("/")[1:]:
             if segment.startswith("{"):
-                assert not branch.words, f"{route.path}: a word and any text in one place"
-                branch.any = branch.any or _Branch()
-                branch = branch.any
+                assert not node.literals, f"{route.path}: a word and any text in one place"
+                node.wildcard = node.wildcard or _Node()
+                node = node.wildcard
             else:
-                assert branch.any is None, f"{route.path}: a word and any text in one place"
-                branch = branch.words.setdefault(segment, _Branch())
-        assert route.method not in branch.methods, f"{route.method} {route.path} twice"
-        branch.methods[route.method] = route.handler
+                assert node.wildcard is None, f"{route.path}: a word and any text in one place"
+                node = node.literals.setdefault(segment, _Node())
+        assert route.method not in node.methods, f"{route.method} {route.path} twice"
+        node.methods[route.method] = route.handler
         if route.method == "GET" and route.head:
-            branch.methods["HEAD"] = route.handler
+            node.methods["HEAD"] = route.handler
 
     def resolve(self, method: str, path: str) -> tuple[Handler, list[str]]:
         """Return the handler and the decoded path parameters.
@@ -95,24 +96,24 @@ class Router:
         segments = path.split("/")
         if "%" in path:
             segments = [decode(segment) for segment in segments]
-        branch = self._root
+        node = self._root
         names = []
         for segment in segments[1:]:
-            if branch.any is not None:
+            if node.wildcard is not None:
                 names.append(segment)
-                branch = branch.any
+                node = node.wildcard
                 continue
-            following = branch.words.get(segment)
-            if following is None:
+            child = node.literals.get(segment)
+            if child is None:
                 raise _not_found(path)
-            branch = following
-        handler = branch.methods.get(method)
+            node = child
+        handler = node.methods.get(method)
         if handler is None:
-            if not branch.methods:
+            if not node.methods:
                 raise _not_found(path)
-            allowed = sorted(branch.methods)
+            allowed = sorted(node.methods)
             raise MethodNotAllowed(
-                f"{path} has no {method}; allowed: {', '.join(allowed)}",
+                f"{path} does not support {method}; allowed: {', '.join(allowed)}",
                 method=method,
                 allowed=allowed,
             )
@@ -140,4 +141,4 @@ _unquote_cached = lru_cache(maxsize=4_096)(_unquote)
 
 def _not_found(path: str) -> NotFound:
     shown = path if len(path) <= 200 else f"{path[:200]}…"
-    return NotFound(f"there is nothing at {shown!r}; a / within a name is sent as %2F", path=shown)
+    return NotFound(f"no route matches {shown!r}; send a / within a name as %2F", path=shown)

@@ -5,7 +5,7 @@ Data is fetched from its source only as fast as the client reads it. A client th
 """
 
 import asyncio
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 from aiohttp.abc import AbstractStreamWriter
@@ -13,9 +13,9 @@ from aiohttp.web import BaseRequest
 
 from raftcoord.errors import RaftcoordError, SlowReader
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.response import Response, WrittenResponse, opening
+from raftcoord.server.api.response import Response, SerializedResponse, streaming_head
 
-SLOW = 15.0
+SLOW_READER_TIMEOUT = 15.0
 LINGER = 2.0
 """Seconds that a slow reader has to read the final error message."""
 
@@ -25,6 +25,7 @@ nginx buffers 4 or 8 KB of a response.
 """
 
 _to_json = msgspec.json.Encoder().encode
+CHUNK: Final = 256 << 10
 
 
 class Message(NamedTuple):
@@ -51,12 +52,12 @@ class Messages(Protocol):
         """Release the source."""
 
 
-class EventStream(WrittenResponse):
+class EventStream(SerializedResponse):
     """Response that sends server-sent events until its connection closes."""
 
-    def __init__(self, answer: Response, messages: Messages, revision: int) -> None:
-        answer.headers += UNBUFFERED
-        super().__init__(opening(answer, b"text/event-stream", revision), keep_alive=False)
+    def __init__(self, response: Response, messages: Messages, revision: int) -> None:
+        response.headers += UNBUFFERED
+        super().__init__(streaming_head(response, b"text/event-stream", revision), keep_alive=False)
         self._messages = messages
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
@@ -64,9 +65,9 @@ class EventStream(WrittenResponse):
         try:
             await super().prepare(request)
             while True:
-                await _write(request, b"".join(map(_text, await self._messages.next())))
+                await _write(request, b"".join(map(_serialize, await self._messages.next())))
         except RaftcoordError as error:
-            _say_goodbye(request, error)
+            _close_with_error(request, error)
         finally:
             self._messages.close()
         return None
@@ -74,23 +75,65 @@ class EventStream(WrittenResponse):
 
 async def _write(request: BaseRequest, data: bytes) -> None:
     try:
-        async with asyncio.timeout(SLOW):
+        async with asyncio.timeout(SLOW_READER_TIMEOUT):
             await request.writer.write(data)
             await request.writer.drain()
     except TimeoutError:
-        raise SlowReader(f"nothing was read for {SLOW:g} s", seconds=SLOW) from None
+        raise SlowReader(
+            f"nothing was read for {SLOW_READER_TIMEOUT:g} s", seconds=SLOW_READER_TIMEOUT
+        ) from None
 
 
-def _say_goodbye(request: BaseRequest, error: RaftcoordError) -> None:
+def _close_with_error(request: BaseRequest, error: RaftcoordError) -> None:
     transport = request.transport
     if transport is not None and not transport.is_closing():
-        transport.write(_text(Message("end", "", problem(error).value)))
+        transport.write(_serialize(Message("end", "", problem(error).value)))
         transport.close()
         asyncio.get_running_loop().call_later(LINGER, transport.abort)
 
 
-def _text(message: Message) -> bytes:
+def _serialize(message: Message) -> bytes:
     kind = b"event: %b\n" % message.kind.encode() if message.kind else b""
-    place = b"id: %b\n" % message.id.encode() if message.id else b""
+    event_id = b"id: %b\n" % message.id.encode() if message.id else b""
     data = b"data: %b\n" % _to_json(message.value) if message.value is not None else b""
-    return b"%b%b%b\n" % (kind, place, data)
+    return b"%b%b%b\n" % (kind, event_id, data)
+
+
+class Download(Protocol):
+    """An open file."""
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """Read up to `size` bytes at `offset`. Raises OSError."""
+
+    def close(self) -> None:
+        """Close the file."""
+
+
+class FileStream(SerializedResponse):
+    """Response that sends a file and closes the connection.
+
+    The client detects a failed download by comparing its size with Content-Length.
+    """
+
+    def __init__(self, response: Response, file: Download, revision: int) -> None:
+        super().__init__(
+            streaming_head(response, b"application/octet-stream", revision), keep_alive=False
+        )
+        self._file = file
+
+    async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
+        """Write the whole file, unless the client stops reading."""
+        offset = 0
+        try:
+            await super().prepare(request)
+            while request.method != "HEAD" and (data := await self._file.read(offset, CHUNK)):
+                offset += len(data)
+                async with asyncio.timeout(SLOW_READER_TIMEOUT):
+                    await request.writer.write(data)
+                    await request.writer.drain()
+        except (OSError, TimeoutError):
+            if request.transport is not None:
+                request.transport.abort()
+        finally:
+            self._file.close()
+        return None

@@ -15,13 +15,13 @@ from raftcoord.server.api.media import JSON, media_type, prefers_msgpack
 END = b"\r\n\r\n"
 MAX_BODY = 8_192
 """Maximum body size of a plain request, in bytes."""
-MAX_LINES = 2_048
+MAX_HEADER_BYTES = 2_048
 """Maximum total size of a plain request's headers, well below aiohttp's limit for a single line."""
-_REMEMBERED = 512
+_CACHE_SIZE = 512
 """Number of cached header blocks. Clients repeat the same headers in every request, and a cache hit
 takes 0.1 µs instead of 5 µs.
 """
-_FOLLOWED = 16_384
+_MAX_PARTIAL_HEAD = 16_384
 
 _REQUEST = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) [!-~]+ HTTP/1\.1\r\n")
 _FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*((?:[!-~](?:[ -~]*[!-~])?)?)[ \t]*")
@@ -57,22 +57,22 @@ class Head(Struct, frozen=True):
     length: int
     plain: bool
     authorization: str | None = None
-    typed: bool = False
+    has_content_type: bool = False
 
 
-_ODD = Head(-1, False)
+_UNUSUAL = Head(-1, False)
 
 
-class Heads:
+class HeadReader:
     """Caching reader of header blocks.
 
     Args:
         is_known_host: returns whether a Host header is valid for this node.
     """
 
-    def __init__(self, knows: Callable[[str], bool]) -> None:
-        self._knows = knows
-        self._remembered: dict[bytes, Head] = {}
+    def __init__(self, is_known_host: Callable[[str], bool]) -> None:
+        self._is_known_host = is_known_host
+        self._cache: dict[bytes, Head] = {}
 
     def read(self, block: bytes) -> Head:
         """Summarize the headers of a request.
@@ -80,24 +80,24 @@ class Heads:
         Args:
             block: the header lines, each ending in CR LF, and the final empty line.
         """
-        return self._remembered.get(block) or self._judge(block)
+        return self._cache.get(block) or self._parse(block)
 
-    def _judge(self, block: bytes) -> Head:
+    def _parse(self, block: bytes) -> Head:
         fields = _fields(block)
         length = -1 if fields is None else _length(fields)
         if fields is None or length < 0:
-            return _ODD
-        known = b"host" in fields and self._knows(fields[b"host"].decode())
-        short = len(block) <= MAX_LINES
-        said = fields.get(b"authorization")
+            return _UNUSUAL
+        known = b"host" in fields and self._is_known_host(fields[b"host"].decode())
+        short = len(block) <= MAX_HEADER_BYTES
+        credential = fields.get(b"authorization")
         plain = known and short and _is_plain(fields, length)
-        authorization = None if said is None else said.decode()
+        authorization = None if credential is None else credential.decode()
         head = Head(length, plain, authorization, b"content-type" in fields)
         # An unknown host is not cached: it may become known after its first request.
         if known and short:
-            if len(self._remembered) >= _REMEMBERED:
-                self._remembered.clear()
-            self._remembered[block] = head
+            if len(self._cache) >= _CACHE_SIZE:
+                self._cache.clear()
+            self._cache[block] = head
         return head
 
 
@@ -135,7 +135,7 @@ def _is_plain(fields: dict[bytes, bytes], length: int) -> bool:
     )
 
 
-class Place:
+class BoundaryTracker:
     """Tracker of the request boundaries in the bytes passed to aiohttp's parser.
 
     Attributes:
@@ -144,39 +144,46 @@ class Place:
         lost: unusual input was seen, so boundaries are unknown from now on.
     """
 
-    __slots__ = ("_begun", "_heads", "_owed", "between", "given", "lost")
+    __slots__ = (
+        "_body_remaining",
+        "_heads",
+        "_partial_head",
+        "at_boundary",
+        "lost",
+        "request_count",
+    )
 
-    def __init__(self, heads: Heads) -> None:
+    def __init__(self, heads: HeadReader) -> None:
         self._heads = heads
-        self._owed = 0
-        self._begun = b""
-        self.between = True
-        self.given = 0
+        self._body_remaining = 0
+        self._partial_head = b""
+        self.at_boundary = True
+        self.request_count = 0
         self.lost = False
 
     def feed(self, data: bytes) -> None:
         """Advance over bytes that the parser receives."""
         if self.lost:
             return
-        if self._begun:
-            data = self._begun + data
+        if self._partial_head:
+            data = self._partial_head + data
         while data:
-            if self._owed:
-                size = min(self._owed, len(data))
-                self._owed -= size
+            if self._body_remaining:
+                size = min(self._body_remaining, len(data))
+                self._body_remaining -= size
                 data = data[size:]
                 continue
             end = data.find(END)
             if end < 0:
-                self.lost = len(data) > _FOLLOWED
+                self.lost = len(data) > _MAX_PARTIAL_HEAD
                 break
             line = _REQUEST.match(data)
             length = -1 if line is None else self._heads.read(data[line.end() : end + 4]).length
             if length < 0:
                 self.lost = True
                 break
-            self.given += 1
-            self._owed = length
+            self.request_count += 1
+            self._body_remaining = length
             data = data[end + 4 :]
-        self._begun = b"" if self.lost else data
-        self.between = not self._owed and not self._begun and not self.lost
+        self._partial_head = b"" if self.lost else data
+        self.at_boundary = not self._body_remaining and not self._partial_head and not self.lost

@@ -6,7 +6,7 @@ address to evade those checks. Rebinding needs a name, so an IP address is alway
 and probes, published ports and load balancers need no configuration.
 
 Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
-leaves Referer, which a page can suppress. It is checked for the simple protocol, whose GET writes.
+leaves Referer, which a page can suppress. It is checked for the simple protocol, as its GET writes.
 """
 
 from collections.abc import Iterable
@@ -16,10 +16,10 @@ from aiohttp.web import BaseRequest
 from raftcoord.consensus.transport.peers import is_ip
 from raftcoord.errors import Forbidden
 from raftcoord.server.addresses import host_of
-from raftcoord.server.api.auth import SIMPLE
+from raftcoord.server.api.auth import SIMPLE_PATHS
 
-_CACHED = 1_000
-_FRIENDLY_SITES = ("same-origin", "none")
+_CACHE_SIZE = 1_000
+_TRUSTED_SITES = ("same-origin", "none")
 _PAGES = ("/", "/docs")
 """Pages that any site may link to: they hold no data and change nothing."""
 
@@ -42,8 +42,8 @@ class Origins:
         if host is not None and host not in self._known:
             self._check_host(host)
         site = headers.get("Sec-Fetch-Site")
-        if site is not None and site not in _FRIENDLY_SITES and not _follows_link(request):
-            raise Forbidden("a page of another site may not ask", reason="cross-site")
+        if site is not None and site not in _TRUSTED_SITES and not _follows_link(request):
+            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
         origin = headers.get("Origin")
         if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
             text = f"a page of {origin[:200]} may not send requests to {(host or '')[:200]!r}"
@@ -51,10 +51,10 @@ class Origins:
             raise Forbidden(text, reason="cross-site")
         page = headers.get("Referer")
         ours = (f"http://{host}/", f"https://{host}/")
-        if page is not None and request.path in SIMPLE and not page.startswith(ours):
-            raise Forbidden("a page of another site may not ask", reason="cross-site")
+        if page is not None and request.path in SIMPLE_PATHS and not page.startswith(ours):
+            raise Forbidden("cross-site requests are not allowed", reason="cross-site")
 
-    def knows(self, authority: str) -> bool:
+    def is_known_host(self, authority: str) -> bool:
         """Return whether a Host header is an IP address or a name of this node."""
         if authority in self._known:
             return True
@@ -62,12 +62,12 @@ class Origins:
         return host in self._hosts or is_ip(host)
 
     def _check_host(self, authority: str) -> None:
-        if not self.knows(authority):
+        if not self.is_known_host(authority):
             raise Forbidden(
-                f"{authority[:200]!r} is no name of this node; add it to http.hosts",
+                f"{authority[:200]!r} is not a host name of this node; add it to http.hosts",
                 reason="unknown-host",
             )
-        if len(self._known) < _CACHED:
+        if len(self._known) < _CACHE_SIZE:
             self._known.add(authority)
 
 

@@ -13,15 +13,15 @@ from typing import Final
 
 from raftcoord.server.http.server import HttpServer
 
-PATIENCE: Final = 5.0
+HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds allowed for the TLS handshake, and for the TLS shutdown."""
-AT_ONCE: Final = 100
+ACCEPT_BATCH: Final = 100
 """Maximum number of connections accepted per event loop iteration."""
 PAUSE: Final = 0.5
 """Seconds to pause after the system failed to provide a socket."""
 
 
-class SecureListener:
+class TlsListener:
     """Listener that accepts TLS connections for a server until it is closed.
 
     Args:
@@ -30,13 +30,13 @@ class SecureListener:
     """
 
     def __init__(
-        self, listener: socket.socket, door: HttpServer, context: Callable[[], ssl.SSLContext]
+        self, listener: socket.socket, server: HttpServer, context: Callable[[], ssl.SSLContext]
     ) -> None:
         self._listener = listener
-        self._door = door
+        self._server = server
         self._context = context
         self._loop = asyncio.get_running_loop()
-        self._agreeing: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._pause: asyncio.TimerHandle | None = None
         self._listen()
 
@@ -46,14 +46,14 @@ class SecureListener:
             self._pause.cancel()
         self._loop.remove_reader(self._listener)
         self._listener.close()
-        for task in self._agreeing:
+        for task in self._handshakes:
             task.cancel()
 
     def _listen(self) -> None:
-        self._loop.add_reader(self._listener, self._take)
+        self._loop.add_reader(self._listener, self._accept)
 
-    def _take(self) -> None:
-        for _ in range(AT_ONCE):
+    def _accept(self) -> None:
+        for _ in range(ACCEPT_BATCH):
             try:
                 connection, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -62,20 +62,20 @@ class SecureListener:
                 self._loop.remove_reader(self._listener)
                 self._pause = self._loop.call_later(PAUSE, self._listen)
                 return
-            if len(self._agreeing) >= self._door.room:
+            if len(self._handshakes) >= self._server.free_connections:
                 connection.close()
                 continue
             connection.setblocking(False)
-            task = self._loop.create_task(self._agree(connection))
-            self._agreeing.add(task)
-            task.add_done_callback(self._agreeing.discard)
+            task = self._loop.create_task(self._handshake(connection))
+            self._handshakes.add(task)
+            task.add_done_callback(self._handshakes.discard)
 
-    async def _agree(self, connection: socket.socket) -> None:
+    async def _handshake(self, connection: socket.socket) -> None:
         with suppress(OSError):  # includes TLS errors, which the client has already seen
             await self._loop.connect_accepted_socket(
-                self._door,
+                self._server,
                 connection,
                 ssl=self._context(),
-                ssl_handshake_timeout=PATIENCE,
-                ssl_shutdown_timeout=PATIENCE,
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
+                ssl_shutdown_timeout=HANDSHAKE_TIMEOUT,
             )

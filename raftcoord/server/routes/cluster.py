@@ -4,26 +4,27 @@ from msgspec import Struct
 
 from raftcoord.consensus.settings import NodeStatus, PeerStatus, Role
 from raftcoord.errors import Malformed, NotReady
-from raftcoord.server.api import fields, schemas
+from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.context import KEY, AppContext
+from raftcoord.server.context import IDEMPOTENCY_KEY, AppContext
 from raftcoord.server.operations.health import is_cut_off, problems_of
 from raftcoord.server.operations.members import Members, members_of
+from raftcoord.server.schemas import cluster as schemas
 
 
 class _Transfer(Struct, forbid_unknown_fields=True, gc=False):
     to: str | None = None
 
 
-_TRANSFER = Body(_Transfer, {"to": "a member that votes; whoever is furthest where it is missing"})
+_TRANSFER = Body(_Transfer, {"to": "a voting member; defaults to the most up-to-date one"})
 
 
-async def get_cluster(front: AppContext, call: Request) -> Response:
+async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
-    call.query()
-    status = front.status()
+    request.query()
+    status = context.status()
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "node": status.id,
@@ -45,7 +46,7 @@ async def get_cluster(front: AppContext, call: Request) -> Response:
             }
             for name, member in members_of(status).items()
         ],
-        "problems": problems_of(front),
+        "problems": problems_of(context),
     }
     return Response(view, status.revision, headers=NO_STORE)
 
@@ -60,40 +61,60 @@ def _role(status: NodeStatus, name: str, member: PeerStatus) -> Role | None:
     return "follower" if member.voter else "learner"
 
 
-async def remove_member(front: AppContext, call: Request) -> Response:
+async def remove_member(context: AppContext, request: Request) -> Response:
     """Remove a member from the cluster."""
-    call.query()
-    members = _members(front, call, remove_member)
-    name = fields.name("id", call.names[0])
+    request.query()
+    members = _members(context, request, remove_member)
+    name = fields.name("id", request.names[0])
     return Response({"id": name}, await members.remove(name))
 
 
-async def transfer(front: AppContext, call: Request) -> Response:
+async def transfer(context: AppContext, request: Request) -> Response:
     """Transfer leadership to another member."""
-    call.query()
-    body = await call.body(_TRANSFER)
+    request.query()
+    body = await request.body(_TRANSFER)
     to = None if body.to is None else fields.name("to", body.to)
-    status = await _members(front, call, transfer).transfer(to)
+    status = await _members(context, request, transfer).transfer(to)
     return Response({"leader": status.leader, "term": status.term}, status.revision)
 
 
-def _members(front: AppContext, call: Request, handler: Handler) -> Members:
-    if KEY in call.request.headers:
+def _members(context: AppContext, request: Request, handler: Handler) -> Members:
+    if IDEMPOTENCY_KEY in request.http.headers:
         # These requests bypass the state machine, which stores the responses for idempotency keys.
-        raise Malformed(f"{KEY} is not heeded by this route", field=KEY, allowed="no such header")
-    if front.members is None:
-        raise NotReady("this cluster is in memory alone and has one member", reason="in-memory")
+        raise Malformed(
+            f"{IDEMPOTENCY_KEY} is not supported by this route",
+            field=IDEMPOTENCY_KEY,
+            allowed="no such header",
+        )
+    if context.members is None:
+        raise NotReady("an in-memory cluster has exactly one member", reason="in-memory")
     # The state machine does not authorize these requests, so the local state must be current. A new
     # leader may not have applied the entry that enabled access control yet.
-    status = front.status()
+    status = context.status()
     if status.role == "leader" and not status.ready:
-        raise NotReady(f"{status.id} has just begun to lead; try again", reason="not-now")
-    front.auth.check(front.gateway, call, front.requests.routes[handler])
-    return front.members
+        raise NotReady(f"{status.id} has just become leader; retry shortly", reason="not-now")
+    context.auth.check(context.gateway, request, context.requests.routes[handler])
+    return context.members
+
+
+async def get_snapshot(context: AppContext, request: Request) -> Response:
+    """Download a backup: one checksummed file with every write acknowledged before the request."""
+    request.query()
+    if context.snapshot is None:
+        raise NotReady("an in-memory cluster has no backups", reason="in-memory")
+    _, revision = await context.gateway.read(lambda: None)
+    file = await context.snapshot(revision)
+    marker = file.marker
+    headers = (
+        b"Content-Length: %d\r\nContent-Disposition: attachment; filename=raftcoord-%d.snap\r\n"
+        % (marker.size, file.revision)
+    )
+    return Response(None, file.revision, headers=NO_STORE + headers, file=file)
 
 
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, schemas.Cluster),
     Route("DELETE", "/v1/cluster/members/{id}", remove_member, schemas.MemberRemoved),
     Route("POST", "/v1/cluster/transfer", transfer, schemas.Transferred, _TRANSFER),
+    Route("GET", "/v1/snapshot", get_snapshot, id_prefix="snapshot"),
 )

@@ -9,8 +9,7 @@ from typing import Final
 
 from raftcoord import __version__
 from raftcoord.errors import NotFound
-from raftcoord.server.api import schemas
-from raftcoord.server.api.conditions import is_known
+from raftcoord.server.api.conditions import is_cached
 from raftcoord.server.api.media import accepts_html
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
@@ -18,13 +17,14 @@ from raftcoord.server.api.router import Route
 from raftcoord.server.console import FILES, File
 from raftcoord.server.context import AppContext
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.schemas import cluster as schemas
 
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'{};"
     " base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
     " require-trusted-types-for 'script'; trusted-types 'none'"
 )
-_GUARDS: Final = (
+_SECURITY_HEADERS: Final = (
     b"X-Content-Type-Options: nosniff\r\n"
     b"Referrer-Policy: no-referrer\r\n"
     b"Cross-Origin-Opener-Policy: same-origin\r\n"
@@ -32,61 +32,64 @@ _GUARDS: Final = (
 )
 _ADDRESS: Final = re.compile(r"[\w.-]+:\d{1,5}", re.ASCII)
 """Addresses that a policy can contain, which excludes IPv6 addresses."""
-_SEE: Final = {
-    "/": "this address in a browser: the cluster, live",
-    "/docs": "the API, to be tried in a browser",
-    "/openapi.json": "the API for programs",
-    "/v1/status": "how this node is",
-    "/v1/cluster": "how the cluster is",
+_LINKS: Final = {
+    "/": "the web console, when opened in a browser",
+    "/docs": "the interactive API reference",
+    "/openapi.json": "the OpenAPI description",
+    "/v1/status": "the state of this node",
+    "/v1/cluster": "the state of the cluster",
 }
 
 
-async def welcome(front: AppContext, call: Request) -> Response:
+async def welcome(context: AppContext, request: Request) -> Response:
     """Get the web console in a browser, or a short description of the node otherwise."""
-    call.query()
-    if accepts_html(call.request):
-        return _page(front, call, "console.html")
-    status = front.status()
+    request.query()
+    if accepts_html(request.http):
+        return _page(context, request, "console.html")
+    status = context.status()
     view: schemas.Welcome = {
         "node": status.id,
         "cluster": status.cluster,
         "leader": status.leader,
         "version": __version__,
-        "see": _SEE,
+        "see": _LINKS,
     }
     return Response(view, status.revision, headers=NO_STORE)
 
 
-async def docs(front: AppContext, call: Request) -> Response:
+async def docs(context: AppContext, request: Request) -> Response:
     """Get the interactive API reference."""
-    call.query()
-    return _page(front, call, "docs.html")
+    request.query()
+    return _page(context, request, "docs.html")
 
 
-async def file(front: AppContext, call: Request) -> Response:
+async def file(context: AppContext, request: Request) -> Response:
     """Get a static file of the web console."""
-    call.query()
-    found = FILES.get(call.names[0])
-    if found is None:
-        raise NotFound("the console has no such file", path=call.names[0][:200])
-    return _answer(call, found, _GUARDS)
+    request.query()
+    asset = FILES.get(request.names[0])
+    if asset is None:
+        raise NotFound("the console has no such file", path=request.names[0][:200])
+    return _file_response(request, asset, _SECURITY_HEADERS)
 
 
-def _page(front: AppContext, call: Request, name: str) -> Response:
+def _page(context: AppContext, request: Request, name: str) -> Response:
     """Serve a page. Its policy lets it probe the other members if this node stops responding."""
-    members = members_of(front.status()).values()
+    members = members_of(context.status()).values()
     others = [f" {one.http}" for one in members if _ADDRESS.fullmatch(one.http)]
     policy = _POLICY.format("".join(others))
-    guards = b"Content-Security-Policy: %b\r\nVary: Accept\r\n%b" % (policy.encode(), _GUARDS)
-    return _answer(call, FILES[name], guards)
+    security = b"Content-Security-Policy: %b\r\nVary: Accept\r\n%b" % (
+        policy.encode(),
+        _SECURITY_HEADERS,
+    )
+    return _file_response(request, FILES[name], security)
 
 
-def _answer(call: Request, found: File, guards: bytes) -> Response:
+def _file_response(request: Request, asset: File, security: bytes) -> Response:
     # Always revalidate, so that a page never mixes files from before and after an upgrade.
-    headers = b"ETag: %b\r\nCache-Control: no-cache\r\n%b" % (found.tag.encode(), guards)
-    if is_known(call.request, found.tag):
-        return Response(None, status=304, headers=headers, media=found.media)
-    return Response(found.data, headers=headers, media=found.media)
+    headers = b"ETag: %b\r\nCache-Control: no-cache\r\n%b" % (asset.tag.encode(), security)
+    if is_cached(request.http, asset.tag):
+        return Response(None, status=304, headers=headers, media=asset.media)
+    return Response(asset.data, headers=headers, media=asset.media)
 
 
 ROUTES = (

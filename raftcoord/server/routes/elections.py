@@ -22,23 +22,24 @@ from raftcoord.commands import (
 from raftcoord.commands.elections import LOCK, candidacy
 from raftcoord.errors import Malformed
 from raftcoord.machine.locks.elections import ElectionView, TermView
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
+    LIST_PARAMS,
     MAX_REVISION,
-    PAGES,
-    READ,
+    READ_PARAMS,
     AppContext,
-    ago,
-    left,
     list_by_name,
     read,
     seconds,
-    settled,
+    seconds_ago,
+    seconds_left,
     submit,
+    to_response,
 )
+from raftcoord.server.schemas import locks as schemas
 
 _TTL = "seconds, 0.001 to 86400"
 _VALUE = "a JSON value of at most 4096 bytes"
@@ -100,11 +101,11 @@ _REFRESH = Body(_Refresh, {**_LEADER, "ttl": _TTL})
 _PROCLAIM = Body(_Proclaim, {**_LEADER, "value": _VALUE})
 
 
-async def campaign(front: AppContext, call: Request) -> Response:
+async def campaign(context: AppContext, request: Request) -> Response:
     """Become the leader of an election, optionally waiting in its queue."""
-    name, body = await _asked(call, _CAMPAIGN)
+    name, body = await _parse(request, _CAMPAIGN)
     if body.session is None and body.ttl is None:
-        raise Malformed("ttl is missing: there is no session", field="ttl", allowed=_TTL)
+        raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL)
     command = AcquireLock(
         LOCK + name,
         fields.name("owner", body.owner),
@@ -113,68 +114,70 @@ async def campaign(front: AppContext, call: Request) -> Response:
         fields.milliseconds("wait", body.wait, 0, bounds.WAIT),
         candidacy(fields.any_value("value", body.value), fields.meta(body.meta)),
     )
-    return settled(await submit(front, call, command), _elected)
+    return to_response(await submit(context, request, command), _elected)
 
 
-async def resign(front: AppContext, call: Request) -> Response:
+async def resign(context: AppContext, request: Request) -> Response:
     """Resign as leader."""
-    name, body = await _asked(call, _RESIGN)
+    name, body = await _parse(request, _RESIGN)
     owner = fields.name("owner", body.owner)
     command = ReleaseLock(LOCK + name, owner, body.token, body.session)
-    return settled(await submit(front, call, command), _resigned)
+    return to_response(await submit(context, request, command), _resigned)
 
 
-async def refresh(front: AppContext, call: Request) -> Response:
+async def refresh(context: AppContext, request: Request) -> Response:
     """Renew the leader's lease."""
-    name, body = await _asked(call, _REFRESH)
+    name, body = await _parse(request, _REFRESH)
     owner = fields.name("owner", body.owner)
     command = RefreshLock(LOCK + name, owner, body.token, body.session, _ttl(body.ttl))
-    return settled(await submit(front, call, command), _refreshed)
+    return to_response(await submit(context, request, command), _refreshed)
 
 
-async def cancel(front: AppContext, call: Request) -> Response:
+async def cancel(context: AppContext, request: Request) -> Response:
     """Withdraw a waiting candidate."""
-    name, body = await _asked(call, _CANCEL)
+    name, body = await _parse(request, _CANCEL)
     command = CancelWait(LOCK + name, fields.name("owner", body.owner), body.session)
-    return settled(await submit(front, call, command), _cancelled)
+    return to_response(await submit(context, request, command), _cancelled)
 
 
-async def depose(front: AppContext, call: Request) -> Response:
+async def depose(context: AppContext, request: Request) -> Response:
     """End the current leader's term by force."""
-    asked = call.query("token")
-    name = fields.name("name", call.names[0])
-    command = ForceRelease(LOCK + name, whole_number(asked, "token", None, 1, MAX_REVISION))
-    return settled(await submit(front, call, command), _deposed)
+    params = request.query("token")
+    name = fields.name("name", request.names[0])
+    command = ForceRelease(LOCK + name, parse_int(params, "token", None, 1, MAX_REVISION))
+    return to_response(await submit(context, request, command), _deposed)
 
 
-async def proclaim(front: AppContext, call: Request) -> Response:
+async def proclaim(context: AppContext, request: Request) -> Response:
     """Publish a new value as leader."""
-    name, body = await _asked(call, _PROCLAIM)
+    name, body = await _parse(request, _PROCLAIM)
     owner, value = fields.name("owner", body.owner), fields.any_value("value", body.value)
     command = ProclaimValue(name, owner, body.token, value, body.session)
-    return settled(await submit(front, call, command), _proclaimed)
+    return to_response(await submit(context, request, command), _proclaimed)
 
 
-async def get_election(front: AppContext, call: Request) -> Response:
+async def get_election(context: AppContext, request: Request) -> Response:
     """Get the leader, value and queue length of an election."""
-    asked = call.query(*READ)
-    name = fields.name("name", call.names[0])
-    found = await read(front, asked, lambda: _view(front, front.machine.elections.get(name)))
-    return Response(found.value, found.revision, headers=found.headers)
+    params = request.query(*READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    result = await read(
+        context, params, lambda: _view(context, context.machine.elections.get(name))
+    )
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def list_elections(front: AppContext, call: Request) -> Response:
+async def list_elections(context: AppContext, request: Request) -> Response:
     """List elections."""
 
-    def rows(*asked: Any) -> list[ElectionView]:
-        return front.machine.elections.page(*asked)
+    def rows(*args: Any) -> list[ElectionView]:
+        return context.machine.elections.page(*args)
 
-    return await list_by_name(front, call, "elections", rows, _view)
+    return await list_by_name(context, request, "elections", rows, _view)
 
 
-async def _asked(call: Request, shape: Body[Any]) -> tuple[str, Any]:
-    call.query()
-    return fields.name("name", call.names[0]), await call.body(shape)
+async def _parse(request: Request, decoder: Body[Any]) -> tuple[str, Any]:
+    request.query()
+    return fields.name("name", request.names[0]), await request.body(decoder)
 
 
 def _ttl(value: float | None) -> int | None:
@@ -218,29 +221,29 @@ def _proclaimed(reply: Proclaimed) -> schemas.Led:
     return {"name": reply.name, "token": reply.token}
 
 
-def _view(front: AppContext, election: ElectionView) -> schemas.Election:
-    said = election.value_ago
+def _view(context: AppContext, election: ElectionView) -> schemas.Election:
+    value_age = election.value_ago
     return {
         "name": election.name,
-        "leader": None if election.leader is None else _term(front, election.leader),
-        "last": None if election.last is None else _term(front, election.last),
+        "leader": None if election.leader is None else _term(context, election.leader),
+        "last": None if election.last is None else _term(context, election.last),
         "value": election.value,
         "value_token": election.value_token,
-        "value_ago": None if said is None else ago(front, said),
+        "value_ago": None if value_age is None else seconds_ago(context, value_age),
         "queue": election.queue,
     }
 
 
-def _term(front: AppContext, term: TermView) -> schemas.Term:
+def _term(context: AppContext, term: TermView) -> schemas.Term:
     view: schemas.Term = {
         "owner": term.owner,
         "token": term.token,
-        "elected_ago": ago(front, term.elected_ago),
+        "elected_ago": seconds_ago(context, term.elected_ago),
     }
     if term.expires_in is not None:
-        view["expires_in"] = left(front, term.expires_in)
+        view["expires_in"] = seconds_left(context, term.expires_in)
     if term.ended_ago is not None:
-        view["ended_ago"] = ago(front, term.ended_ago)
+        view["ended_ago"] = seconds_ago(context, term.ended_ago)
     if term.session is not None:
         view["session"] = term.session
     if term.meta is not None:
@@ -249,8 +252,8 @@ def _term(front: AppContext, term: TermView) -> schemas.Term:
 
 
 ROUTES = (
-    Route("GET", "/v1/elections", list_elections, schemas.Elections, query=PAGES),
-    Route("GET", "/v1/elections/{name}", get_election, schemas.Election, query=READ),
+    Route("GET", "/v1/elections", list_elections, schemas.Elections, query=LIST_PARAMS),
+    Route("GET", "/v1/elections/{name}", get_election, schemas.Election, query=READ_PARAMS),
     Route("DELETE", "/v1/elections/{name}", depose, schemas.Deposed, query=("token",)),
     Route("POST", "/v1/elections/{name}/campaign", campaign, schemas.Elected, _CAMPAIGN),
     Route("POST", "/v1/elections/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),

@@ -23,22 +23,23 @@ from raftcoord.commands import (
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
 from raftcoord.server.context import (
+    LIST_PARAMS,
     MAX_REVISION,
-    PAGES,
-    READ,
+    READ_PARAMS,
     AppContext,
-    left,
     list_by_name,
     read,
     seconds,
-    settled,
+    seconds_left,
     submit,
+    to_response,
 )
+from raftcoord.server.schemas import locks as schemas
 
 _B = TypeVar("_B")
 
@@ -112,7 +113,7 @@ _CANCEL = Body(_Cancel, {"owner": fields.NAME_ALLOWED, "session": _SESSION})
 _CHECK = Body(_Check, {"token": _TOKEN})
 
 
-class Change(Struct, frozen=True):
+class Operation(Struct, frozen=True):
     """Definition of a lock write, shared by its handler and by `http.dispatch.DirectRequest`.
 
     Attributes:
@@ -127,7 +128,7 @@ class Change(Struct, frozen=True):
 
     body: Body[Any]
     command: Callable[[str, Any], Any]
-    answer: Callable[[Any], Any]
+    render: Callable[[Any], Any]
     handler: Handler
     plain: Callable[[str, bytes, bool], Any]
     reply: type
@@ -155,10 +156,10 @@ _decode_refresh = _decoders(_Refresh)
 def _plain_acquire(name: str, data: bytes, msgpack: bool) -> AcquireLock | None:
     try:
         body = _decode_acquire[msgpack](data)
-        ttl = None if body.ttl is None else _usual_ttl(body.ttl)
+        ttl = None if body.ttl is None else _cached_ttl(body.ttl)
         if not body.owner.isascii() or (ttl is None and body.session is None):
             return None
-        wait = _usual_wait(body.wait) if body.wait else 0
+        wait = _cached_wait(body.wait) if body.wait else 0
         return AcquireLock(name, fields.name("owner", body.owner), body.session, ttl, wait)
     except (ValueError, RaftcoordError):
         return None
@@ -181,36 +182,36 @@ def _plain_refresh(name: str, data: bytes, msgpack: bool) -> RefreshLock | None:
 
 
 @lru_cache(maxsize=1_024)
-def _usual_wait(value: float) -> int:
+def _cached_wait(value: float) -> int:
     return fields.milliseconds("wait", value, 0, bounds.WAIT)
 
 
 @lru_cache(maxsize=1_024)
-def _usual_ttl(value: float) -> int:
+def _cached_ttl(value: float) -> int:
     return fields.milliseconds("ttl", value, 1, bounds.LOCK_TTL)
 
 
-async def acquire(front: AppContext, call: Request) -> Response:
+async def acquire(context: AppContext, request: Request) -> Response:
     """Acquire a lock or semaphore permits, optionally waiting in the queue."""
-    command = await _command(ACQUIRE, call)
-    return settled(await submit(front, call, command), ACQUIRE.answer)
+    command = await _command(ACQUIRE, request)
+    return to_response(await submit(context, request, command), ACQUIRE.render)
 
 
-async def release(front: AppContext, call: Request) -> Response:
+async def release(context: AppContext, request: Request) -> Response:
     """Release a lock."""
-    command = await _command(RELEASE, call)
-    return settled(await submit(front, call, command), RELEASE.answer)
+    command = await _command(RELEASE, request)
+    return to_response(await submit(context, request, command), RELEASE.render)
 
 
-async def _command(change: Change, call: Request) -> Any:
-    call.query()
-    name = fields.name("name", call.names[0])
-    return change.command(name, await call.body(change.body))
+async def _command(operation: Operation, request: Request) -> Any:
+    request.query()
+    name = fields.name("name", request.names[0])
+    return operation.command(name, await request.body(operation.body))
 
 
 def _acquire_command(name: str, body: _Acquire) -> AcquireLock:
     if body.session is None and body.ttl is None:
-        raise Malformed("ttl is missing: there is no session", field="ttl", allowed=_TTL)
+        raise Malformed("ttl is required without a session", field="ttl", allowed=_TTL)
     return AcquireLock(
         name,
         fields.name("owner", body.owner),
@@ -222,12 +223,12 @@ def _acquire_command(name: str, body: _Acquire) -> AcquireLock:
         *_permits(body),
         fields.milliseconds("delay", body.delay, 0, bounds.LOCK_DELAY),
         fields.milliseconds("hold_at_least", body.hold_at_least, 0, bounds.LOCK_DELAY),
-        None if body.max_hold is None else _longest(body.max_hold),
+        None if body.max_hold is None else _max_hold(body.max_hold),
         body.reentrant,
     )
 
 
-def _longest(value: float) -> int:
+def _max_hold(value: float) -> int:
     return fields.milliseconds("max_hold", value, 1, bounds.LOCK_TTL)
 
 
@@ -235,11 +236,11 @@ def _permits(body: _Acquire) -> tuple[int | None, int | None]:
     """Return a semaphore's permits and limit, or (None, None) for a lock."""
     if body.limit is None:
         if body.permits is not None:
-            raise Malformed("limit is missing: there are permits", field="limit", allowed=_LIMIT)
+            raise Malformed("limit is required with permits", field="limit", allowed=_LIMIT)
         return None, None
     if body.mode != "exclusive":
-        allowed = "none, where there is a limit"
-        raise Malformed("a semaphore is not shared: it has a limit", field="mode", allowed=allowed)
+        allowed = "omit it if limit is set"
+        raise Malformed("a semaphore cannot have the mode shared", field="mode", allowed=allowed)
     fields.number("limit", body.limit, 1, bounds.SEMAPHORE)
     permits = 1 if body.permits is None else body.permits
     fields.number("permits", permits, 1, body.limit)
@@ -250,10 +251,10 @@ def _release_command(name: str, body: _Release) -> ReleaseLock:
     return ReleaseLock(name, fields.name("owner", body.owner), body.token, body.session)
 
 
-async def refresh(front: AppContext, call: Request) -> Response:
+async def refresh(context: AppContext, request: Request) -> Response:
     """Renew the lease of a lock."""
-    command = await _command(REFRESH, call)
-    return settled(await submit(front, call, command), REFRESH.answer)
+    command = await _command(REFRESH, request)
+    return to_response(await submit(context, request, command), REFRESH.render)
 
 
 def _refresh_command(name: str, body: _Refresh) -> RefreshLock:
@@ -261,55 +262,55 @@ def _refresh_command(name: str, body: _Refresh) -> RefreshLock:
     return RefreshLock(name, owner, body.token, body.session, _ttl(body.ttl))
 
 
-async def cancel(front: AppContext, call: Request) -> Response:
+async def cancel(context: AppContext, request: Request) -> Response:
     """Remove a waiter from the queue of a lock."""
-    call.query()
-    name = fields.name("name", call.names[0])
-    body = await call.body(_CANCEL)
+    request.query()
+    name = fields.name("name", request.names[0])
+    body = await request.body(_CANCEL)
     command = CancelWait(name, fields.name("owner", body.owner), body.session)
-    return settled(await submit(front, call, command), _cancelled)
+    return to_response(await submit(context, request, command), _cancelled)
 
 
-async def force_release(front: AppContext, call: Request) -> Response:
+async def force_release(context: AppContext, request: Request) -> Response:
     """Release a lock by force."""
-    asked = call.query("token")
-    name = fields.name("name", call.names[0])
-    command = ForceRelease(name, whole_number(asked, "token", None, 1, MAX_REVISION))
-    return settled(await submit(front, call, command), _forced)
+    params = request.query("token")
+    name = fields.name("name", request.names[0])
+    command = ForceRelease(name, parse_int(params, "token", None, 1, MAX_REVISION))
+    return to_response(await submit(context, request, command), _forced)
 
 
-async def check(front: AppContext, call: Request) -> Response:
+async def check(context: AppContext, request: Request) -> Response:
     """Check whether a token still holds a lock."""
-    asked = call.query(*READ)
-    name = fields.name("name", call.names[0])
-    body = await call.body(_CHECK)
+    params = request.query(*READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    body = await request.body(_CHECK)
 
     def query() -> dict[str, Any]:
-        holder = front.machine.locks.check(name, body.token)
-        answer: dict[str, Any] = {"name": name, "token": body.token, "holds": holder is not None}
+        holder = context.machine.locks.check(name, body.token)
+        payload: dict[str, Any] = {"name": name, "token": body.token, "holds": holder is not None}
         if holder is not None:
-            answer["holder"] = _holder(front, holder)
-        return answer
+            payload["holder"] = _holder(context, holder)
+        return payload
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def get_lock(front: AppContext, call: Request) -> Response:
+async def get_lock(context: AppContext, request: Request) -> Response:
     """Get the holders and queue length of a lock."""
-    asked = call.query(*READ)
-    name = fields.name("name", call.names[0])
-    found = await read(front, asked, lambda: view(front, front.machine.locks.get(name)))
-    return Response(found.value, found.revision, headers=found.headers)
+    params = request.query(*READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    result = await read(context, params, lambda: view(context, context.machine.locks.get(name)))
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def list_locks(front: AppContext, call: Request) -> Response:
+async def list_locks(context: AppContext, request: Request) -> Response:
     """List locks."""
 
-    def rows(*asked: Any) -> list[LockView]:
-        return front.machine.locks.page(*asked)
+    def rows(*args: Any) -> list[LockView]:
+        return context.machine.locks.page(*args)
 
-    return await list_by_name(front, call, "locks", rows, view)
+    return await list_by_name(context, request, "locks", rows, view)
 
 
 def _ttl(value: float | None) -> int | None:
@@ -320,22 +321,22 @@ def _granted(reply: Granted) -> schemas.Granted:
     holder: schemas.Owner = {"owner": reply.owner}
     if reply.session is not None:
         holder["session"] = reply.session
-    answer: schemas.Granted = {
+    payload: schemas.Granted = {
         "name": reply.name,
         "token": reply.token,
         "holder": holder,
         "expires_in": seconds(reply.expires_in),
     }
     if reply.count is not None:
-        answer["count"] = reply.count
-    return answer
+        payload["count"] = reply.count
+    return payload
 
 
 def _released(reply: Released) -> schemas.Released:
-    answer: schemas.Released = {"name": reply.name, "token": reply.token}
+    payload: schemas.Released = {"name": reply.name, "token": reply.token}
     if reply.count is not None:
-        answer["count"] = reply.count
-    return answer
+        payload["count"] = reply.count
+    return payload
 
 
 def _cancelled(reply: AcquireCancelled) -> schemas.Cancelled:
@@ -350,26 +351,26 @@ def _refreshed(reply: Refreshed) -> schemas.Refreshed:
     return {"name": reply.name, "token": reply.token, "expires_in": seconds(reply.expires_in)}
 
 
-def view(front: AppContext, lock: LockView) -> schemas.Lock:
+def view(context: AppContext, lock: LockView) -> schemas.Lock:
     """Build the response body for a read of a lock."""
-    holders = [_holder(front, holder) for holder in lock.holders]
+    holders = [_holder(context, holder) for holder in lock.holders]
     view: schemas.Lock = {"name": lock.name, "holders": holders, "queue": lock.queue}
     if lock.taken is not None:
         view["taken"] = lock.taken
     if lock.limit is not None:
         view["limit"] = lock.limit
     if lock.opens_in is not None:
-        view["opens_in"] = left(front, lock.opens_in)
+        view["opens_in"] = seconds_left(context, lock.opens_in)
     return view
 
 
-def _holder(front: AppContext, holder: HolderView) -> schemas.Holder:
+def _holder(context: AppContext, holder: HolderView) -> schemas.Holder:
     view: schemas.Holder = {
         "owner": holder.owner,
         "token": holder.token,
         "mode": holder.mode,
-        "expires_in": left(front, holder.expires_in),
-        "held_for": seconds(holder.held_for + front.gateway.behind()),
+        "expires_in": seconds_left(context, holder.expires_in),
+        "held_for": seconds(holder.held_for + context.gateway.behind()),
     }
     if holder.permits is not None:
         view["permits"] = holder.permits
@@ -380,19 +381,19 @@ def _holder(front: AppContext, holder: HolderView) -> schemas.Holder:
     return view
 
 
-ACQUIRE = Change(_ACQUIRE, _acquire_command, _granted, acquire, _plain_acquire, Granted)
-RELEASE = Change(_RELEASE, _release_command, _released, release, _plain_release, Released)
-REFRESH = Change(_REFRESH, _refresh_command, _refreshed, refresh, _plain_refresh, Refreshed)
-CHANGES = {"acquire": ACQUIRE, "release": RELEASE, "refresh": REFRESH}
+ACQUIRE = Operation(_ACQUIRE, _acquire_command, _granted, acquire, _plain_acquire, Granted)
+RELEASE = Operation(_RELEASE, _release_command, _released, release, _plain_release, Released)
+REFRESH = Operation(_REFRESH, _refresh_command, _refreshed, refresh, _plain_refresh, Refreshed)
+OPERATIONS = {"acquire": ACQUIRE, "release": RELEASE, "refresh": REFRESH}
 """The most frequent writes, by the last segment of their path."""
 
 ROUTES = (
-    Route("GET", "/v1/locks", list_locks, schemas.Locks, query=PAGES),
-    Route("GET", "/v1/locks/{name}", get_lock, schemas.Lock, query=READ),
+    Route("GET", "/v1/locks", list_locks, schemas.Locks, query=LIST_PARAMS),
+    Route("GET", "/v1/locks/{name}", get_lock, schemas.Lock, query=READ_PARAMS),
     Route("POST", "/v1/locks/{name}/acquire", acquire, schemas.Granted, _ACQUIRE),
     Route("POST", "/v1/locks/{name}/release", release, schemas.Released, _RELEASE),
     Route("POST", "/v1/locks/{name}/refresh", refresh, schemas.Refreshed, _REFRESH),
-    Route("POST", "/v1/locks/{name}/check", check, schemas.Checked, _CHECK, query=READ),
+    Route("POST", "/v1/locks/{name}/check", check, schemas.Checked, _CHECK, query=READ_PARAMS),
     Route("POST", "/v1/locks/{name}/cancel", cancel, schemas.Cancelled, _CANCEL),
     Route("DELETE", "/v1/locks/{name}", force_release, schemas.ForceReleased, query=("token",)),
 )

@@ -13,12 +13,13 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed
-from raftcoord.server.api import fields, schemas
+from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import AppContext, seconds, settled, submit
+from raftcoord.server.context import AppContext, seconds, submit, to_response
 from raftcoord.server.routes import locks
+from raftcoord.server.schemas import locks as schemas
 
 _NAMES = f"1 to {bounds.LOCKS_AT_ONCE} different names"
 _TOKENS = f"1 to {bounds.LOCKS_AT_ONCE} names with the tokens of their grants"
@@ -50,10 +51,10 @@ _ACQUIRE = Body(_Acquire, {**locks.ALLOWED, "names": _NAMES})
 _RELEASE = Body(_Release, {**locks.ALLOWED, "tokens": _TOKENS})
 
 
-async def acquire(front: AppContext, call: Request) -> Response:
+async def acquire(context: AppContext, request: Request) -> Response:
     """Acquire several locks atomically."""
-    call.query()
-    body = await call.body(_ACQUIRE)
+    request.query()
+    body = await request.body(_ACQUIRE)
     _check_count("names", len(body.names), len(set(body.names)), _NAMES)
     names = tuple([fields.name("names", name) for name in body.names])
     one: AcquireLock = locks.ACQUIRE.command(names[0], body)
@@ -69,17 +70,17 @@ async def acquire(front: AppContext, call: Request) -> Response:
         one.hold_at_least,
         one.max_hold,
     )
-    return settled(await submit(front, call, command), _granted)
+    return to_response(await submit(context, request, command), _granted)
 
 
-async def release(front: AppContext, call: Request) -> Response:
+async def release(context: AppContext, request: Request) -> Response:
     """Release several locks atomically."""
-    call.query()
-    body = await call.body(_RELEASE)
+    request.query()
+    body = await request.body(_RELEASE)
     _check_count("tokens", len(body.tokens), len(body.tokens), _TOKENS)
     tokens = {fields.name("tokens", name): token for name, token in body.tokens.items()}
     command = ReleaseLocks(tokens, fields.name("owner", body.owner), body.session)
-    return settled(await submit(front, call, command), _released)
+    return to_response(await submit(context, request, command), _released)
 
 
 def _check_count(field: str, count: int, different: int, allowed: str) -> None:
@@ -100,6 +101,6 @@ def _released(reply: AllReleased) -> schemas.AllReleased:
 
 
 ROUTES = (
-    Route("POST", "/v1/locks:acquire", acquire, schemas.AllGranted, _ACQUIRE),
-    Route("POST", "/v1/locks:release", release, schemas.AllReleased, _RELEASE),
+    Route("POST", "/v1/locks:acquire", acquire, schemas.AllGranted, _ACQUIRE, id_prefix="bundles"),
+    Route("POST", "/v1/locks:release", release, schemas.AllReleased, _RELEASE, id_prefix="bundles"),
 )

@@ -8,26 +8,27 @@ from raftcoord.commands import ClaimSlot, SlotClaimed, bounds
 from raftcoord.commands.once import RETENTION
 from raftcoord.errors import SlotTaken
 from raftcoord.machine.locks.once import SlotView
-from raftcoord.server.api import fields, schemas
+from raftcoord.server.api import fields
 from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
-    READ,
+    READ_PARAMS,
     AppContext,
-    ago,
     authorize,
     idempotency_key,
-    left,
     page,
     page_size,
     read,
+    reauthorize,
     seconds,
-    settled,
-    still_may,
+    seconds_ago,
+    seconds_left,
     submit,
+    to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.schemas import locks as schemas
 
 
 class _Claim(Struct, forbid_unknown_fields=True, gc=False):
@@ -46,89 +47,89 @@ _CLAIM = Body(
 )
 
 
-async def claim(front: AppContext, call: Request) -> Response:
+async def claim(context: AppContext, request: Request) -> Response:
     """Claim a slot. Only the first claimant succeeds."""
-    call.query()
-    name, slot = _names(call)
-    body = await call.body(_CLAIM)
+    request.query()
+    name, slot = _names(request)
+    body = await request.body(_CLAIM)
     owner = fields.name("owner", body.owner)
     retention = fields.milliseconds("retention", body.retention, 1, bounds.SLOT_RETENTION)
     command = ClaimSlot(name, slot, owner, retention, fields.meta(body.meta))
-    return settled(await _claimed(front, call, command), _answer)
+    return to_response(await _submit_claim(context, request, command), _claimed)
 
 
-async def _claimed(front: AppContext, call: Request, command: ClaimSlot) -> CommandResult:
+async def _submit_claim(context: AppContext, request: Request, command: ClaimSlot) -> CommandResult:
     """Submit a claim if the slot is free or the request has an idempotency key.
 
     All claims but the first find the slot taken, and a read serves them without a log entry.
     """
-    await authorize(front, call, command)
+    await authorize(context, request, command)
 
     def query() -> SlotClaimed | SlotTaken | None:
-        still_may(front, call, command)
-        return front.machine.once.known(command, call.caller.identity)
+        reauthorize(context, request, command)
+        return context.machine.once.known(command, request.caller.identity)
 
-    if idempotency_key(call) is None and query() is not None:
-        known, revision = await front.gateway.read(query)
+    if idempotency_key(request) is None and query() is not None:
+        known, revision = await context.gateway.read(query)
         if known is not None:
             return CommandResult(known, revision)
-    return await submit(front, call, command)
+    return await submit(context, request, command)
 
 
-async def get_slot(front: AppContext, call: Request) -> Response:
+async def get_slot(context: AppContext, request: Request) -> Response:
     """Get the claimant of a slot."""
-    asked = call.query(*READ)
-    name, slot = _names(call)
+    params = request.query(*READ_PARAMS)
+    name, slot = _names(request)
 
     def query() -> dict[str, Any]:
-        found = front.machine.once.get(name, slot)
-        claimant = None if found is None else _claimant(front, found)
+        found = context.machine.once.get(name, slot)
+        claimant = None if found is None else _claimant(context, found)
         return {"name": name, "slot": slot, "claimant": claimant}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def list_slots(front: AppContext, call: Request) -> Response:
+async def list_slots(context: AppContext, request: Request) -> Response:
     """List the claimed slots of a name."""
-    asked = call.query("limit", "after", *READ)
-    name, size = fields.name("name", call.names[0]), page_size(asked)
-    after = fields.name("after", asked["after"]) if "after" in asked else None
+    params = request.query("limit", "after", *READ_PARAMS)
+    name, size = fields.name("name", request.names[0]), page_size(params)
+    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        rows, following = page(
-            front.machine.once.page(name, after, size + 1), size, lambda item: item.slot
+        rows, cursor = page(
+            context.machine.once.page(name, after, size + 1), size, lambda item: item.slot
         )
-        slots = [{"slot": item.slot, "claimant": _claimant(front, item)} for item in rows]
-        return {"slots": slots, "next": following}
+        slots = [{"slot": item.slot, "claimant": _claimant(context, item)} for item in rows]
+        return {"slots": slots, "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def list_under(front: AppContext, call: Request) -> Response:
+async def list_under(context: AppContext, request: Request) -> Response:
     """List the slots of all names with a prefix. Not a route: watches use it to resync."""
-    asked = call.query("prefix", "limit", *READ)
-    size = page_size(asked)
+    params = request.query("prefix", "limit", *READ_PARAMS)
+    size = page_size(params)
 
     def query() -> dict[str, Any]:
-        found = front.machine.once.under(asked.get("prefix", ""), size + 1)
-        rows, following = page(found, size, lambda item: item[0])
+        found = context.machine.once.under(params.get("prefix", ""), size + 1)
+        rows, cursor = page(found, size, lambda item: item[0])
         slots = [
-            {"name": name, "slot": item.slot, "claimant": _claimant(front, item)}
+            {"name": name, "slot": item.slot, "claimant": _claimant(context, item)}
             for name, item in rows
         ]
-        return {"once": slots, "next": following}
+        return {"once": slots, "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
-
-
-def _names(call: Request) -> tuple[str, str]:
-    return fields.name("name", call.names[0]), fields.name("slot", call.names[1])
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-def _answer(reply: SlotClaimed) -> schemas.SlotClaimed:
+def _names(request: Request) -> tuple[str, str]:
+    return fields.name("name", request.names[0]), fields.name("slot", request.names[1])
+
+
+def _claimed(reply: SlotClaimed) -> schemas.SlotClaimed:
     return {
         "name": reply.name,
         "slot": reply.slot,
@@ -137,11 +138,11 @@ def _answer(reply: SlotClaimed) -> schemas.SlotClaimed:
     }
 
 
-def _claimant(front: AppContext, slot: SlotView) -> schemas.Claimant:
+def _claimant(context: AppContext, slot: SlotView) -> schemas.Claimant:
     view: schemas.Claimant = {
         "owner": slot.owner,
-        "claimed_ago": ago(front, slot.claimed_ago),
-        "expires_in": left(front, slot.expires_in),
+        "claimed_ago": seconds_ago(context, slot.claimed_ago),
+        "expires_in": seconds_left(context, slot.expires_in),
     }
     if slot.meta is not None:
         view["meta"] = slot.meta
@@ -149,7 +150,9 @@ def _claimant(front: AppContext, slot: SlotView) -> schemas.Claimant:
 
 
 ROUTES = (
-    Route("GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ)),
-    Route("GET", "/v1/once/{name}/{slot}", get_slot, schemas.Slot, query=READ),
+    Route(
+        "GET", "/v1/once/{name}", list_slots, schemas.Slots, query=("limit", "after", *READ_PARAMS)
+    ),
+    Route("GET", "/v1/once/{name}/{slot}", get_slot, schemas.Slot, query=READ_PARAMS),
     Route("POST", "/v1/once/{name}/{slot}", claim, schemas.SlotClaimed, _CLAIM),
 )

@@ -4,24 +4,27 @@ The handlers iterate over an immutable version of the ring and regularly yield t
 a ring of 100,000 points does not delay other requests.
 """
 
-from typing import Annotated, Final
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from typing import Annotated, Any, Final, TypeVar
 
 from msgspec import Meta, Struct
 
 from raftcoord.commands import bounds
 from raftcoord.errors import Malformed
-from raftcoord.machine.rings.records import Found
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.machine.rings.records import Found, Owned, Plan
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.api.slices import in_slices
-from raftcoord.server.context import READ, AppContext, read
+from raftcoord.server.context import MAX_PAGE_SIZE, MAX_REVISION, READ_PARAMS, AppContext, read
+from raftcoord.server.schemas import rings as schemas
 
 LOOKUP_KEYS = 10_000
 DEFAULT_BALANCE = 1.25
 MAX_BALANCE = 100
-SLICE = 64
+LOOKUP_SLICE = 64
 """Members looked up per event loop iteration."""
 SPREAD_SLICE = 8
 """Keys placed by load per event loop iteration. If nearly all members are full, each key can visit
@@ -31,6 +34,13 @@ ADVICE: Final = "advice"
 """State of a key in a ring without handoff: its ownership is not exclusive."""
 SETTLED: Final = "settled"
 MOVING: Final = "moving"
+RANGE_SLICE = 256
+"""Ranges computed per event loop iteration, which takes half a millisecond."""
+OWNED, MOVED = ("token", "settled"), ("from", "to")
+"""Additional fields of an owned range (only with handoff) and of a moved range."""
+SAMPLES = 720
+"""Positions sampled for a drawing of the ring: two per degree."""
+_T = TypeVar("_T")
 
 
 class _Lookup(Struct, forbid_unknown_fields=True, gc=False):
@@ -43,7 +53,7 @@ class _Lookup(Struct, forbid_unknown_fields=True, gc=False):
 _LOOKUP = Body(
     _Lookup,
     {
-        "keys": f"a list of at most {LOOKUP_KEYS} texts",
+        "keys": f"a list of at most {LOOKUP_KEYS} strings",
         "n": f"a whole number, 1 to {bounds.MEMBERS}",
         "loads": "an object: member → a whole number, 0 or more",
         "balance": f"a number, 1 to {MAX_BALANCE}",
@@ -51,53 +61,55 @@ _LOOKUP = Body(
 )
 
 
-async def look_up(front: AppContext, call: Request) -> Response:
+async def look_up(context: AppContext, request: Request) -> Response:
     """Look up the members responsible for a key."""
-    asked = call.query("key", "n", *READ)
-    name = fields.name("name", call.names[0])
-    if "key" not in asked:
+    params = request.query("key", "n", *READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    if "key" not in params:
         raise Malformed("key is missing", field="key", allowed="any text")
-    count = whole_number(asked, "n", None, 1, bounds.MEMBERS)
-    found = await read(
-        front, asked, lambda: front.machine.rings.lookup(name, (asked["key"],), count)
+    count = parse_int(params, "n", None, 1, bounds.MEMBERS)
+    result = await read(
+        context, params, lambda: context.machine.rings.lookup(name, (params["key"],), count)
     )
-    (place,) = found.value
+    (place,) = result.value
     view = {"members": list(place.members), "version": place.version, "state": _state(place)}
-    return Response(view | _server(place), found.revision, headers=found.headers)
+    return Response(view | _server(place), result.revision, headers=result.headers)
 
 
-async def look_up_many(front: AppContext, call: Request) -> Response:
+async def look_up_many(context: AppContext, request: Request) -> Response:
     """Look up the members responsible for many keys, optionally balancing their load."""
-    asked = call.query(*READ)
-    name = fields.name("name", call.names[0])
-    body = await call.body(_LOOKUP)
+    params = request.query(*READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    body = await request.body(_LOOKUP)
     fields.number("keys", len(body.keys), 1, LOOKUP_KEYS)
     if body.n is not None:
         fields.number("n", body.n, 1, bounds.MEMBERS)
     if body.loads is not None or body.balance is not None:
-        return await _spread(front, asked, name, body)
+        return await _spread(context, params, name, body)
     keys = tuple(dict.fromkeys(body.keys))
-    found = await read(front, asked, lambda: front.machine.rings.find(name, keys, body.n))
-    places = [place async for place in in_slices(found.value, SLICE, _cost)]
+    result = await read(context, params, lambda: context.machine.rings.find(name, keys, body.n))
+    places = [place async for place in _in_slices(result.value, LOOKUP_SLICE, _cost)]
     view = _many(dict(zip(keys, places, strict=True)))
-    return Response(view, found.revision, headers=found.headers)
+    return Response(view, result.revision, headers=result.headers)
 
 
-async def _spread(front: AppContext, asked: dict[str, str], name: str, body: _Lookup) -> Response:
+async def _spread(
+    context: AppContext, params: dict[str, str], name: str, body: _Lookup
+) -> Response:
     """Assign each key to one member that has spare capacity."""
     balance = DEFAULT_BALANCE if body.balance is None else body.balance
     fields.number("balance", balance, 1, MAX_BALANCE)
     if body.n not in (None, 1):
-        raise Malformed("with loads, a key has one member", field="n", allowed="1")
+        raise Malformed("n must be 1 when balancing by load", field="n", allowed="1")
     loads = body.loads or {}
-    found = await read(front, asked, lambda: front.machine.rings.spread(name, loads, balance))
-    spread, version = found.value
+    result = await read(context, params, lambda: context.machine.rings.spread(name, loads, balance))
+    spread, version = result.value
     members: dict[str, list[str]] = {}
-    async for key in in_slices(dict.fromkeys(body.keys), SPREAD_SLICE):
+    async for key in _in_slices(dict.fromkeys(body.keys), SPREAD_SLICE):
         member = spread.place(key)
         members[key] = [] if member is None else [member]
     view = {"members": members, "version": version, "state": ADVICE}
-    return Response(view, found.revision, headers=found.headers)
+    return Response(view, result.revision, headers=result.headers)
 
 
 def _cost(place: Found) -> int:
@@ -128,7 +140,175 @@ def _many(places: dict[str, Found]) -> schemas.Places:
     return view
 
 
+async def member_ranges(context: AppContext, request: Request) -> Response:
+    """List the ranges of a ring that a member owns."""
+    params = request.query("member", "limit", "after", *READ_PARAMS)
+    name, member = (
+        fields.name("name", request.names[0]),
+        fields.name("member", _required(params, "member")),
+    )
+    limit = _limit(params)
+    result = await read(context, params, lambda: context.machine.rings.owned(name, member))
+    owned: Owned = result.value
+    ranges = await _merge_ranges(owned.spans)
+    view = {
+        "member": member,
+        "version": owned.version,
+        **_page(ranges, owned.digits, limit, params, OWNED),
+    }
+    return Response(view, result.revision, headers=result.headers)
+
+
+async def plan(context: AppContext, request: Request) -> Response:
+    """List the ranges that change owner between two versions of a ring."""
+    params = request.query("from", "to", "limit", "after", *READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    _required(params, "from")
+    before = parse_int(params, "from", None, 0, MAX_REVISION) or 0
+    after = parse_int(params, "to", None, 0, MAX_REVISION)
+    limit = _limit(params)
+    result = await read(context, params, lambda: context.machine.rings.plan(name, before, after))
+    planned: Plan = result.value
+    ranges = await _merge_ranges(planned.moves)
+    view = {
+        "from": planned.before,
+        "to": planned.after,
+        **_page(ranges, planned.digits, limit, params, MOVED),
+    }
+    return Response(view, result.revision, headers=result.headers)
+
+
+def _required(params: dict[str, str], field: str) -> str:
+    if field not in params:
+        allowed = "a version" if field == "from" else fields.NAME_ALLOWED
+        raise Malformed(f"{field} is missing", field=field, allowed=allowed)
+    return params[field]
+
+
+async def _merge_ranges(pieces: Iterator[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
+    """Collect ranges (first, last, *owners), merging adjacent ones that have the same owners."""
+    found: list[tuple[Any, ...]] = []
+    async for first, last, *owners in _in_slices(pieces, RANGE_SLICE):
+        if found and found[-1][1:] == (first - 1, *owners):
+            found[-1] = (found[-1][0], last, *owners)
+        else:
+            found.append((first, last, *owners))
+    return found
+
+
+def _limit(params: dict[str, str]) -> int:
+    return parse_int(params, "limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE) or MAX_PAGE_SIZE
+
+
+def _page(
+    ranges: list[tuple[Any, ...]],
+    digits: int,
+    limit: int,
+    params: dict[str, str],
+    names: tuple[str, ...],
+) -> dict[str, Any]:
+    """Return the total share of the ranges, and the page that follows the position `after`."""
+    after = _position(params, digits)
+    rest = [found for found in ranges if found[0] > after]
+    share = sum(last - first + 1 for first, last, *_ in ranges)
+    return {
+        "share": share / (1 << 4 * digits),
+        "ranges": [_range(found, digits, names) for found in rest[:limit]],
+        "next": f"{rest[limit - 1][1]:0{digits}x}" if len(rest) > limit else None,
+    }
+
+
+def _range(found: tuple[Any, ...], digits: int, names: tuple[str, ...]) -> dict[str, Any]:
+    first, last, *more = found
+    view = {"first": f"{first:0{digits}x}", "last": f"{last:0{digits}x}"}
+    view["share"] = (last - first + 1) / (1 << 4 * digits)
+    return view | dict(zip(names, more, strict=False))
+
+
+def _position(params: dict[str, str], digits: int) -> int:
+    text = params.get("after")
+    if text is None:
+        return -1
+    if len(text) != digits or not set(text) <= set("0123456789abcdef"):
+        allowed = f"a position of {digits} hexadecimal digits"
+        raise Malformed(f"after is {text[:40]!r}", field="after", allowed=allowed)
+    return int(text, 16)
+
+
+async def shares(context: AppContext, request: Request) -> Response:
+    """Get each member's share of a ring."""
+    params = request.query("version", *READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    version = parse_int(params, "version", None, 0, MAX_REVISION)
+    result = await read(context, params, lambda: context.machine.rings.whole(name, version))
+    whole: Plan = result.value
+    size = 1 << 4 * whole.digits
+    lengths: Counter[str] = Counter()
+    samples: list[str] = []
+    async for first, last, _, owner in _in_slices(whole.moves, RANGE_SLICE):
+        assert owner is not None, "every range has an owner"
+        lengths[owner] += last - first + 1
+        # The ranges cover the whole ring, so every sample up to `last` now has an owner.
+        samples += [owner] * (last * SAMPLES // size + 1 - len(samples))
+    members = sorted(lengths)
+    places = {member: place for place, member in enumerate(members)}
+    view: schemas.Shares = {
+        "name": name,
+        "version": whole.after,
+        "members": [{"id": member, "share": lengths[member] / size} for member in members],
+        "around": [places[member] for member in samples],
+    }
+    return Response(view, result.revision, headers=result.headers)
+
+
+async def _in_slices(
+    items: Iterable[_T], size: int, cost: Callable[[_T], int] = lambda item: 1
+) -> AsyncIterator[_T]:
+    """Iterate over items, yielding to the event loop after every `size` of them.
+
+    The items must not depend on state that can change in between.
+
+    Args:
+        cost: returns how much an item counts towards `size`.
+    """
+    spent = 0
+    for item in items:
+        yield item
+        spent += cost(item)
+        if spent >= size:
+            spent = 0
+            await asyncio.sleep(0)
+
+
 ROUTES = (
-    Route("GET", "/v1/rings/{name}/lookup", look_up, schemas.Place, query=("key", "n", *READ)),
-    Route("POST", "/v1/rings/{name}/lookup", look_up_many, schemas.Places, _LOOKUP, query=READ),
+    Route(
+        "GET", "/v1/rings/{name}/lookup", look_up, schemas.Place, query=("key", "n", *READ_PARAMS)
+    ),
+    Route(
+        "POST", "/v1/rings/{name}/lookup", look_up_many, schemas.Places, _LOOKUP, query=READ_PARAMS
+    ),
+    Route(
+        "GET",
+        "/v1/rings/{name}/ranges",
+        member_ranges,
+        schemas.Ranges,
+        query=("member", "limit", "after", *READ_PARAMS),
+        id_prefix="ring_spans",
+    ),
+    Route(
+        "GET",
+        "/v1/rings/{name}/plan",
+        plan,
+        schemas.Plan,
+        query=("from", "to", "limit", "after", *READ_PARAMS),
+        id_prefix="ring_spans",
+    ),
+    Route(
+        "GET",
+        "/v1/rings/{name}/shares",
+        shares,
+        schemas.Shares,
+        query=("version", *READ_PARAMS),
+        id_prefix="ring_shares",
+    ),
 )

@@ -25,26 +25,27 @@ from raftcoord.errors import (
     VersionConflict,
 )
 from raftcoord.machine.rings.records import MemberView, RingView
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.conditions import Condition, entity_tag, is_excluded, is_known
+from raftcoord.server.api import fields
+from raftcoord.server.api.conditions import Condition, entity_tag, is_cached, is_excluded
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
-    READ,
+    READ_PARAMS,
     AppContext,
     authorize,
     idempotency_key,
     page,
     page_size,
     read,
-    settled,
     submit,
+    to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.routes import ring_lookups, ring_shares, ring_spans
+from raftcoord.server.routes import ring_lookups
+from raftcoord.server.schemas import rings as schemas
 
 _Change = PutRing | JoinRing | LeaveRing | DeleteRing
 
@@ -95,12 +96,12 @@ _ACKNOWLEDGE = Body(
 )
 
 
-async def put_ring(front: AppContext, call: Request) -> Response:
+async def put_ring(context: AppContext, request: Request) -> Response:
     """Create a ring or change its settings."""
-    call.query()
-    condition = Condition.of(call.request)
-    name = fields.name("name", call.names[0])
-    body = await call.body(_PUT)
+    request.query()
+    condition = Condition.of(request.http)
+    name = fields.name("name", request.names[0])
+    body = await request.body(_PUT)
     if body.virtual_nodes is not None:
         fields.number("virtual_nodes", body.virtual_nodes, 1, bounds.VIRTUAL_NODES)
     fields.number("replicas", body.replicas, 1, bounds.MEMBERS)
@@ -112,23 +113,23 @@ async def put_ring(front: AppContext, call: Request) -> Response:
         body.handoff,
         if_exists=condition.exists,
     )
-    return _changed(await _submit(front, call, command, name, condition))
+    return _changed(await _submit(context, request, command, name, condition))
 
 
-async def delete_ring(front: AppContext, call: Request) -> Response:
+async def delete_ring(context: AppContext, request: Request) -> Response:
     """Delete a ring."""
-    call.query()
-    condition = Condition.of(call.request)
-    name = fields.name("name", call.names[0])
-    return settled(await _submit(front, call, DeleteRing(name), name, condition), _deleted)
+    request.query()
+    condition = Condition.of(request.http)
+    name = fields.name("name", request.names[0])
+    return to_response(await _submit(context, request, DeleteRing(name), name, condition), _deleted)
 
 
-async def put_member(front: AppContext, call: Request) -> Response:
+async def put_member(context: AppContext, request: Request) -> Response:
     """Add a member to a ring, or update it."""
-    call.query()
-    condition = Condition.of(call.request)
-    ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
-    body = await call.body(_JOIN)
+    request.query()
+    condition = Condition.of(request.http)
+    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
+    body = await request.body(_JOIN)
     fields.number("weight", body.weight, bounds.WEIGHT_MIN, bounds.WEIGHT)
     address = None if body.address is None else fields.text("address", body.address)
     zone = None if body.zone is None else fields.text("zone", body.zone)
@@ -143,22 +144,22 @@ async def put_member(front: AppContext, call: Request) -> Response:
         body.state,
         if_exists=condition.exists,
     )
-    return _changed(await _submit(front, call, command, ring, condition))
+    return _changed(await _submit(context, request, command, ring, condition))
 
 
-async def delete_member(front: AppContext, call: Request) -> Response:
+async def delete_member(context: AppContext, request: Request) -> Response:
     """Remove a member from a ring."""
-    call.query()
-    condition = Condition.of(call.request)
-    ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
-    ended = await _submit(front, call, LeaveRing(ring, member), ring, condition)
-    if condition.exists and isinstance(ended.reply, RingChanged) and not ended.reply.changed:
+    request.query()
+    condition = Condition.of(request.http)
+    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
+    result = await _submit(context, request, LeaveRing(ring, member), ring, condition)
+    if condition.exists and isinstance(result.reply, RingChanged) and not result.reply.changed:
         raise refuse(UnknownMember, ring=ring, member=member)
-    return _changed(ended)
+    return _changed(result)
 
 
 async def _submit(
-    front: AppContext, call: Request, command: _Change, ring: str, condition: Condition
+    context: AppContext, request: Request, command: _Change, ring: str, condition: Condition
 ) -> CommandResult:
     """Submit a command under the request's precondition (RFC 9110 §13.2.2).
 
@@ -168,31 +169,33 @@ async def _submit(
     """
     is_deletion = isinstance(command, DeleteRing | LeaveRing)
     if not condition.versions or condition.excluded or (condition.exists is False and is_deletion):
-        await authorize(front, call, command)
-        await front.gateway.read(lambda: _check(front, call, command, ring, condition))
-    ended = None
+        await authorize(context, request, command)
+        await context.gateway.read(lambda: _check(context, request, command, ring, condition))
+    result = None
     for version in condition.versions:
-        ended = await submit(front, call, msgspec.structs.replace(command, if_version=version))
+        result = await submit(
+            context, request, msgspec.structs.replace(command, if_version=version)
+        )
         # A retry gets KeyReused here if its first attempt matched a version later in the list.
-        if not isinstance(ended.reply, VersionConflict | KeyReused):
+        if not isinstance(result.reply, VersionConflict | KeyReused):
             break
-    assert ended is not None, "_check raises without versions"
-    return ended
+    assert result is not None, "_check raises without versions"
+    return result
 
 
 def _check(
-    front: AppContext, call: Request, command: _Change, ring: str, condition: Condition
+    context: AppContext, request: Request, command: _Change, ring: str, condition: Condition
 ) -> None:
     """Check the conditions that no command checks.
 
     Versions only rise, so a version that the client has seen and that is not current now will not
     be current when the change is applied.
     """
-    key = idempotency_key(call)
-    if key and condition.versions and front.machine.keys.find(call.caller.identity, key):
+    key = idempotency_key(request)
+    if key and condition.versions and context.machine.keys.find(request.caller.identity, key):
         return  # a retry: the first attempt may have made an excluded version current
     try:
-        found = front.machine.rings.get(ring)
+        found = context.machine.rings.get(ring)
     except UnknownRing:
         if condition.versions:
             return  # the command itself reports it
@@ -204,58 +207,58 @@ def _check(
     if isinstance(command, LeaveRing):
         is_there = any(member.id == command.member for member in found.members)
     if found.version in condition.excluded or (condition.exists is False and is_there):
-        text = f"If-None-Match excludes this: ring {ring} is at version {found.version}"
+        text = f"If-None-Match failed: ring {ring} is at version {found.version}"
         raise PreconditionFailed(text, name=ring, version=found.version)
 
 
-async def acknowledge(front: AppContext, call: Request) -> Response:
+async def acknowledge(context: AppContext, request: Request) -> Response:
     """Acknowledge that a member has stopped serving the keys it lost up to a version."""
-    call.query()
-    ring, member = (fields.name("name", call.names[0]), fields.name("member", call.names[1]))
-    body = await call.body(_ACKNOWLEDGE)
+    request.query()
+    ring, member = (fields.name("name", request.names[0]), fields.name("member", request.names[1]))
+    body = await request.body(_ACKNOWLEDGE)
     command = AcknowledgeRing(ring, member, body.version, body.session)
-    return _changed(await submit(front, call, command))
+    return _changed(await submit(context, request, command))
 
 
-async def get_ring(front: AppContext, call: Request) -> Response:
+async def get_ring(context: AppContext, request: Request) -> Response:
     """Get the settings and members of a ring. The ETag is its version."""
-    asked = call.query("version", *READ)
-    name = fields.name("name", call.names[0])
-    version = whole_number(asked, "version", None, 0, MAX_REVISION)
-    found = await read(front, asked, lambda: front.machine.rings.get(name, version))
-    ring: RingView = found.value
-    tag = entity_tag(call.request, ring.version)
-    headers = found.headers + b"ETag: %b\r\n" % tag.encode()
-    if is_excluded(call.request, tag):
-        text = f"If-Match excludes this: ring {name} is at version {ring.version}"
-        return problem(PreconditionFailed(text, name=name, version=ring.version), found.revision)
-    if is_known(call.request, tag):
-        return Response(None, found.revision, status=304, headers=headers)
-    return Response(_view(ring), found.revision, headers=headers)
+    params = request.query("version", *READ_PARAMS)
+    name = fields.name("name", request.names[0])
+    version = parse_int(params, "version", None, 0, MAX_REVISION)
+    result = await read(context, params, lambda: context.machine.rings.get(name, version))
+    ring: RingView = result.value
+    tag = entity_tag(request.http, ring.version)
+    headers = result.headers + b"ETag: %b\r\n" % tag.encode()
+    if is_excluded(request.http, tag):
+        text = f"If-Match failed: ring {name} is at version {ring.version}"
+        return problem(PreconditionFailed(text, name=name, version=ring.version), result.revision)
+    if is_cached(request.http, tag):
+        return Response(None, result.revision, status=304, headers=headers)
+    return Response(_view(ring), result.revision, headers=headers)
 
 
-async def list_rings(front: AppContext, call: Request) -> Response:
+async def list_rings(context: AppContext, request: Request) -> Response:
     """List rings."""
-    asked = call.query("limit", "after", *READ)
-    size = page_size(asked)
-    after = fields.name("after", asked["after"]) if "after" in asked else None
+    params = request.query("limit", "after", *READ_PARAMS)
+    size = page_size(params)
+    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        rows, following = page(front.machine.rings.page(after, size + 1), size, lambda row: row[0])
+        rows, cursor = page(context.machine.rings.page(after, size + 1), size, lambda row: row[0])
         rings = [{"name": name, "version": version} for name, version in rows]
-        return {"rings": rings, "next": following}
+        return {"rings": rings, "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
 def _tag(version: int) -> bytes:
     return b'ETag: "%d"\r\n' % version
 
 
-def _changed(ended: CommandResult) -> Response:
-    tag = _tag(ended.reply.version) if isinstance(ended.reply, RingChanged) else b""
-    return settled(ended, _change_view, tag)
+def _changed(result: CommandResult) -> Response:
+    tag = _tag(result.reply.version) if isinstance(result.reply, RingChanged) else b""
+    return to_response(result, _change_view, tag)
 
 
 def _change_view(reply: RingChanged) -> schemas.RingChanged:
@@ -294,13 +297,13 @@ def _member(member: MemberView) -> schemas.Member:
 _MEMBER = "/v1/rings/{name}/members/{id}"
 
 ROUTES = (
-    Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ)),
+    Route("GET", "/v1/rings", list_rings, schemas.Rings, query=("limit", "after", *READ_PARAMS)),
     Route(
         "GET",
         "/v1/rings/{name}",
         get_ring,
         schemas.Ring,
-        query=("version", *READ),
+        query=("version", *READ_PARAMS),
         conditional=True,
     ),
     Route("PUT", "/v1/rings/{name}", put_ring, schemas.RingChanged, _PUT, conditional=True),
@@ -309,6 +312,4 @@ ROUTES = (
     Route("DELETE", _MEMBER, delete_member, schemas.RingChanged, conditional=True),
     Route("POST", _MEMBER + "/ack", acknowledge, schemas.RingChanged, _ACKNOWLEDGE),
     *ring_lookups.ROUTES,
-    *ring_spans.ROUTES,
-    *ring_shares.ROUTES,
 )

@@ -17,26 +17,27 @@ from raftcoord.commands import (
 from raftcoord.commands.elections import LOCK
 from raftcoord.errors import UnknownSession
 from raftcoord.machine.sessions import Revoked, Session
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import (
     MAX_REVISION,
-    READ,
+    READ_PARAMS,
     AppContext,
     authorize,
     idempotency_key,
-    left,
     page,
     page_size,
     read,
+    reauthorize,
     seconds,
-    settled,
-    still_may,
+    seconds_left,
     submit,
+    to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.schemas import locks as schemas
 
 MAX_ID = MAX_REVISION
 
@@ -51,62 +52,66 @@ class _Nothing(Struct, forbid_unknown_fields=True, gc=False):
 
 
 _OPEN = Body(_Open, {"ttl": "seconds, 2 to 86400", "meta": "a JSON object of at most 4096 bytes"})
-NOTHING = Body(_Nothing, {})
-"""Decoder for requests whose body has no fields."""
+EMPTY_BODY = Body(_Nothing, {})
+"""Decoder for a request body without fields."""
 
 
-async def open_session(front: AppContext, call: Request) -> Response:
+async def open_session(context: AppContext, request: Request) -> Response:
     """Open a session."""
-    call.query()
-    body = await call.body(_OPEN)
+    request.query()
+    body = await request.body(_OPEN)
     ttl = fields.milliseconds("ttl", body.ttl, bounds.SESSION_TTL_MIN, bounds.SESSION_TTL)
-    return settled(await submit(front, call, OpenSession(ttl, fields.meta(body.meta))), _opened)
+    return to_response(
+        await submit(context, request, OpenSession(ttl, fields.meta(body.meta))), _opened
+    )
 
 
-async def keep_alive(front: AppContext, call: Request) -> Response:
+async def keep_alive(context: AppContext, request: Request) -> Response:
     """Renew the lease of a session."""
-    call.query()
-    await call.body(NOTHING)
-    session = session_id(call.names[0])
-    await authorize(front, call, KeepAlive((session,)))
-    if idempotency_key(call) is None:
-        expires_in, revision = await front.gateway.keep_alive(session)
-        still_may(front, call, KeepAlive((session,)))
-        ended = CommandResult(KeptAlive((expires_in,)), revision)
+    request.query()
+    await request.body(EMPTY_BODY)
+    session = session_id(request.names[0])
+    await authorize(context, request, KeepAlive((session,)))
+    if idempotency_key(request) is None:
+        expires_in, revision = await context.gateway.keep_alive(session)
+        reauthorize(context, request, KeepAlive((session,)))
+        result = CommandResult(KeptAlive((expires_in,)), revision)
     else:  # its response is stored under its key, so it cannot be merged with other keepalives
-        ended = await submit(front, call, KeepAlive((session,)))
-    return settled(ended, partial(kept_alive, front, session))
+        result = await submit(context, request, KeepAlive((session,)))
+    return to_response(result, partial(kept_alive, context, session))
 
 
-async def close_session(front: AppContext, call: Request) -> Response:
+async def close_session(context: AppContext, request: Request) -> Response:
     """Close a session and release everything it holds."""
-    call.query()
-    command = CloseSession(session_id(call.names[0]))
-    return settled(await submit(front, call, command), _closed)
+    request.query()
+    command = CloseSession(session_id(request.names[0]))
+    return to_response(await submit(context, request, command), _closed)
 
 
-async def get_session(front: AppContext, call: Request) -> Response:
+async def get_session(context: AppContext, request: Request) -> Response:
     """Get a session."""
-    asked = call.query(*READ)
-    session = session_id(call.names[0])
-    found = await read(front, asked, lambda: _view(front, front.machine.sessions.get(session)))
-    return Response(found.value, found.revision, headers=found.headers)
+    params = request.query(*READ_PARAMS)
+    session = session_id(request.names[0])
+    result = await read(
+        context, params, lambda: _view(context, context.machine.sessions.get(session))
+    )
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-async def list_sessions(front: AppContext, call: Request) -> Response:
+async def list_sessions(context: AppContext, request: Request) -> Response:
     """List sessions."""
-    asked = call.query("limit", "after", *READ)
-    size = page_size(asked)
-    after = whole_number(asked, "after", None, 0, MAX_ID)
+    params = request.query("limit", "after", *READ_PARAMS)
+    size = page_size(params)
+    after = parse_int(params, "after", None, 0, MAX_ID)
 
     def query() -> dict[str, Any]:
-        rows, following = page(
-            front.machine.sessions.page(after, size + 1), size, lambda session: session.id
+        rows, cursor = page(
+            context.machine.sessions.page(after, size + 1), size, lambda session: session.id
         )
-        return {"sessions": [_view(front, session) for session in rows], "next": following}
+        return {"sessions": [_view(context, session) for session in rows], "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
 def session_id(text: str) -> int:
@@ -129,12 +134,12 @@ def _opened(reply: SessionOpened) -> schemas.SessionOpened:
     return {"id": reply.id, "ttl": seconds(reply.ttl)}
 
 
-def kept_alive(front: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
+def kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.KeptAlive:
     """Build the response body of a keepalive. Raises UnknownSession if the session has ended."""
     (expires_in,) = reply.expires_in
     if expires_in is None:
         raise _unknown(session)
-    revoked = front.machine.sessions.revoked_from(session)
+    revoked = context.machine.sessions.revoked_from(session)
     if revoked is None:
         return {"expires_in": seconds(expires_in)}
     return {"expires_in": seconds(expires_in), "revoked": [_revoked(one) for one in revoked]}
@@ -156,11 +161,11 @@ def _closed(reply: SessionClosed) -> schemas.SessionClosed:
     return {"id": reply.id}
 
 
-def _view(front: AppContext, session: Session) -> schemas.Session:
+def _view(context: AppContext, session: Session) -> schemas.Session:
     view: schemas.Session = {
         "id": session.id,
         "ttl": seconds(session.ttl),
-        "expires_in": left(front, front.machine.sessions.expires_in(session)),
+        "expires_in": seconds_left(context, context.machine.sessions.expires_in(session)),
     }
     if session.meta is not None:
         view["meta"] = session.meta
@@ -169,8 +174,14 @@ def _view(front: AppContext, session: Session) -> schemas.Session:
 
 ROUTES = (
     Route("POST", "/v1/sessions", open_session, schemas.SessionOpened, _OPEN),
-    Route("GET", "/v1/sessions", list_sessions, schemas.Sessions, query=("limit", "after", *READ)),
-    Route("GET", "/v1/sessions/{id}", get_session, schemas.Session, query=READ),
+    Route(
+        "GET",
+        "/v1/sessions",
+        list_sessions,
+        schemas.Sessions,
+        query=("limit", "after", *READ_PARAMS),
+    ),
+    Route("GET", "/v1/sessions/{id}", get_session, schemas.Session, query=READ_PARAMS),
     Route("DELETE", "/v1/sessions/{id}", close_session, schemas.SessionClosed),
-    Route("POST", "/v1/sessions/{id}/keepalive", keep_alive, schemas.KeptAlive, NOTHING),
+    Route("POST", "/v1/sessions/{id}/keepalive", keep_alive, schemas.KeptAlive, EMPTY_BODY),
 )

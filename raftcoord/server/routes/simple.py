@@ -19,14 +19,15 @@ from raftcoord.commands import (
     bounds,
 )
 from raftcoord.errors import Malformed, RaftcoordError
-from raftcoord.server.api import fields, schemas
+from raftcoord.server.api import fields
 from raftcoord.server.api.media import media_type
 from raftcoord.server.api.problems import problem
 from raftcoord.server.api.request import Body, Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
-from raftcoord.server.context import AppContext, replayed, seconds, submit
+from raftcoord.server.context import AppContext, replay_header, seconds, submit
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.server.schemas import locks, transactions
 
 ROLLBACK = "0"
 _FORM = "application/x-www-form-urlencoded"
@@ -47,56 +48,56 @@ _TRANSACTION = Body(
 )
 
 
-async def lock(front: AppContext, call: Request) -> Response:
+async def lock(context: AppContext, request: Request) -> Response:
     """Acquire a lock for `expire` seconds, or release it with `expire=0` and the same value."""
     resource = "/v1/locks"
     try:
-        asked = call.query("key", "expire", "value")
-        key = fields.name("key", _given(asked, "key"))
+        params = request.query("key", "expire", "value")
+        key = fields.name("key", _required(params, "key"))
         resource = f"/v1/locks/{quote(key, safe='')}"
-        expire = _expire(_given(asked, "expire"))
-        value = fields.text("value", _given(asked, "value"))
+        expire = _expire(_required(params, "expire"))
+        value = fields.text("value", _required(params, "value"))
         if expire:
-            ended = await submit(front, call, SimpleLock(key, expire, value))
+            result = await submit(context, request, SimpleLock(key, expire, value))
         else:
-            ended = await submit(front, call, SimpleUnlock(key, value))
+            result = await submit(context, request, SimpleUnlock(key, value))
     except RaftcoordError as error:
         return problem(error, headers=NO_STORE, resource=resource)
-    return _lock_answer(key, ended, resource)
+    return _lock_response(key, result, resource)
 
 
-def _lock_answer(key: str, ended: CommandResult, resource: str) -> Response:
-    reply, headers = ended.reply, NO_STORE + replayed(ended)
+def _lock_response(key: str, result: CommandResult, resource: str) -> Response:
+    reply, headers = result.reply, NO_STORE + replay_header(result)
     if isinstance(reply, RaftcoordError):
-        return problem(reply, ended.revision, headers=headers, resource=resource)
-    answer: dict[str, Any] = {"key": key, "state": "free", "resource": resource}
+        return problem(reply, result.revision, headers=headers, resource=resource)
+    payload: dict[str, Any] = {"key": key, "state": "free", "resource": resource}
     if isinstance(reply, Granted):
-        answer["state"] = "locked"
-        answer["token"] = reply.token
-        answer["expires_in"] = seconds(reply.expires_in)
-    return Response(answer, ended.revision, headers=headers)
+        payload["state"] = "locked"
+        payload["token"] = reply.token
+        payload["expires_in"] = seconds(reply.expires_in)
+    return Response(payload, result.revision, headers=headers)
 
 
-async def transaction(front: AppContext, call: Request) -> Response:
+async def transaction(context: AppContext, request: Request) -> Response:
     """Prepare, commit or roll back a transaction."""
     try:
-        call.query()
-        command = _command(await _body(call))
-        ended = await submit(front, call, command)
+        request.query()
+        command = _command(await _body(request))
+        result = await submit(context, request, command)
     except RaftcoordError as error:
         return problem(error, headers=NO_STORE, resource="/v1/transactions")
-    reply, headers = ended.reply, NO_STORE + replayed(ended)
+    reply, headers = result.reply, NO_STORE + replay_header(result)
     if isinstance(reply, RaftcoordError):
         resource = _resource(reply.fields.get("transaction"))
-        return problem(reply, ended.revision, headers=headers, resource=resource)
+        return problem(reply, result.revision, headers=headers, resource=resource)
     assert isinstance(reply, SimpleAnswer)
-    answer = {
+    payload = {
         "key": reply.key,
         "state": reply.state,
         "transaction": reply.transaction,
         "resource": _resource(reply.transaction),
     }
-    return Response(answer, ended.revision, headers=headers)
+    return Response(payload, result.revision, headers=headers)
 
 
 def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollback:
@@ -107,7 +108,7 @@ def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollbac
     rolls_back = not expire and value == ROLLBACK
     if body.prepared is not None and not rolls_back:
         raise Malformed(
-            "prepared stands in a rollback only",
+            "prepared is allowed only in a rollback",
             field="prepared",
             allowed='with expire 0 and value "0"',
         )
@@ -125,10 +126,10 @@ def _command(body: _Transaction) -> SimplePrepare | SimpleCommit | SimpleRollbac
     return SimplePrepare(key, expire, value)
 
 
-async def _body(call: Request) -> _Transaction:
-    if media_type(call.request.headers.get("Content-Type")) != _FORM:
-        return await call.body(_TRANSACTION)
-    data = await call.read()
+async def _body(request: Request) -> _Transaction:
+    if media_type(request.http.headers.get("Content-Type")) != _FORM:
+        return await request.body(_TRANSACTION)
+    data = await request.read()
     if data.lstrip()[:1] == b"{":  # JSON labelled as a form, as `curl -d` sends it
         return _TRANSACTION.decode(data, msgpack=False)
     found: dict[str, str] = {}
@@ -141,18 +142,21 @@ async def _body(call: Request) -> _Transaction:
     for key, value in pairs:
         if key in found or key not in ("key", "expire", "value", "prepared"):
             raise Malformed(
-                f"{key[:100]} is given twice, or is no field of this request",
+                f"{key[:100]} is repeated or is not a field of this request",
                 field=key[:100],
                 allowed="key, expire, value, prepared, once each",
             )
         found[key] = value
     return _Transaction(
-        _given(found, "key"), _given(found, "expire"), _given(found, "value"), found.get("prepared")
+        _required(found, "key"),
+        _required(found, "expire"),
+        _required(found, "value"),
+        found.get("prepared"),
     )
 
 
-def _given(asked: dict[str, str], field: str) -> str:
-    value = asked.get(field)
+def _required(params: dict[str, str], field: str) -> str:
+    value = params.get(field)
     if value is None:
         allowed = {"key": fields.NAME_ALLOWED, "expire": _EXPIRE}.get(field, _TEXT)
         raise Malformed(f"{field} is missing", field=field, allowed=allowed)
@@ -172,6 +176,6 @@ def _resource(number: int | None) -> str:
 
 ROUTES = (
     # No HEAD, because this GET is a write.
-    Route("GET", "/lock", lock, schemas.SimpleLock, query=("key", "expire", "value"), head=False),
-    Route("POST", "/transaction", transaction, schemas.SimpleTransaction, _TRANSACTION),
+    Route("GET", "/lock", lock, locks.SimpleLock, query=("key", "expire", "value"), head=False),
+    Route("POST", "/transaction", transaction, transactions.SimpleTransaction, _TRANSACTION),
 )

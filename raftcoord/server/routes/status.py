@@ -1,33 +1,36 @@
 """/v1/status, /livez, /readyz and /metrics: monitoring of this node."""
 
+from prometheus_client import CONTENT_TYPE_LATEST
+
 from raftcoord.consensus.settings import NodeStatus, PeerStatus
 from raftcoord.errors import NotReady
-from raftcoord.server.api import schemas
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import NO_STORE, Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.context import AppContext
 from raftcoord.server.operations.health import is_cut_off
+from raftcoord.server.operations.metrics import render
+from raftcoord.server.schemas import cluster as schemas
 
 
-async def get_status(front: AppContext, call: Request) -> Response:
+async def get_status(context: AppContext, request: Request) -> Response:
     """Get this node's role, term, revision, peers, feature levels and alarms."""
-    call.query()
-    status = front.status()
-    return Response(_view(front, status), status.revision, headers=NO_STORE)
+    request.query()
+    status = context.status()
+    return Response(_view(context, status), status.revision, headers=NO_STORE)
 
 
-async def live(front: AppContext, call: Request) -> Response:
+async def live(context: AppContext, request: Request) -> Response:
     """Check that the process responds."""
-    call.query()
+    request.query()
     return Response({"status": "live"}, headers=NO_STORE)
 
 
-async def ready(front: AppContext, call: Request) -> Response:
+async def ready(context: AppContext, request: Request) -> Response:
     """Check that this node knows the leader and has caught up with it."""
-    call.query()
-    status = front.status()
-    if not status.ready or not front.gateway.is_open:
+    request.query()
+    status = context.status()
+    if not status.ready or not context.gateway.is_open:
         raise NotReady(
             f"{status.id} is {status.role}, leader {status.leader or 'unknown'}",
             reason="no-leader" if status.leader is None else "catching-up",
@@ -35,7 +38,7 @@ async def ready(front: AppContext, call: Request) -> Response:
     return Response({"status": "ready"}, status.revision, headers=NO_STORE)
 
 
-def _view(front: AppContext, status: NodeStatus) -> schemas.Status:
+def _view(context: AppContext, status: NodeStatus) -> schemas.Status:
     return {
         "node": status.id,
         "cluster": status.cluster,
@@ -51,7 +54,7 @@ def _view(front: AppContext, status: NodeStatus) -> schemas.Status:
         "full": status.full,
         "ancestors": [
             {"cluster": lost.cluster, "last_transaction": lost.last}
-            for lost in front.machine.transactions.ancestors
+            for lost in context.machine.transactions.ancestors
         ],
         "clock": status.time / 1000,
         "level": status.level,
@@ -59,15 +62,19 @@ def _view(front: AppContext, status: NodeStatus) -> schemas.Status:
         "peers": {name: _peer(peer) for name, peer in status.peers.items()},
         "counters": status.counters,
         "alarms": [
-            {"index": alarm.index, "what": _open(front, alarm.what), "error": alarm.error}
-            for alarm in front.machine.alarms
+            {
+                "index": alarm.index,
+                "what": _alarm_subject(context, alarm.what),
+                "error": alarm.error,
+            }
+            for alarm in context.machine.alarms
         ],
     }
 
 
-def _open(front: AppContext, what: str) -> str:
+def _alarm_subject(context: AppContext, what: str) -> str:
     """Describe an alarm. Under access control, omit the resource name: this route is public."""
-    return what.partition(" ")[0] if front.machine.access.begun else what
+    return what.partition(" ")[0] if context.machine.access.begun else what
 
 
 def _peer(peer: PeerStatus) -> schemas.Peer:
@@ -82,8 +89,15 @@ def _peer(peer: PeerStatus) -> schemas.Peer:
     }
 
 
+async def get_metrics(context: AppContext, request: Request) -> Response:
+    """Get this node's metrics in the Prometheus text format."""
+    request.query()
+    return Response(render(context), headers=NO_STORE, media=CONTENT_TYPE_LATEST.encode())
+
+
 ROUTES = (
     Route("GET", "/v1/status", get_status, schemas.Status),
     Route("GET", "/livez", live, schemas.Alive),
     Route("GET", "/readyz", ready, schemas.Alive),
+    Route("GET", "/metrics", get_metrics, id_prefix="metrics"),
 )

@@ -9,8 +9,11 @@ from msgspec import Struct, to_builtins
 from raftcoord.commands import (
     AcknowledgeTransaction,
     AnyCommand,
+    BeginTransaction,
     CommitTransaction,
+    Decide,
     ForgetTransaction,
+    Guard,
     RetryCallbacks,
     RollbackTransaction,
     TransactionAnswer,
@@ -21,6 +24,7 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import Caller
 from raftcoord.errors import (
+    Forbidden,
     Forgotten,
     Malformed,
     TransactionDecided,
@@ -28,28 +32,127 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.access.rights import Need
 from raftcoord.machine.transactions.records import ParticipantView, TransactionView
-from raftcoord.server.api import fields, schemas
-from raftcoord.server.api.request import Body, Request, whole_number
+from raftcoord.server.api import fields
+from raftcoord.server.api.request import Body, Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
+from raftcoord.server.callbacks.urls import AllowList, Unfit
 from raftcoord.server.context import (
     MAX_REVISION,
-    READ,
+    READ_PARAMS,
     AppContext,
-    Found,
-    left,
+    ReadResult,
     page_size,
     read,
     seconds,
-    settled,
+    seconds_left,
     submit,
+    to_response,
 )
 from raftcoord.server.gateway.outcomes import CommandResult
-from raftcoord.server.routes.sessions import NOTHING
-from raftcoord.server.routes.transaction_begin import BEGIN, command_of
+from raftcoord.server.routes.sessions import EMPTY_BODY
+from raftcoord.server.schemas import transactions as schemas
 
 _PARTICIPANT = fields.NAME_ALLOWED
 _STATES = get_args(TransactionState)
+_GUARD = "{lock, token}, {ring, version}, {ring, key, member}, {session}"
+
+
+class _Begin(Struct, forbid_unknown_fields=True, gc=False):
+    """The body of `POST /v1/transactions`."""
+
+    participants: list[str]
+    timeout: float
+    decide: Decide = "on_request"
+    session: fields.Id | None = None
+    meta: dict[str, Any] | None = None
+    votes: dict[str, Vote] = {}
+    retention: float | None = None
+    guards: list[Guard] = []
+    callbacks: dict[str, str] = {}
+    key: str | None = None
+
+
+_BEGIN = Body(
+    _Begin,
+    {
+        "participants": f"a list of 1 to {bounds.PARTICIPANTS} different names",
+        "timeout": "seconds, 0.001 to 86400",
+        "decide": "on_request, auto",
+        "session": "the id of a session",
+        "meta": "a JSON object of at most 4096 bytes",
+        "votes": "an object: participant → commit or abort",
+        "retention": "seconds, 0.001 to 2592000",
+        "key": fields.NAME_ALLOWED,
+        "callbacks": "an object: participant → URL within the operator's callbacks.allow",
+        "guards": f"up to {bounds.GUARDS} of {_GUARD}",
+    },
+)
+
+
+def _begin_command(body: _Begin, allowed: AllowList) -> BeginTransaction:
+    """Validate the body and build the command.
+
+    Args:
+        allowed: the permitted callback URLs.
+
+    Raises:
+        Malformed, Forbidden.
+    """
+    fields.number("participants", len(body.participants), 1, bounds.PARTICIPANTS)
+    if len(set(body.participants)) < len(body.participants):
+        raise Malformed(
+            "participants contains a duplicate", field="participants", allowed="different names"
+        )
+    for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
+        fields.number(field, len(given), 0, bounds.PARTICIPANTS)
+    return BeginTransaction(
+        tuple([fields.name("participants", name) for name in body.participants]),
+        fields.milliseconds("timeout", body.timeout, 1, bounds.TRANSACTION_TIMEOUT),
+        body.decide,
+        body.session,
+        fields.meta(body.meta),
+        {fields.name("votes", name): given for name, given in body.votes.items()},
+        None if body.retention is None else _retention(body.retention),
+        _guards(body.guards),
+        _callbacks(allowed, body.callbacks),
+        None if body.key is None else fields.name("key", body.key),
+    )
+
+
+def _retention(seconds: float) -> int:
+    return fields.milliseconds("retention", seconds, 1, bounds.RETENTION_MAX)
+
+
+def _guards(given: list[Guard]) -> tuple[Guard, ...]:
+    fields.number("guards", len(given), 0, bounds.GUARDS)
+    for guard in given:
+        if not guard.complete:
+            raise Malformed(f"a guard is one of {_GUARD}", field="guards", allowed=_GUARD)
+        for name in (guard.lock, guard.ring, guard.member):
+            if name is not None:
+                fields.name("guards", name)
+        fields.number("guards", len(guard.key or ""), 0, bounds.GUARD_KEY)
+    return tuple(given)
+
+
+def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:
+    for name, url in given.items():
+        fields.name("callbacks", name)
+        fields.number("callbacks", len(url), 1, bounds.CALLBACK_URL)
+        try:
+            fits = allowed.allows(url)
+        except Unfit as error:
+            raise Malformed(
+                f"the URL of {name} {error}", field="callbacks", allowed="http and https URLs"
+            ) from None
+        if not fits:
+            raise Forbidden(
+                f"the operator does not allow the URL of {name}; see callbacks.allow",
+                field="callbacks",
+                reason="callbacks.allow",
+            )
+    return given
 
 
 class _Votes(Struct, forbid_unknown_fields=True, gc=False):
@@ -74,26 +177,28 @@ _VOTES = Body(
 _ACK = Body(_Ack, {"participant": _PARTICIPANT, "decision": "commit, abort"})
 
 
-async def begin(front: AppContext, call: Request) -> Response:
+async def begin(context: AppContext, request: Request) -> Response:
     """Begin a transaction."""
-    call.query()
-    command = command_of(await call.body(BEGIN), front.callbacks)
-    return settled(await submit(front, call, command), _answer)
+    request.query()
+    command = _begin_command(await request.body(_BEGIN), context.callbacks)
+    return to_response(await submit(context, request, command), _decided)
 
 
-async def vote(front: AppContext, call: Request) -> Response:
+async def vote(context: AppContext, request: Request) -> Response:
     """Record the votes of one or more participants."""
-    call.query()
-    number = _number(call)
-    command = VoteTransaction(number, _votes(await call.body(_VOTES)))
-    return _told(front, call, await submit(front, call, command))
+    request.query()
+    number = _transaction_id(request)
+    command = VoteTransaction(number, _votes(await request.body(_VOTES)))
+    return _respond(context, request, await submit(context, request, command))
 
 
 def _votes(body: _Votes) -> dict[str, Vote]:
     if body.votes is not None:
         if body.participant is not None or body.vote is not None:
             raise Malformed(
-                "votes stands beside participant or vote", field="votes", allowed="one of the two"
+                "votes cannot be combined with participant or vote",
+                field="votes",
+                allowed="one of the two",
             )
         fields.number("votes", len(body.votes), 1, bounds.PARTICIPANTS)
         return {fields.name("votes", name): given for name, given in body.votes.items()}
@@ -104,85 +209,87 @@ def _votes(body: _Votes) -> dict[str, Vote]:
     return {fields.name("participant", body.participant): body.vote}
 
 
-async def commit(front: AppContext, call: Request) -> Response:
-    """Commit a transaction whose participants have all voted to commit."""
-    ended = await _ask(front, call, CommitTransaction)
-    if isinstance(ended.reply, TransactionAnswer) and ended.reply.decision == "abort":
+async def commit(context: AppContext, request: Request) -> Response:
+    """Commit a transaction after all participants have voted to commit."""
+    result = await _submit_by_id(context, request, CommitTransaction)
+    if isinstance(result.reply, TransactionAnswer) and result.reply.decision == "abort":
         # A client that checks only the status code must not mistake this for a commit.
-        said = _answer(ended.reply)
-        refusal = TransactionDecided(f"a guard of transaction {ended.reply.id} failed", **said)
-        ended = ended._replace(reply=refusal)
-    return _told(front, call, ended)
+        details = _decided(result.reply)
+        error = TransactionDecided(f"a guard of transaction {result.reply.id} failed", **details)
+        result = result._replace(reply=error)
+    return _respond(context, request, result)
 
 
-async def rollback(front: AppContext, call: Request) -> Response:
+async def rollback(context: AppContext, request: Request) -> Response:
     """Abort a transaction."""
-    return _told(front, call, await _ask(front, call, RollbackTransaction))
+    return _respond(context, request, await _submit_by_id(context, request, RollbackTransaction))
 
 
-async def retry(front: AppContext, call: Request) -> Response:
+async def retry(context: AppContext, request: Request) -> Response:
     """Retry the pending callbacks of a transaction now."""
-    return _told(front, call, await _ask(front, call, RetryCallbacks))
+    return _respond(context, request, await _submit_by_id(context, request, RetryCallbacks))
 
 
-async def forget(front: AppContext, call: Request) -> Response:
-    """Finish a decided transaction without waiting for the remaining acknowledgements."""
-    return _told(front, call, await _ask(front, call, ForgetTransaction))
+async def forget(context: AppContext, request: Request) -> Response:
+    """Stop waiting for the acknowledgements of a commit. The decision stays on record."""
+    return _respond(context, request, await _submit_by_id(context, request, ForgetTransaction))
 
 
-async def _ask(
-    front: AppContext,
-    call: Request,
+async def _submit_by_id(
+    context: AppContext,
+    request: Request,
     make: Callable[[int], AnyCommand],
 ) -> CommandResult:
-    call.query()
-    await call.body(NOTHING)
-    return await submit(front, call, make(_number(call)))
+    request.query()
+    await request.body(EMPTY_BODY)
+    return await submit(context, request, make(_transaction_id(request)))
 
 
-async def acknowledge(front: AppContext, call: Request) -> Response:
+async def acknowledge(context: AppContext, request: Request) -> Response:
     """Acknowledge that a participant has applied the decision."""
-    call.query()
-    number = _number(call)
-    body = await call.body(_ACK)
+    request.query()
+    number = _transaction_id(request)
+    body = await request.body(_ACK)
     name = fields.name("participant", body.participant)
     command = AcknowledgeTransaction(number, name, body.decision)
-    return _told(front, call, await submit(front, call, command))
+    return _respond(context, request, await submit(context, request, command))
 
 
-async def get_transaction(front: AppContext, call: Request) -> Response:
+async def get_transaction(context: AppContext, request: Request) -> Response:
     """Get a transaction, optionally waiting for its decision."""
-    asked = call.query("wait", *READ)
-    number = _number(call)
-    patience = _wait(asked)
+    params = request.query("wait", *READ_PARAMS)
+    number = _transaction_id(request)
+    timeout = _wait(params)
     loop = asyncio.get_running_loop()
-    until = loop.time() + patience
+    deadline = loop.time() + timeout
     while True:
-        found = await _read(front, call, asked, number)
-        undecided = found.value["decision"] is None
-        if not undecided or (remaining := until - loop.time()) <= 0:
-            return Response(found.value, found.revision, headers=found.headers)
-        await front.gateway.decisions.wait(number, remaining)
-        call.waited += remaining - (until - loop.time())
+        result = await _read(context, request, params, number)
+        undecided = result.value["decision"] is None
+        if not undecided or (remaining := deadline - loop.time()) <= 0:
+            return Response(result.value, result.revision, headers=result.headers)
+        await context.gateway.decisions.wait(number, remaining)
+        request.waited += remaining - (deadline - loop.time())
 
 
-async def _read(front: AppContext, call: Request, asked: dict[str, str], number: int) -> Found:
+async def _read(
+    context: AppContext, request: Request, params: dict[str, str], number: int
+) -> ReadResult:
     def query() -> schemas.Transaction:
-        return _view(front, call.caller, front.machine.transactions.get(number))
+        return _view(context, request.caller, context.machine.transactions.get(number))
 
     try:
-        return await read(front, asked, query)
+        return await read(context, params, query)
     except (UnknownTransaction, Forgotten):
         # Participants act on "unknown" and "forgotten", so these must never come from stale state.
-        return await read(front, {**asked, "consistency": "linearizable"}, query)
+        return await read(context, {**params, "consistency": "linearizable"}, query)
 
 
-async def list_transactions(front: AppContext, call: Request) -> Response:
+async def list_transactions(context: AppContext, request: Request) -> Response:
     """List transactions."""
-    asked = call.query("state", "key", "limit", "after", *READ)
-    size = page_size(asked)
-    after = whole_number(asked, "after", None, 0, MAX_REVISION)
-    state = asked.get("state")
+    params = request.query("state", "key", "limit", "after", *READ_PARAMS)
+    size = page_size(params)
+    after = parse_int(params, "after", None, 0, MAX_REVISION)
+    state = params.get("state")
     if state is not None and state not in _STATES:
         raise Malformed(
             f"state is {state[:40]!r}; allowed: {', '.join(_STATES)}",
@@ -191,83 +298,86 @@ async def list_transactions(front: AppContext, call: Request) -> Response:
         )
 
     def query() -> schemas.Transactions:
-        if "key" in asked:
-            return {"transactions": _of_key(front, call.caller, asked["key"]), "next": None}
-        rows, following = front.machine.transactions.page(
+        if "key" in params:
+            return {"transactions": _of_key(context, request.caller, params["key"]), "next": None}
+        rows, cursor = context.machine.transactions.page(
             cast(TransactionState | None, state), after, size
         )
-        return {"transactions": [_view(front, call.caller, row) for row in rows], "next": following}
+        return {
+            "transactions": [_view(context, request.caller, row) for row in rows],
+            "next": cursor,
+        }
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
-def _of_key(front: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
-    number = front.machine.transactions.named(key)
+def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
+    number = context.machine.transactions.named(key)
     if number is None:
         return []
-    return [_view(front, caller, front.machine.transactions.get(number))]
+    return [_view(context, caller, context.machine.transactions.get(number))]
 
 
-def _number(call: Request) -> int:
-    text = call.names[0]
+def _transaction_id(request: Request) -> int:
+    text = request.names[0]
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
         raise Malformed(
-            f"{text[:40]!r} is no id of a transaction", field="id", allowed="a whole number"
+            f"{text[:40]!r} is not a transaction id", field="id", allowed="a whole number"
         )
     return int(text)
 
 
-def _wait(asked: dict[str, str]) -> float:
-    return fields.duration("wait", asked.get("wait", "0"), 0, bounds.WAIT) / 1000
+def _wait(params: dict[str, str]) -> float:
+    return fields.duration("wait", params.get("wait", "0"), 0, bounds.WAIT) / 1000
 
 
-def _told(front: AppContext, call: Request, ended: CommandResult) -> Response:
+def _respond(context: AppContext, request: Request, result: CommandResult) -> Response:
     """Build the response to a command, omitting a guard that the caller may not read."""
-    answer = settled(ended, _answer)
-    guard = answer.value.get("guard")
-    if guard is not None and not _may_read(front, call.caller, guard):
-        del answer.value["guard"]
-    return answer
+    response = to_response(result, _decided)
+    guard = response.value.get("guard")
+    if guard is not None and not _may_read(context, request.caller, guard):
+        del response.value["guard"]
+    return response
 
 
-def _may_read(front: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
+def _may_read(context: AppContext, caller: Caller, guard: dict[str, Any]) -> bool:
     """Return whether the caller may read the guarded resource, as setting the guard requires."""
-    access = front.machine.access
+    access = context.machine.access
     if not access.begun:
         return True
     if "lock" in guard:
         return access.allows(caller.identity, Need("read", "locks", guard["lock"]))
     if "ring" in guard:
         return access.allows(caller.identity, Need("read", "rings", guard["ring"]))
-    session = front.machine.sessions.live(guard["session"])
-    his = session is None or session.identity in ("", caller.identity)
-    return his or access.allows(caller.identity, Need("read", "sessions"))
+    session = context.machine.sessions.live(guard["session"])
+    is_own = session is None or session.identity in ("", caller.identity)
+    return is_own or access.allows(caller.identity, Need("read", "sessions"))
 
 
-def _answer(reply: TransactionAnswer) -> schemas.Decided:
-    answer: schemas.Decided = {"id": reply.id, "state": reply.state, "decision": reply.decision}
+def _decided(reply: TransactionAnswer) -> schemas.Decided:
+    response: schemas.Decided = {"id": reply.id, "state": reply.state, "decision": reply.decision}
     if reply.reason is not None:
-        answer["reason"] = reply.reason
+        response["reason"] = reply.reason
     if reply.guard is not None:
-        answer["guard"] = to_builtins(reply.guard)
-    return answer
+        response["guard"] = to_builtins(reply.guard)
+    return response
 
 
-def _participant(front: AppContext, participant: ParticipantView) -> schemas.Participant:
+def _participant(context: AppContext, participant: ParticipantView) -> schemas.Participant:
     view: schemas.Participant = {"vote": participant.vote, "acked": participant.acked}
     callback = participant.callback
     if callback is not None:
         view["callback"] = {
             "url": callback.url,
             "attempts": callback.attempts,
-            "next_in": seconds(max(callback.next_in - front.gateway.behind(), 0)),
+            "next_in": seconds(max(callback.next_in - context.gateway.behind(), 0)),
             "error": callback.error,
         }
     return view
 
 
-def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> schemas.Transaction:
+def _view(context: AppContext, caller: Caller, transaction: TransactionView) -> schemas.Transaction:
     """Build the response body for a transaction, with only the guards that the caller may read."""
     view: schemas.Transaction = {
         "id": transaction.id,
@@ -275,7 +385,7 @@ def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> sc
         "decision": transaction.decision,
         "decide": transaction.decide,
         "participants": {
-            name: _participant(front, participant)
+            name: _participant(context, participant)
             for name, participant in transaction.participants.items()
         },
     }
@@ -283,13 +393,13 @@ def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> sc
         view["reason"] = transaction.reason
     if transaction.key is not None:
         view["key"] = transaction.key
-    guards = [one for one in to_builtins(transaction.guards) if _may_read(front, caller, one)]
+    guards = [one for one in to_builtins(transaction.guards) if _may_read(context, caller, one)]
     if guards:
         view["guards"] = guards
     if transaction.guard is not None and (failed := to_builtins(transaction.guard)) in guards:
         view["guard"] = failed
     if transaction.expires_in is not None:
-        view["expires_in"] = left(front, transaction.expires_in)
+        view["expires_in"] = seconds_left(context, transaction.expires_in)
     if transaction.session is not None:
         view["session"] = transaction.session
     if transaction.meta is not None:
@@ -298,21 +408,25 @@ def _view(front: AppContext, caller: Caller, transaction: TransactionView) -> sc
 
 
 ROUTES = (
-    Route("POST", "/v1/transactions", begin, schemas.Decided, BEGIN),
+    Route("POST", "/v1/transactions", begin, schemas.Decided, _BEGIN),
     Route(
         "GET",
         "/v1/transactions",
         list_transactions,
         schemas.Transactions,
-        query=("state", "key", "limit", "after", *READ),
+        query=("state", "key", "limit", "after", *READ_PARAMS),
     ),
     Route(
-        "GET", "/v1/transactions/{id}", get_transaction, schemas.Transaction, query=("wait", *READ)
+        "GET",
+        "/v1/transactions/{id}",
+        get_transaction,
+        schemas.Transaction,
+        query=("wait", *READ_PARAMS),
     ),
     Route("POST", "/v1/transactions/{id}/votes", vote, schemas.Decided, _VOTES),
-    Route("POST", "/v1/transactions/{id}/commit", commit, schemas.Decided, NOTHING),
-    Route("POST", "/v1/transactions/{id}/rollback", rollback, schemas.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/commit", commit, schemas.Decided, EMPTY_BODY),
+    Route("POST", "/v1/transactions/{id}/rollback", rollback, schemas.Decided, EMPTY_BODY),
     Route("POST", "/v1/transactions/{id}/acks", acknowledge, schemas.Decided, _ACK),
-    Route("POST", "/v1/transactions/{id}/retry", retry, schemas.Decided, NOTHING),
-    Route("POST", "/v1/transactions/{id}/forget", forget, schemas.Decided, NOTHING),
+    Route("POST", "/v1/transactions/{id}/retry", retry, schemas.Decided, EMPTY_BODY),
+    Route("POST", "/v1/transactions/{id}/forget", forget, schemas.Decided, EMPTY_BODY),
 )
