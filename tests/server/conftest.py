@@ -8,7 +8,7 @@ from raftcoord.machine.store.tables import LEVEL, Store
 
 def begin_at(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Start new state machines at this feature level."""
-    at = property(lambda ledger: ledger.counters.get(LEVEL, level))
+    at = property(lambda store: store.counters.get(LEVEL, level))
     monkeypatch.setattr(Store, "level", at)
 
 
@@ -24,8 +24,8 @@ def each_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
     begin_at(request.param, monkeypatch)
 
 
-@pytest.fixture(params=["hot", "long", "hot at level 1"])
-def each_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(params=["fast", "ordinary", "fast at level 1"])
+def each_path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a test with the fast path, without it, and with it at level 1, which has no batches."""
-    monkeypatch.setattr("tests.server.harness.HOT", request.param != "long")
-    begin_at(1 if request.param == "hot at level 1" else LEVELS.highest, monkeypatch)
+    monkeypatch.setattr("tests.server.harness.FAST_PATH", request.param != "ordinary")
+    begin_at(1 if request.param == "fast at level 1" else LEVELS.highest, monkeypatch)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftcoord.errors import ERRORS, RaftcoordError
-from raftcoord.server.api import schemas
+from raftcoord.server.api.problems import Problem
 from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
 
@@ -28,17 +28,17 @@ def check(method: str, target: str, reply: Reply) -> None:
     if reply.status >= 400:
         assert value["type"] in ERRORS
         assert value["status"] == reply.status
-        _like(schemas.Problem, {key: value.get(key) for key in schemas.Problem.__annotations__})
+        _assert_matches(Problem, {key: value.get(key) for key in Problem.__annotations__})
         return
     try:
         handler, _ = _ROUTER.resolve(method, target.partition("?")[0])
     except RaftcoordError:  # the target is not a plain path, for example an absolute URL
         return
-    if _ROUTES[handler].answer is not None:
-        _like(_ROUTES[handler].answer, value)
+    if _ROUTES[handler].response is not None:
+        _assert_matches(_ROUTES[handler].response, value)
 
 
-def _like(shape: Any, value: Any) -> None:
-    read = msgspec.convert(value, shape, strict=True)
+def _assert_matches(schema: Any, value: Any) -> None:
+    read = msgspec.convert(value, schema, strict=True)
     known = json.loads(msgspec.json.encode(read))
-    assert known == value, "it has fields of which the description says nothing"
+    assert known == value, "the response has fields that its schema lacks"

@@ -17,7 +17,7 @@ from raftcoord.server.process import _bind
 from raftcoord.testing.house import InMemory
 from tests.server import contract
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds that a test waits for an expected event."""
 
 
@@ -47,7 +47,7 @@ class Connection:
     ) -> Reply:
         """Send a request and read its response. A body other than bytes is sent as JSON."""
         self.send(method, target, body, headers)
-        return await self.answer(method)
+        return await self.read_response(method)
 
     def send(
         self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
@@ -63,8 +63,8 @@ class Connection:
         head = [f"{method} {target} HTTP/1.1", *(f"{key}: {text}" for key, text in lines.items())]
         self.writer.write("\r\n".join(head).encode() + b"\r\n\r\n" + data)
 
-    async def answer(self, method: str = "GET") -> Reply:
-        async with asyncio.timeout(PATIENCE):
+    async def read_response(self, method: str = "GET") -> Reply:
+        async with asyncio.timeout(TIMEOUT):
             head = await self.reader.readuntil(b"\r\n\r\n")
             status, *lines = head.decode("latin-1").split("\r\n")
             pairs = [line.split(":", 1) for line in lines if line]
@@ -78,7 +78,7 @@ class Connection:
         self.writer.transport.abort()
 
 
-class House(InMemory):
+class Harness(InMemory):
     """An in-memory server with methods that send requests to it."""
 
     def allow(self, *urls: str) -> None:
@@ -129,27 +129,27 @@ def sent(entries: list[bytes]) -> list[Envelope]:
     return found
 
 
-def raise_level(house: House) -> None:
+def raise_level(server: Harness) -> None:
     """Raise the cluster to the highest feature level, as after a completed upgrade."""
-    house.node.append(features(LEVELS).raising(LEVELS.highest))
+    server.node.append(features(LEVELS).raising(LEVELS.highest))
 
 
-HOT = True
+FAST_PATH = True
 """Whether the fast path is enabled by default."""
 
 
 def opened(
-    house: House,
+    server: Harness,
     *,
     simple_protocol: bool = True,
     connections: int = 1_000,
-    hot: bool | None = None,
+    fast_path: bool | None = None,
 ) -> HttpServer:
     """Start the server without listening on a port. `fast_path` defaults to `FAST_PATH`."""
-    return house.open(
+    return server.open(
         simple_protocol=simple_protocol,
         connections=connections,
-        hot=HOT if hot is None else hot,
+        fast_path=FAST_PATH if fast_path is None else fast_path,
     )
 
 
@@ -158,21 +158,21 @@ async def served(
     *,
     simple_protocol: bool = True,
     connections: int = 1_000,
-    house: House | None = None,
+    server: Harness | None = None,
     host: str = "127.0.0.1",
     **gateway: int,
-) -> AsyncIterator[House]:
+) -> AsyncIterator[Harness]:
     """Run a server on a free port of the address `host`."""
-    house = house or House(**gateway)
-    manager = opened(house, simple_protocol=simple_protocol, connections=connections)
-    server = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
-    house.port = server.sockets[0].getsockname()[1]
+    server = server or Harness(**gateway)
+    manager = opened(server, simple_protocol=simple_protocol, connections=connections)
+    acceptor = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
+    server.port = acceptor.sockets[0].getsockname()[1]
     try:
-        yield house
+        yield server
     finally:
-        server.close()
+        acceptor.close()
         await manager.shutdown(0.1)
-        house.gateway.abort()
+        server.gateway.abort()
 
 
 def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -187,6 +187,6 @@ def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
 
 async def until(condition: Callable[[], bool]) -> None:
     """Run the event loop until the condition holds."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while not condition():
             await asyncio.sleep(0.001)

@@ -1,0 +1,1 @@
+"""Tests of behaviour that all routes share: validation, access control and retries."""

@@ -10,23 +10,23 @@ import pytest
 
 from raftcoord.commands import AcquireLock
 from raftcoord.commands.access import Caller
-from raftcoord.server.api.auth import Auth, operators
+from raftcoord.server.api.auth import Auth, operator_credential
 from raftcoord.server.api.router import Route
 from raftcoord.server.app import ALL
-from tests.server.harness import House, Reply, in_loop, served, until
+from tests.server.harness import Harness, Reply, in_loop, served, until
 
 SECRET = b"what the members know"
 
 
-class Asker:
+class ApiClient:
     """A client that sends a credential with every request."""
 
-    def __init__(self, house: House, credential: str | None) -> None:
-        self.house = house
+    def __init__(self, server: Harness, credential: str | None) -> None:
+        self.server = server
         self.headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
 
     async def __call__(self, method: str, target: str, body: Any = None, **headers: str) -> Reply:
-        return await self.house.request(method, target, body, {**self.headers, **headers})
+        return await self.server.request(method, target, body, {**self.headers, **headers})
 
     async def acquire(self, name: str, **fields: Any) -> Reply:
         body = {"owner": "me", "ttl": 30, **fields}
@@ -36,22 +36,22 @@ class Asker:
 @asynccontextmanager
 async def locked_down(
     *, host: str = "127.0.0.1", **auth: Any
-) -> AsyncIterator[tuple[House, Asker]]:
+) -> AsyncIterator[tuple[Harness, ApiClient]]:
     """Run a server with access control enabled; yield it and its administrator."""
-    async with served(host=host) as house:
-        object.__setattr__(house.front, "auth", Auth(SECRET, **auth))
-        found = await house.post("/v1/access:begin", {"identity": "root"})
+    async with served(host=host) as server:
+        object.__setattr__(server.front, "auth", Auth(SECRET, **auth))
+        found = await server.post("/v1/access:begin", {"identity": "root"})
         assert found.status == 200
-        yield house, Asker(house, found.json()["credential"])
+        yield server, ApiClient(server, found.json()["credential"])
 
 
-async def identity(admin: Asker, name: str, *rules: str) -> Asker:
+async def identity(admin: ApiClient, name: str, *rules: str) -> ApiClient:
     """Create an identity with its own role, from rules such as "write locks a/"."""
-    said = [dict(zip(("verb", "kind", "prefix"), rule.split(), strict=False)) for rule in rules]
-    assert (await admin("PUT", f"/v1/roles/{name}", {"rules": said})).status == 200
+    content = [dict(zip(("verb", "kind", "prefix"), rule.split(), strict=False)) for rule in rules]
+    assert (await admin("PUT", f"/v1/roles/{name}", {"rules": content})).status == 200
     assert (await admin("PUT", f"/v1/identities/{name}", {"roles": [name]})).status == 200
     found = await admin("POST", f"/v1/identities/{name}/credentials")
-    return Asker(admin.house, found.json()["credential"])
+    return ApiClient(admin.server, found.json()["credential"])
 
 
 OPEN = (
@@ -83,39 +83,39 @@ QUERIES = {
     "/v1/rings/{name}/plan": "?from=1",
 }
 ANY = {"owner": "o", "ttl": 5, "token": 1, "version": 1, "session": 1, "value": 1, "keys": ["a"]}
-HIS_OWN = ("POST /v1/sessions", "GET /v1/stream", "GET /v1/access")
+ANY_IDENTITY = ("POST /v1/sessions", "GET /v1/stream", "GET /v1/access")
 """Routes that every identity may use."""
 
 
 def body_of(route: Route) -> Any:
     if route.body is None:
         return None
-    known = route.body.shape.__struct_fields__
+    known = route.body.schema.__struct_fields__
     return BODIES.get(route.path, {key: value for key, value in ANY.items() if key in known})
 
 
 @pytest.mark.parametrize("route", ALL, ids=named)
 @in_loop
-async def test_nothing_is_open_that_is_not_meant_to_be(route: Route) -> None:
+async def test_only_public_routes_work_without_permission(route: Route) -> None:
     """Try every route without a credential, and with one that has no permissions."""
     target = re.sub(r"{\w+}", "1", route.path.replace("{file}", "main.js")) + (
         QUERIES.get(route.path, "") if route.method == "GET" else ""
     )
-    async with locked_down() as (house, admin):
-        nobody = await identity(admin, "nobody")
+    async with locked_down() as (server, admin):
+        powerless = await identity(admin, "nobody")
         session = await admin("POST", "/v1/sessions", {"ttl": 60})
         assert session.json()["id"] == 1
-        entries = house.node.applied
-        for asker, refused in ((Asker(house, None), 401), (nobody, 403)):
-            reply = await asker(route.method, target, body_of(route))
+        entries = server.node.applied
+        for client, rejected in ((ApiClient(server, None), 401), (powerless, 403)):
+            reply = await client(route.method, target, body_of(route))
             if route.path in OPEN:
                 assert reply.status == 200
-            elif refused == 403 and named(route) in HIS_OWN:
+            elif rejected == 403 and named(route) in ANY_IDENTITY:
                 assert reply.status in (200, 400)  # /v1/stream needs a WebSocket handshake
             else:
-                assert reply.status == refused, reply.json()
-        if named(route) not in HIS_OWN:
-            assert house.node.applied == entries, "a refusal cost an entry"
+                assert reply.status == rejected, reply.json()
+        if named(route) not in ANY_IDENTITY:
+            assert server.node.applied == entries, "a refusal cost an entry"
 
 
 @pytest.mark.parametrize(
@@ -137,12 +137,12 @@ async def test_nothing_is_open_that_is_not_meant_to_be(route: Route) -> None:
     ],
 )
 @in_loop
-async def test_what_is_no_credential_opens_nothing(shown: str) -> None:
-    async with locked_down() as (house, admin):
+async def test_invalid_credentials_are_rejected(shown: str) -> None:
+    async with locked_down() as (server, admin):
         credential = admin.headers["Authorization"].removeprefix("Bearer ")
         public = credential.partition(".")[0]
         text = shown.format(public=public, credential=credential)
-        reply = await house.get("/v1/locks", {"Authorization": text})
+        reply = await server.get("/v1/locks", {"Authorization": text})
         assert (reply.status, reply.json()["type"]) == (401, "unauthenticated")
         assert reply.headers["www-authenticate"] == "Bearer"
         assert credential not in reply.body.decode()
@@ -150,16 +150,16 @@ async def test_what_is_no_credential_opens_nothing(shown: str) -> None:
 
 
 @in_loop
-async def test_strangers_without_a_credential_cost_no_barrier() -> None:
-    async with locked_down() as (house, _):
-        before = house.node.barriers
-        assert (await house.get("/v1/locks")).status == 401
-        assert (await house.get("/v1/locks", {"Authorization": "Basic x"})).status == 401
-        assert house.node.barriers == before
+async def test_a_missing_credential_costs_no_barrier() -> None:
+    async with locked_down() as (server, _):
+        before = server.node.barriers
+        assert (await server.get("/v1/locks")).status == 401
+        assert (await server.get("/v1/locks", {"Authorization": "Basic x"})).status == 401
+        assert server.node.barriers == before
 
 
 @in_loop
-async def test_a_rule_is_of_a_verb_a_kind_and_a_prefix() -> None:
+async def test_rules_match_verb_kind_and_prefix() -> None:
     async with locked_down() as (_, admin):
         await admin.acquire("b%2F1")
         shop = await identity(admin, "shop", "write locks a/", "read locks b/")
@@ -182,12 +182,12 @@ ANY_CANDIDATE = {"owner": "me", "ttl": 5}
 
 
 @in_loop
-async def test_who_asks_learns_what_he_may_do() -> None:
-    async with served() as house:
+async def test_a_caller_can_read_its_permissions() -> None:
+    async with served() as server:
         everything = [{"verb": "admin", "kind": "*"}]
-        found = (await house.get("/v1/access")).json()
+        found = (await server.get("/v1/access")).json()
         assert found == {"begun": False, "identity": None, "rules": everything}
-    async with locked_down() as (house, admin):
+    async with locked_down() as (server, admin):
         shop = await identity(admin, "shop", "write locks a/", "read rings")
         rules = [
             {"verb": "write", "kind": "locks", "prefix": "a/"},
@@ -196,12 +196,12 @@ async def test_who_asks_learns_what_he_may_do() -> None:
         found = (await shop("GET", "/v1/access")).json()
         assert found == {"begun": True, "identity": "shop", "rules": rules}
         assert (await admin("GET", "/v1/access")).json()["rules"] == everything
-        operator = Asker(house, operators(SECRET))
+        operator = ApiClient(server, operator_credential(SECRET))
         assert (await operator("GET", "/v1/access")).json()["rules"] == everything
 
 
 @in_loop
-async def test_what_one_holds_another_cannot_touch() -> None:
+async def test_identities_cannot_use_each_others_sessions_or_locks() -> None:
     async with locked_down() as (_, admin):
         ann, bob = [await identity(admin, name, "write locks") for name in ("ann", "bob")]
         session = (await ann("POST", "/v1/sessions", {"ttl": 60})).json()["id"]
@@ -213,8 +213,8 @@ async def test_what_one_holds_another_cannot_touch() -> None:
             ("DELETE", f"/v1/sessions/{session}", None),
             ("POST", f"/v1/sessions/{session}/keepalive", None),
         ):
-            refused = await bob(method, target, body)
-            assert (refused.status, refused.json()["reason"]) == (403, "not-yours"), target
+            rejected = await bob(method, target, body)
+            assert (rejected.status, rejected.json()["reason"]) == (403, "not-yours"), target
         # Without a session, the same owner name under another identity is a different holder.
         token = (await ann.acquire("u")).json()["token"]
         assert (await bob.acquire("u")).json()["type"] == "lock-held"
@@ -227,11 +227,11 @@ async def test_what_one_holds_another_cannot_touch() -> None:
 
 
 @in_loop
-async def test_who_goes_away_while_he_waits_leaves_no_ghost() -> None:
-    async with locked_down() as (house, admin):
+async def test_a_disconnected_waiter_leaves_the_queue() -> None:
+    async with locked_down() as (server, admin):
         ann, bob = [await identity(admin, name, "write locks") for name in ("ann", "bob")]
         token = (await ann.acquire("a")).json()["token"]
-        waiting = await house.connect()
+        waiting = await server.connect()
         body = {"owner": "me", "ttl": 30, "wait": 60}
         waiting.send("POST", "/v1/locks/a/acquire", body, bob.headers)
         async with asyncio.timeout(60):
@@ -245,48 +245,48 @@ async def test_who_goes_away_while_he_waits_leaves_no_ghost() -> None:
 
 
 @in_loop
-async def test_a_guard_is_shown_to_who_may_read_what_it_is_on() -> None:
+async def test_a_guard_is_shown_only_with_read_permission() -> None:
     async with locked_down() as (_, admin):
         other = await identity(admin, "other", "write transactions", "read locks open")
         token = (await admin.acquire("secret")).json()["token"]
         session = (await admin("POST", "/v1/sessions", {"ttl": 60})).json()["id"]
         await admin("PUT", "/v1/rings/r", {})
-        open_to_him = {"lock": "open", "token": (await admin.acquire("open")).json()["token"]}
+        readable = {"lock": "open", "token": (await admin.acquire("open")).json()["token"]}
         guards = [
             {"lock": "secret", "token": token},
             {"ring": "r", "version": 1},
             {"session": session},
-            open_to_him,
+            readable,
         ]
         body = {"participants": ["p"], "timeout": 60, "guards": guards, "votes": {"p": "commit"}}
         assert (await admin("POST", "/v1/transactions", body)).status == 200
         assert (await admin("GET", "/v1/transactions/1")).json()["guards"] == guards
-        assert (await other("GET", "/v1/transactions/1")).json()["guards"] == [open_to_him]
+        assert (await other("GET", "/v1/transactions/1")).json()["guards"] == [readable]
         listed = (await other("GET", "/v1/transactions")).json()["transactions"]
-        assert [one["guards"] for one in listed] == [[open_to_him]]
+        assert [one["guards"] for one in listed] == [[readable]]
         await admin("POST", "/v1/locks/secret/release", {"owner": "me", "token": token})
         for _ in range(2):  # the first request decides, the second finds it decided
-            refused = (await other("POST", "/v1/transactions/1/commit")).json()
-            assert (refused["reason"], "guard" in refused) == ("guard", False)
+            rejected = (await other("POST", "/v1/transactions/1/commit")).json()
+            assert (rejected["reason"], "guard" in rejected) == ("guard", False)
         assert "guard" not in (await other("GET", "/v1/transactions/1")).json()
         assert (await admin("POST", "/v1/transactions/1/commit")).json()["guard"] == guards[0]
 
 
 @in_loop
-async def test_a_right_ends_at_once() -> None:
-    async with locked_down() as (house, admin):
+async def test_a_revocation_takes_effect_immediately() -> None:
+    async with locked_down() as (server, admin):
         ann = await identity(admin, "ann", "write locks")
         assert (await ann.acquire("a")).status == 200
-        watching = await house.connect()
+        watching = await server.connect()
         watching.send("GET", "/v1/watch?prefix=locks/", None, ann.headers)
         async with asyncio.timeout(60):
             await watching.reader.readuntil(b"\r\n\r\n")
             await watching.reader.readuntil(b"\n\n")
             await admin("PUT", "/v1/roles/ann", {"rules": [{"verb": "write", "kind": "once"}]})
             await admin.acquire("secret")
-            said = await watching.reader.read()
-        assert b'"forbidden"' in said
-        assert b"secret" not in said
+            content = await watching.reader.read()
+        assert b'"forbidden"' in content
+        assert b"secret" not in content
         assert (await ann.acquire("b")).status == 403
         assert (await ann("POST", "/v1/once/a/b", {"owner": "me"})).status == 200
         public = ann.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
@@ -295,61 +295,61 @@ async def test_a_right_ends_at_once() -> None:
 
 
 @in_loop
-async def test_who_watches_is_asked_for_a_credential_as_soon_as_anybody_is() -> None:
-    async with served() as house, asyncio.timeout(60):
-        watching = await house.connect()
+async def test_enabling_access_control_ends_anonymous_watches() -> None:
+    async with served() as server, asyncio.timeout(60):
+        watching = await server.connect()
         watching.send("GET", "/v1/watch")
         await watching.reader.readuntil(b"\r\n\r\n")
-        begun = await house.post("/v1/access:begin", {"identity": "root"})
-        admin = Asker(house, begun.json()["credential"])
+        begun = await server.post("/v1/access:begin", {"identity": "root"})
+        admin = ApiClient(server, begun.json()["credential"])
         await admin.acquire("secret")
-        said = await watching.reader.read()
-        assert b'"unauthenticated"' in said
-        assert b"secret" not in said
+        content = await watching.reader.read()
+        assert b'"unauthenticated"' in content
+        assert b"secret" not in content
 
 
 @in_loop
 async def test_a_credential_that_is_revoked_gets_no_lock_that_it_waited_for() -> None:
-    async with locked_down() as (house, admin):
+    async with locked_down() as (server, admin):
         ann = await identity(admin, "ann", "write locks")
         token = (await admin.acquire("a")).json()["token"]
         waiting = asyncio.create_task(ann.acquire("a", wait=60, ttl=86_400))
-        await until(lambda: house.machine.locks.get("a").queue == 1)
+        await until(lambda: server.machine.locks.get("a").queue == 1)
         public = ann.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
         await admin("DELETE", f"/v1/credentials/{public}")
         await admin("POST", "/v1/locks/a/release", {"owner": "me", "token": token})
         assert (await waiting).status == 401
-        await until(lambda: not house.machine.locks.get("a").holders)
+        await until(lambda: not server.machine.locks.get("a").holders)
 
 
 @in_loop
-async def test_an_entry_from_a_door_that_does_not_know_yet_is_refused() -> None:
+async def test_the_state_machine_rejects_unauthorized_commands() -> None:
     """The state machine checks permissions itself, even if the submitting node did not."""
-    async with locked_down() as (house, admin):
+    async with locked_down() as (server, admin):
         await identity(admin, "ann", "read locks")
-        for who, slug in (
+        for caller, slug in (
             (Caller(), "unauthenticated"),
             (Caller("root", "revoked"), "unauthenticated"),
             (Caller("ann"), "forbidden"),
             (Caller("eve"), "forbidden"),
         ):
-            ended = await house.gateway.submit(AcquireLock("a", "me", ttl=5_000), caller=who)
+            ended = await server.gateway.submit(AcquireLock("a", "me", ttl=5_000), caller=caller)
             assert getattr(ended.reply, "slug", None) == slug
         assert (await admin("GET", "/v1/locks/a")).json()["holders"] == []
 
 
 @in_loop
-async def test_nobody_locks_the_last_admin_out() -> None:
+async def test_the_last_admin_cannot_be_locked_out() -> None:
     async with locked_down() as (_, admin):
         public = admin.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
-        ways = [
+        attempts = [
             ("DELETE", f"/v1/credentials/{public}", None),
             ("DELETE", "/v1/identities/root", None),
             ("PUT", "/v1/identities/root", {"roles": []}),
             ("PUT", "/v1/roles/admin", {"rules": [{"verb": "read", "kind": "*"}]}),
             ("PUT", "/v1/roles/admin", {"rules": [{"verb": "admin", "kind": "*", "prefix": "a"}]}),
         ]
-        for method, target, body in ways:
+        for method, target, body in attempts:
             reply = await admin(method, target, body)
             assert (reply.status, reply.json()["type"]) == (409, "last-admin"), target
         assert (await admin("DELETE", "/v1/roles/admin")).json()["type"] == "role-in-use"
@@ -360,12 +360,12 @@ async def test_nobody_locks_the_last_admin_out() -> None:
 
 
 @in_loop
-async def test_who_knows_the_members_secret_gets_in() -> None:
-    async with locked_down() as (house, _):
-        operator = Asker(house, operators(SECRET))
+async def test_the_operator_credential_grants_access() -> None:
+    async with locked_down() as (server, _):
+        operator = ApiClient(server, operator_credential(SECRET))
         assert (await operator("GET", "/v1/identities")).json()["identities"][0]["name"] == "root"
         assert (await operator.acquire("a")).status == 200
-        assert (await Asker(house, operators(b"another")).acquire("b")).status == 401
+        assert (await ApiClient(server, operator_credential(b"another")).acquire("b")).status == 401
 
 
 @in_loop
@@ -391,22 +391,22 @@ async def test_bad_names_are_refused() -> None:
 
 
 @in_loop
-async def test_the_simple_protocol_is_somebody() -> None:
-    async with locked_down(simple="scripts") as (house, admin):
-        assert (await house.get("/lock?key=a&expire=5&value=v")).status == 403
+async def test_the_simple_protocol_has_a_default_identity() -> None:
+    async with locked_down(simple="scripts") as (server, admin):
+        assert (await server.get("/lock?key=a&expire=5&value=v")).status == 403
         await identity(admin, "scripts", "write locks a")
-        assert (await house.get("/lock?key=a&expire=5&value=v")).status == 200
-        assert (await house.get("/lock?key=b&expire=5&value=v")).status == 403
-        assert (await house.get("/v1/locks/a")).status == 401
+        assert (await server.get("/lock?key=a&expire=5&value=v")).status == 200
+        assert (await server.get("/lock?key=b&expire=5&value=v")).status == 403
+        assert (await server.get("/v1/locks/a")).status == 401
 
 
 @in_loop
-async def test_before_it_begins_nobody_is_asked() -> None:
-    async with served() as house:
-        assert (await house.acquire("a", "me")).status == 200
-        refused = await house.post("/v1/identities/a/credentials")
-        assert refused.json()["type"] == "access-open"
+async def test_no_credential_is_needed_before_access_control_is_enabled() -> None:
+    async with served() as server:
+        assert (await server.acquire("a", "me")).status == 200
+        rejected = await server.post("/v1/identities/a/credentials")
+        assert rejected.json()["type"] == "access-open"
         role = {"rules": [{"verb": "write", "kind": "locks"}]}
-        assert (await house.put("/v1/roles/app", role)).status == 200
-        assert (await house.put("/v1/identities/app", {"roles": ["app"]})).status == 200
-        assert (await house.acquire("b", "me")).status == 200
+        assert (await server.put("/v1/roles/app", role)).status == 200
+        assert (await server.put("/v1/identities/app", {"roles": ["app"]})).status == 200
+        assert (await server.acquire("b", "me")).status == 200

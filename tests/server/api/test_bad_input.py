@@ -235,40 +235,40 @@ def assert_problem(reply: Reply, status: int, slug: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("asked", "body", "field"), CASES, ids=[f"{case[0][:40]}-{case[2]}" for case in CASES]
+    ("line", "body", "field"), CASES, ids=[f"{case[0][:40]}-{case[2]}" for case in CASES]
 )
 @in_loop
-async def test_bad_input_is_refused_by_field(asked: str, body: Any, field: str) -> None:
-    method, target = asked.split(" ", 1)
-    async with served() as house:
-        reply = await house.request(method, target, body)
+async def test_bad_input_is_refused_by_field(line: str, body: Any, field: str) -> None:
+    method, target = line.split(" ", 1)
+    async with served() as server:
+        reply = await server.request(method, target, body)
         problem = assert_problem(reply, 400, "malformed")
         assert problem["field"] == field
         assert problem["allowed"]
-        assert house.node.applied == 0
-        assert (await house.get("/livez")).status == 200
+        assert server.node.applied == 0
+        assert (await server.get("/livez")).status == 200
 
 
 @in_loop
-async def test_a_refusal_does_not_repeat_a_megabyte() -> None:
-    async with served() as house:
+async def test_errors_truncate_long_input() -> None:
+    async with served() as server:
         name = "x" * 500_000
         for reply in (
-            await house.post("/v1/sessions", {name: 1}),
-            await house.post("/v1/transactions/1/votes", {"votes": {name: 1}}),
-            await house.post("/v1/transactions/1/votes", {"votes": {"a": name}}),
-            await house.get(f"/v1/{name[:6000]}"),
-            await house.get(f"/v1/locks?{name[:6000]}=1"),
-            await house.get(f"/v1/locks?limit={name[:6000]}"),
-            await house.get("/livez", {"Origin": name[:6000]}),
+            await server.post("/v1/sessions", {name: 1}),
+            await server.post("/v1/transactions/1/votes", {"votes": {name: 1}}),
+            await server.post("/v1/transactions/1/votes", {"votes": {"a": name}}),
+            await server.get(f"/v1/{name[:6000]}"),
+            await server.get(f"/v1/locks?{name[:6000]}=1"),
+            await server.get(f"/v1/locks?limit={name[:6000]}"),
+            await server.get("/livez", {"Origin": name[:6000]}),
         ):
             assert 400 <= reply.status < 500
             assert len(reply.body) < 2_000
 
 
 @in_loop
-async def test_a_bound_is_in_the_refusal() -> None:
-    async with served() as house:
+async def test_errors_include_the_limit() -> None:
+    async with served() as server:
         for fields, limit in (
             ({"ttl": 86_401}, 86_400),
             ({"ttl": 0}, 0.001),
@@ -280,7 +280,7 @@ async def test_a_bound_is_in_the_refusal() -> None:
             ({"permits": 6, "limit": 5}, 5),
             ({"meta": {"a": "x" * 5_000}}, 4_096),
         ):
-            problem = (await house.acquire("a", "w", **fields)).json()
+            problem = (await server.acquire("a", "w", **fields)).json()
             assert (problem["field"], problem["limit"]) == (next(iter(fields)), limit)
 
 
@@ -298,25 +298,25 @@ async def test_a_bound_is_in_the_refusal() -> None:
     ],
 )
 @in_loop
-async def test_msgpack_says_no_more_than_json(body: Any) -> None:
-    async with served() as house:
-        reply = await house.request(
+async def test_msgpack_is_limited_to_json_values(body: Any) -> None:
+    async with served() as server:
+        reply = await server.request(
             "POST",
             "/v1/locks/a/acquire",
             msgspec.msgpack.encode(body),
             {"Content-Type": "application/msgpack"},
         )
         assert_problem(reply, 400, "malformed")
-        assert house.node.applied == 0
+        assert server.node.applied == 0
 
 
 @pytest.mark.parametrize("meta", [{1: 2}, {"a": 1, 2: {}}])
 @in_loop
-async def test_a_key_that_is_no_text_names_its_field(meta: Any) -> None:
-    async with served() as house:
+async def test_a_non_string_key_error_names_the_field(meta: Any) -> None:
+    async with served() as server:
         body = msgspec.msgpack.encode({"owner": "w", "ttl": 1, "meta": meta})
         headers = {"Content-Type": "application/msgpack"}
-        reply = await house.request("POST", "/v1/locks/a/acquire", body, headers)
+        reply = await server.request("POST", "/v1/locks/a/acquire", body, headers)
         problem = assert_problem(reply, 400, "malformed")
         assert (problem["field"], problem["allowed"]) == (
             "meta",
@@ -325,7 +325,7 @@ async def test_a_key_that_is_no_text_names_its_field(meta: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("target", "body", "said"),
+    ("target", "body", "detail"),
     [
         ("POST /v1/locks/a/acquire", {"owner": "w", "ttl": 86400.001}, "ttl is 86400.001;"),
         ("POST /v1/locks/a/acquire", {"owner": "w", "ttl": 86401}, "ttl is 86401;"),
@@ -342,23 +342,23 @@ async def test_a_key_that_is_no_text_names_its_field(meta: Any) -> None:
     ],
 )
 @in_loop
-async def test_a_refusal_repeats_what_was_sent(target: str, body: Any, said: str) -> None:
-    async with served() as house:
-        reply = await house.request(*target.split(" "), body)
-        assert assert_problem(reply, 400, "malformed")["detail"].startswith(said)
+async def test_errors_quote_the_invalid_value(target: str, body: Any, detail: str) -> None:
+    async with served() as server:
+        reply = await server.request(*target.split(" "), body)
+        assert assert_problem(reply, 400, "malformed")["detail"].startswith(detail)
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x81", b"\xdf\xff\xff\xff\xff", b"\x91" * 100_000])
 @in_loop
 async def test_malformed_msgpack_is_refused(data: bytes) -> None:
-    async with served() as house:
+    async with served() as server:
         headers = {"Content-Type": "application/vnd.msgpack"}
-        reply = await house.request("POST", "/v1/sessions", data, headers)
+        reply = await server.request("POST", "/v1/sessions", data, headers)
         assert assert_problem(reply, 400, "malformed")["field"] == "body"
 
 
 @pytest.mark.parametrize(
-    ("asked", "status", "slug"),
+    ("line", "status", "slug"),
     [
         ("GET //", 404, "not-found"),
         ("GET /v1", 404, "not-found"),
@@ -382,10 +382,10 @@ async def test_malformed_msgpack_is_refused(data: bytes) -> None:
     ],
 )
 @in_loop
-async def test_what_is_not_there(asked: str, status: int, slug: str) -> None:
-    method, target = asked.split(" ", 1)
-    async with served() as house:
-        reply = await house.request(method, target)
+async def test_unknown_routes_methods_and_resources(line: str, status: int, slug: str) -> None:
+    method, target = line.split(" ", 1)
+    async with served() as server:
+        reply = await server.request(method, target)
         if method != "HEAD":
             assert_problem(reply, status, slug)
         assert reply.status == status
@@ -397,17 +397,17 @@ async def test_what_is_not_there(asked: str, status: int, slug: str) -> None:
 
 
 @in_loop
-async def test_a_value_of_another_type_is_named_as_json_does() -> None:
-    async with served() as house:
+async def test_type_errors_use_json_terms() -> None:
+    async with served() as server:
         for ttl, got in (("10s", "a string"), ([10], "an array"), (True, "true or false")):
-            reply = await house.post("/v1/sessions", {"ttl": ttl})
+            reply = await server.post("/v1/sessions", {"ttl": ttl})
             detail = assert_problem(reply, 400, "malformed")["detail"]
             assert detail.startswith(f"ttl: expected a number, got {got}; allowed: seconds")
 
 
 @in_loop
-async def test_headers_that_promise_too_much_are_refused() -> None:
-    async with served() as house:
-        reply = await house.request("POST", "/v1/sessions", {"ttl": 10}, {"If-Match": '"1"'})
+async def test_an_unsupported_precondition_is_rejected() -> None:
+    async with served() as server:
+        reply = await server.request("POST", "/v1/sessions", {"ttl": 10}, {"If-Match": '"1"'})
         assert assert_problem(reply, 400, "malformed")["field"] == "If-Match"
-        assert house.node.applied == 0
+        assert server.node.applied == 0

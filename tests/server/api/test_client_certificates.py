@@ -19,10 +19,10 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.api.client_certificates import identity_in
 from raftcoord.server.config.config import TlsConfig
-from raftcoord.server.http.tls_listener import SecureListener
+from raftcoord.server.http.tls_listener import TlsListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.server.api.test_access import SECRET
-from tests.server.harness import PATIENCE, House, in_loop, opened
+from tests.server.harness import TIMEOUT, Harness, in_loop, opened
 
 pytest.importorskip("cryptography")
 
@@ -32,8 +32,8 @@ from tests.cli.test_certs import init
 class Secure:
     """A server with TLS and access control. `folder` holds all certificates."""
 
-    def __init__(self, house: House, folder: Path) -> None:
-        self.house = house
+    def __init__(self, server: Harness, folder: Path) -> None:
+        self.server = server
         self.folder = folder
         self.root = ""
 
@@ -44,32 +44,32 @@ class Secure:
             context.load_cert_chain(f"{shown}.pem", f"{shown}.key")
         return context
 
-    async def ask(
+    async def request(
         self, name: str | None, method: str, path: str, body: Any = None, credential: str = ""
     ) -> tuple[int, Any]:
         """Send a request with the named certificate; return the status and body."""
 
-        def asked() -> tuple[int, Any]:
+        def send() -> tuple[int, Any]:
             connection = http.client.HTTPSConnection(
-                "127.0.0.1", self.house.port, context=self.context(name), timeout=PATIENCE
+                "127.0.0.1", self.server.port, context=self.context(name), timeout=TIMEOUT
             )
             headers = {"Authorization": f"Bearer {credential}"} if credential else {}
             data = None if body is None else json.dumps(body)
             connection.request(method, path, data, headers)
-            answer = connection.getresponse()
-            value = json.loads(answer.read())
+            response = connection.getresponse()
+            value = json.loads(response.read())
             connection.close()
-            return answer.status, value
+            return response.status, value
 
-        return await asyncio.to_thread(asked)
+        return await asyncio.to_thread(send)
 
-    async def be(self, name: str, *rules: dict[str, str]) -> None:
+    async def put_identity(self, name: str, *rules: dict[str, str]) -> None:
         """Create or update an identity with these rules."""
         for path, body in (
             (f"/v1/roles/{name}", {"rules": rules}),
             (f"/v1/identities/{name}", {"roles": [name]}),
         ):
-            assert (await self.ask(None, "PUT", path, body, self.root))[0] == 200
+            assert (await self.request(None, "PUT", path, body, self.root))[0] == 200
 
 
 @asynccontextmanager
@@ -78,93 +78,93 @@ async def secured(folder: Path) -> AsyncIterator[Secure]:
     assert made.exit_code == 0, made.output
     ca = str(folder / "ca.pem")
     files = TlsConfig(str(folder / "n1.pem"), str(folder / "n1.key"), ca, ca)
-    house = House()
-    object.__setattr__(house.front, "auth", Auth(SECRET, "scripts"))
-    manager = opened(house)
+    server = Harness()
+    object.__setattr__(server.front, "auth", Auth(SECRET, "scripts"))
+    manager = opened(server)
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
-    house.port = listener.getsockname()[1]
-    server = SecureListener(listener, manager, Certificates(files, "n1").door)
+    server.port = listener.getsockname()[1]
+    acceptor = TlsListener(listener, manager, Certificates(files, "n1").door)
     try:
-        secure = Secure(house, folder)
-        _, begun = await secure.ask(None, "POST", "/v1/access:begin", {"identity": "root"})
+        secure = Secure(server, folder)
+        _, begun = await secure.request(None, "POST", "/v1/access:begin", {"identity": "root"})
         secure.root = begun["credential"]
         yield secure
     finally:
-        server.close()
+        acceptor.close()
         await manager.shutdown(0.1)
-        house.gateway.abort()
+        server.gateway.abort()
 
 
-MAY = {"verb": "write", "kind": "locks", "prefix": "a"}
+RULE = {"verb": "write", "kind": "locks", "prefix": "a"}
 HOLD = {"owner": "me", "ttl": 30}
 
 
 @in_loop
-async def test_a_certificate_is_its_identity(tmp_path: Path) -> None:
+async def test_a_certificate_authenticates_its_identity(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("ann", MAY)
-        assert (await secure.ask("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
-        assert secure.house.manager.hot is not None
-        assert secure.house.manager.hot.taken == 1, "the short way"
-        status, said = await secure.ask("ann", "POST", "/v1/locks/b/acquire", HOLD)
-        assert (status, said["identity"]) == (403, "ann")
-        assert (await secure.ask("ann", "GET", "/lock?key=a2&expire=9&value=v"))[0] == 200
+        await secure.put_identity("ann", RULE)
+        assert (await secure.request("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
+        assert secure.server.manager.fast_path is not None
+        assert secure.server.manager.fast_path.handled == 1, "it takes the fast path"
+        status, problem = await secure.request("ann", "POST", "/v1/locks/b/acquire", HOLD)
+        assert (status, problem["identity"]) == (403, "ann")
+        assert (await secure.request("ann", "GET", "/lock?key=a2&expire=9&value=v"))[0] == 200
         # Revoking the identity's permissions also affects clients that use its certificate.
-        await secure.be("ann")
-        assert (await secure.ask("ann", "POST", "/v1/locks/a3/acquire", HOLD))[0] == 403
+        await secure.put_identity("ann")
+        assert (await secure.request("ann", "POST", "/v1/locks/a3/acquire", HOLD))[0] == 403
 
 
 @in_loop
-async def test_an_identity_that_there_is_not_is_named(tmp_path: Path) -> None:
+async def test_the_error_names_an_unknown_identity(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
-        status, said = await secure.ask("eve", "GET", "/v1/locks")
+        status, problem = await secure.request("eve", "GET", "/v1/locks")
         assert status == 401
-        assert said["detail"] == "the certificate is eve's, and there is no such identity"
-        assert (await secure.ask(None, "GET", "/v1/locks"))[0] == 401
+        assert problem["detail"] == "the certificate names the identity eve, which does not exist"
+        assert (await secure.request(None, "GET", "/v1/locks"))[0] == 401
 
 
 @in_loop
-async def test_a_member_is_nobody_by_its_certificate(tmp_path: Path) -> None:
+async def test_a_node_certificate_has_no_identity(tmp_path: Path) -> None:
     """This holds even if an identity has the node's name and one authority signs everything."""
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("n1", {"verb": "admin", "kind": "*"})
-        status, said = await secure.ask("n1", "GET", "/v1/locks")
-        assert (status, said["reason"]) == (401, "missing")
-        assert "is a host's" in said["detail"]
+        await secure.put_identity("n1", {"verb": "admin", "kind": "*"})
+        status, problem = await secure.request("n1", "GET", "/v1/locks")
+        assert (status, problem["reason"]) == (401, "missing")
+        assert "is a host certificate" in problem["detail"]
 
 
 @in_loop
-async def test_a_credential_goes_before_a_certificate(tmp_path: Path) -> None:
+async def test_a_credential_overrides_a_certificate(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("ann", MAY)
-        assert (await secure.ask("ann", "GET", "/v1/roles", None, secure.root))[0] == 200
-        assert (await secure.ask("ann", "GET", "/v1/locks/a", None, "wrong"))[0] == 401
+        await secure.put_identity("ann", RULE)
+        assert (await secure.request("ann", "GET", "/v1/roles", None, secure.root))[0] == 200
+        assert (await secure.request("ann", "GET", "/v1/locks/a", None, "wrong"))[0] == 401
 
 
 @in_loop
-async def test_a_certificate_of_another_authority_does_not_get_in(tmp_path: Path) -> None:
+async def test_a_certificate_of_another_authority_is_rejected(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("ann", MAY)
+        await secure.put_identity("ann", RULE)
         assert init(tmp_path / "other", "--client", "ann").exit_code == 0
         context = secure.context("ann", tmp_path / "other")
 
-        def ask() -> int:
+        def send() -> int:
             caller = http.client.HTTPSConnection(
-                "127.0.0.1", secure.house.port, context=context, timeout=PATIENCE
+                "127.0.0.1", secure.server.port, context=context, timeout=TIMEOUT
             )
             caller.request("GET", "/v1/locks/a")
             return caller.getresponse().status
 
         with pytest.raises(OSError, match=r"(?i)unknown.ca|reset|eof|closed|broken"):
-            await asyncio.to_thread(ask)
+            await asyncio.to_thread(send)
 
 
 @in_loop
-async def test_clients_show_one(tmp_path: Path) -> None:
+async def test_the_client_presents_its_certificate(tmp_path: Path) -> None:
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("ann", MAY)
-        url = f"https://127.0.0.1:{secure.house.port}"
+        await secure.put_identity("ann", RULE)
+        url = f"https://127.0.0.1:{secure.server.port}"
         ca, cert, key = (secure.folder / name for name in ("ca.pem", "ann.pem", "ann.key"))
 
         def work(name: str) -> str:
@@ -182,7 +182,7 @@ async def test_clients_show_one(tmp_path: Path) -> None:
 
 
 @in_loop
-async def test_a_client_shows_the_one_that_is_there_now(tmp_path: Path) -> None:
+async def test_a_client_reloads_a_renewed_certificate(tmp_path: Path) -> None:
     """A certificate can expire while its client is running."""
     async with secured(tmp_path / "tls") as secure:
         own = [tmp_path / "own.pem", tmp_path / "own.key"]
@@ -192,13 +192,13 @@ async def test_a_client_shows_the_one_that_is_there_now(tmp_path: Path) -> None:
                 shutil.copyfile(secure.folder / f"{name}.{kind}", tmp_path / f"own.{kind}")
 
         def identity(client: Client) -> Any:
-            for connection in list(secure.house.manager.connections):
-                asyncio.run_coroutine_threadsafe(_cut(connection), loop).result(PATIENCE)
+            for connection in list(secure.server.manager.connections):
+                asyncio.run_coroutine_threadsafe(_cut(connection), loop).result(TIMEOUT)
             return client._core.ask("GET", "/v1/access").value["identity"]
 
         def work() -> None:
             put("ann")
-            url = f"https://127.0.0.1:{secure.house.port}"
+            url = f"https://127.0.0.1:{secure.server.port}"
             with Client(url, ca=secure.folder / "ca.pem", cert=own[0], key=own[1]) as client:
                 assert identity(client) == "ann"
                 put("eve", ("pem",))
@@ -207,8 +207,8 @@ async def test_a_client_shows_the_one_that_is_there_now(tmp_path: Path) -> None:
                 assert identity(client) == "eve"
 
         loop = asyncio.get_running_loop()
-        await secure.be("ann", MAY)
-        await secure.be("eve", MAY)
+        await secure.put_identity("ann", RULE)
+        await secure.put_identity("eve", RULE)
         await asyncio.to_thread(work)
 
 
@@ -218,24 +218,24 @@ async def _cut(connection: Any) -> None:
 
 
 @in_loop
-async def test_a_node_that_has_just_started_sends_nobody_away(tmp_path: Path) -> None:
+async def test_a_node_that_just_started_accepts_certificates(tmp_path: Path) -> None:
     """The node does not know yet that access control is enabled, or which identities exist."""
     async with secured(tmp_path / "tls") as secure:
-        await secure.be("ann", MAY)
-        machine, propose = secure.house.machine, secure.house.node.propose
+        await secure.put_identity("ann", RULE)
+        machine, propose = secure.server.machine, secure.server.node.propose
         state = b"".join(machine.pack())
         machine.restore(Machine().pack())
 
         def catching_up(*proposal: Any, **how: Any) -> None:
-            secure.house.node.propose = propose  # type: ignore[method-assign]
+            secure.server.node.propose = propose  # type: ignore[method-assign]
             machine.restore([state])
             propose(*proposal, **how)
 
-        secure.house.node.propose = catching_up  # type: ignore[method-assign]
-        assert (await secure.ask("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
+        secure.server.node.propose = catching_up  # type: ignore[method-assign]
+        assert (await secure.request("ann", "POST", "/v1/locks/a/acquire", HOLD))[0] == 200
 
 
-def test_clients_say_what_is_wrong_with_theirs(tmp_path: Path) -> None:
+def test_the_client_reports_invalid_certificate_options(tmp_path: Path) -> None:
     assert init(tmp_path, "--client", "ann").exit_code == 0
     cert = tmp_path / "ann.pem"
     with pytest.raises(Malformed, match="cert is given, and http://a:8080 is not encrypted"):
@@ -271,10 +271,10 @@ def shown(*others: tuple[str, str], names: tuple[str, ...] = ("ann",), end: str 
         (shown(("URI", "raftcoord:")), None),
     ],
 )
-def test_whom_a_certificate_names(certificate: Any, identity: str | None) -> None:
+def test_the_identity_in_a_certificate(certificate: Any, identity: str | None) -> None:
     assert identity_in(certificate) == identity
 
 
-def test_one_that_has_ended_names_nobody_any_more() -> None:
-    with pytest.raises(Unauthenticated, match="the certificate of ann has ended"):
+def test_an_expired_certificate_is_rejected() -> None:
+    with pytest.raises(Unauthenticated, match="the certificate of ann has expired"):
         identity_in(shown(end=LONG_AGO))

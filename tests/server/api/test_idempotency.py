@@ -12,7 +12,7 @@ from raftcoord.machine.machine import Applied
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.testing.node import Fault
 from tests.server.api.test_bad_input import assert_problem
-from tests.server.harness import Connection, House, Reply, in_loop, served, until
+from tests.server.harness import Connection, Harness, Reply, in_loop, served, until
 
 ACQUIRE = "/v1/locks/a/acquire"
 WANTS = AcquireLock("a", "x", ttl=30_000, wait=60_000)
@@ -23,24 +23,24 @@ def key(name: str) -> dict[str, str]:
     return {"Idempotency-Key": name}
 
 
-async def keyed(house: House, name: str, method: str, target: str, body: Any = None) -> Reply:
-    return await house.request(method, target, body, key(name))
+async def keyed(server: Harness, name: str, method: str, target: str, body: Any = None) -> Reply:
+    return await server.request(method, target, body, key(name))
 
 
 def is_replayed(reply: Reply) -> bool:
     return reply.headers.get("idempotency-replayed") == "true"
 
 
-def another_node(house: House) -> Gateway:
+def another_node(server: Harness) -> Gateway:
     """Return the gateway of a second node of the same cluster."""
-    gateway = Gateway(house.machine)
-    gateway.open(house.node, "n2", 1)
+    gateway = Gateway(server.machine)
+    gateway.open(server.node, "n2", 1)
 
     def applied(index: int, what: Applied) -> None:
-        house.gateway.on_applied(index, what)
+        server.gateway.on_applied(index, what)
         gateway.on_applied(index, what)
 
-    house.node.on_applied = applied
+    server.node.on_applied = applied
     return gateway
 
 
@@ -68,121 +68,121 @@ WRITES = [
 @pytest.mark.parametrize(("method", "target", "body"), WRITES, ids=lambda it: str(it)[:40])
 @in_loop
 async def test_every_write_is_done_once_under_its_key(method: str, target: str, body: Any) -> None:
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 10})
-        await house.acquire("l", "w")
-        await house.put("/v1/rings/r/members/m1")
-        await house.post("/v1/transactions", {"participants": ["p"], "timeout": 60})
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        await server.acquire("l", "w")
+        await server.put("/v1/rings/r/members/m1")
+        await server.post("/v1/transactions", {"participants": ["p"], "timeout": 60})
 
-        first = await keyed(house, "k", method, target, body)
+        first = await keyed(server, "k", method, target, body)
         assert (first.status, is_replayed(first)) == (200, False), first.body
-        tables = {table.name: dict(table.rows) for table in house.machine._tables()}
-        again = await keyed(house, "k", method, target, body)
+        tables = {table.name: dict(table.rows) for table in server.machine._tables()}
+        again = await keyed(server, "k", method, target, body)
         assert (again.status, is_replayed(again)) == (200, True)
         assert again.json() == first.json()
         assert again.headers.get("etag") == first.headers.get("etag")
-        for table in house.machine._tables():
+        for table in server.machine._tables():
             if table.name not in ("answers", "gateways", "keys", "grants"):
                 assert table.rows == tables[table.name], table.name
 
-        other = await keyed(house, "k", "POST", "/v1/sessions", {"ttl": 11})
+        other = await keyed(server, "k", "POST", "/v1/sessions", {"ttl": 11})
         assert assert_problem(other, 422, "key-reused")["field"] == "Idempotency-Key"
 
 
 @pytest.mark.parametrize("name", ["", "x" * 257, "a\tb", ".."])
 @in_loop
-async def test_a_key_is_a_name(name: str) -> None:
-    async with served() as house:
-        reply = await keyed(house, name, "POST", "/v1/sessions", {"ttl": 10})
+async def test_invalid_keys_are_rejected(name: str) -> None:
+    async with served() as server:
+        reply = await keyed(server, name, "POST", "/v1/sessions", {"ttl": 10})
         assert assert_problem(reply, 400, "malformed")["field"] == "Idempotency-Key"
-        assert house.node.applied == 0
+        assert server.node.applied == 0
 
 
 @in_loop
 async def test_two_keys_are_refused() -> None:
-    async with served() as house:
+    async with served() as server:
         twice = {"Idempotency-Key": "a", "idempotency-key": "b"}
-        reply = await house.request("POST", "/v1/sessions", {"ttl": 10}, twice)
+        reply = await server.request("POST", "/v1/sessions", {"ttl": 10}, twice)
         assert assert_problem(reply, 400, "malformed")["field"] == "Idempotency-Key"
-        assert house.node.applied == 0
+        assert server.node.applied == 0
 
 
 @in_loop
-async def test_no_more_keys_than_there_is_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_number_of_keys_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "KEYS", 2)
-    async with served() as house:
+    async with served() as server:
         for name in ("a", "b"):
-            assert (await keyed(house, name, "POST", "/v1/sessions", {"ttl": 10})).status == 200
-        full = await keyed(house, "c", "POST", "/v1/sessions", {"ttl": 10})
+            assert (await keyed(server, name, "POST", "/v1/sessions", {"ttl": 10})).status == 200
+        full = await keyed(server, "c", "POST", "/v1/sessions", {"ttl": 10})
         problem = assert_problem(full, 429, "limit-reached")
         assert (problem["field"], problem["limit"]) == ("Idempotency-Key", 2)
         assert int(full.headers["retry-after"]) >= 1
-        assert is_replayed(await keyed(house, "a", "POST", "/v1/sessions", {"ttl": 10}))
-        assert (await house.post("/v1/sessions", {"ttl": 10})).json()["id"] == 3
+        assert is_replayed(await keyed(server, "a", "POST", "/v1/sessions", {"ttl": 10}))
+        assert (await server.post("/v1/sessions", {"ttl": 10})).json()["id"] == 3
 
 
 @in_loop
-async def test_what_an_acquire_got_itself_does_not_refuse_its_repeat() -> None:
-    async with served() as house:
+async def test_a_retry_is_not_rejected_by_its_own_grant() -> None:
+    async with served() as server:
         body = {"owner": "x", "ttl": 30}
-        first = await keyed(house, "k", "POST", ACQUIRE, body)
-        house.node.time += 10_000
-        again = await keyed(house, "k", "POST", ACQUIRE, body)
+        first = await keyed(server, "k", "POST", ACQUIRE, body)
+        server.node.time += 10_000
+        again = await keyed(server, "k", "POST", ACQUIRE, body)
         assert is_replayed(again)
         assert again.json() == {**first.json(), "expires_in": 20.0}
         # Another owner's acquire is still rejected without a log entry, even with a key.
-        applied = house.node.applied
-        refused = await keyed(house, "k2", "POST", ACQUIRE, {"owner": "y", "ttl": 30})
-        assert (refused.status, house.node.applied) == (409, applied)
+        applied = server.node.applied
+        rejected = await keyed(server, "k2", "POST", ACQUIRE, {"owner": "y", "ttl": 30})
+        assert (rejected.status, server.node.applied) == (409, applied)
 
-        await house.post("/v1/locks/a/release", {"owner": "x", "token": 1})
-        over = await keyed(house, "k", "POST", ACQUIRE, body)
+        await server.post("/v1/locks/a/release", {"owner": "x", "token": 1})
+        over = await keyed(server, "k", "POST", ACQUIRE, body)
         assert assert_problem(over, 409, "grant-over")["token"] == 1
 
 
 @in_loop
 async def test_a_keepalive_under_a_key_is_an_entry_of_its_own() -> None:
-    async with served() as house:
+    async with served() as server:
         command = KeepAlive((1,))
-        submissions = house.gateway.submissions
+        submissions = server.gateway.submissions
         assert submissions.prepare(command, lambda ended: None, 1.0).gather
         assert not submissions.prepare(command, lambda ended: None, 1.0, "k").gather
 
 
 @in_loop
-async def test_a_key_holds_on_the_stream_and_over_http_alike() -> None:
-    async with served() as house:
-        client = await StreamClient.connect(f"127.0.0.1:{house.port}")
+async def test_a_key_works_across_stream_and_http() -> None:
+    async with served() as server:
+        client = await StreamClient.connect(f"127.0.0.1:{server.port}")
         acquire = ("POST", ACQUIRE, {"owner": "x", "ttl": 30})
         for name, request in (("s", ("POST", "/v1/sessions", {"ttl": 10})), ("l", acquire)):
             first = await client.ask(*request, key(name))
             again = await client.ask(*request, key(name))
-            over_http = await keyed(house, name, *request)
+            over_http = await keyed(server, name, *request)
             assert (first.status, is_replayed(over_http)) == (200, True)
             assert first.value == again.value == over_http.json()
         await client.close()
 
 
-async def queued(house: House, connection: Connection, name: str) -> None:
+async def queued(server: Harness, connection: Connection, name: str) -> None:
     """Send an acquire with a key and return once it is queued."""
-    before = len(house.gateway.acquires)
+    before = len(server.gateway.acquires)
     connection.send("POST", ACQUIRE, BODY, key(name))
-    await until(lambda: len(house.gateway.acquires) > before)
-    await until(lambda: all(wait.queued for wait in house.gateway.acquires._waits.values()))
+    await until(lambda: len(server.gateway.acquires) > before)
+    await until(lambda: all(wait.queued for wait in server.gateway.acquires._waits.values()))
 
 
 @in_loop
-async def test_a_repeat_joins_the_wait_through_another_node() -> None:
-    async with served() as house:
-        await house.acquire("a", "w")
-        other = another_node(house)
-        connection = await house.connect()
-        await queued(house, connection, "k")
+async def test_a_retry_through_another_node_joins_the_wait() -> None:
+    async with served() as server:
+        await server.acquire("a", "w")
+        other = another_node(server)
+        connection = await server.connect()
+        await queued(server, connection, "k")
         repeat = asyncio.create_task(other.acquire(WANTS, key="k"))
         await until(lambda: any(wait.queued for wait in other.acquires._waits.values()))
-        assert (await house.get("/v1/locks/a")).json()["queue"] == 1
-        await house.post("/v1/locks/a/release", {"owner": "w", "token": 1})
-        first, second = await connection.answer(), await repeat
+        assert (await server.get("/v1/locks/a")).json()["queue"] == 1
+        await server.post("/v1/locks/a/release", {"owner": "w", "token": 1})
+        first, second = await connection.read_response(), await repeat
         assert isinstance(second.reply, Granted)
         assert (first.json()["token"], second.reply.token) == (2, 2)
         assert (is_replayed(first), second.replayed) == (False, True)
@@ -193,56 +193,56 @@ async def test_a_repeat_joins_the_wait_through_another_node() -> None:
 @in_loop
 async def test_a_keyed_wait_outlives_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
-    async with served() as house:
-        await house.acquire("a", "w")
-        connection = await house.connect()
-        await queued(house, connection, "k")
+    async with served() as server:
+        await server.acquire("a", "w")
+        connection = await server.connect()
+        await queued(server, connection, "k")
         connection.close()
-        await until(lambda: bool(house.gateway.acquires._lingering))
+        await until(lambda: bool(server.gateway.acquires._lingering))
         # The client retries in time and keeps its place in the queue.
-        another = await house.connect()
-        await queued(house, another, "k")
-        await until(lambda: not house.gateway.acquires._lingering)
-        await until(lambda: len(house.gateway.submissions) == 0)
-        assert (await house.get("/v1/locks/a")).json()["queue"] == 1
+        another = await server.connect()
+        await queued(server, another, "k")
+        await until(lambda: not server.gateway.acquires._lingering)
+        await until(lambda: len(server.gateway.submissions) == 0)
+        assert (await server.get("/v1/locks/a")).json()["queue"] == 1
         # This time it does not retry, so both its place and its key are dropped.
         another.close()
-        await until(lambda: not house.machine.locks.queues.waiters.rows)
-        assert not house.machine.keys.table.rows
+        await until(lambda: not server.machine.locks.queues.waiters.rows)
+        assert not server.machine.keys.table.rows
 
 
 @in_loop
-async def test_a_grant_that_was_fetched_again_is_not_given_back(
+async def test_a_grant_fetched_by_a_retry_is_not_released(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.waiters.LINGER", 0.2)
-    async with served() as house:
-        await house.acquire("a", "w")
-        connection = await house.connect()
-        await queued(house, connection, "k")
+    async with served() as server:
+        await server.acquire("a", "w")
+        connection = await server.connect()
+        await queued(server, connection, "k")
         connection.close()
-        await until(lambda: bool(house.gateway.acquires._lingering))
-        await house.post("/v1/locks/a/release", {"owner": "w", "token": 1})
-        fetched = await keyed(house, "k", "POST", ACQUIRE, BODY)
+        await until(lambda: bool(server.gateway.acquires._lingering))
+        await server.post("/v1/locks/a/release", {"owner": "w", "token": 1})
+        fetched = await keyed(server, "k", "POST", ACQUIRE, BODY)
         assert (fetched.json()["token"], is_replayed(fetched)) == (2, True)
-        applied = house.node.applied
-        await until(lambda: house.node.applied > applied)  # the first attempt is cancelled
-        assert (await house.get("/v1/locks/a")).json()["holders"][0]["token"] == 2
+        applied = server.node.applied
+        await until(lambda: server.node.applied > applied)  # the first attempt is cancelled
+        assert (await server.get("/v1/locks/a")).json()["holders"][0]["token"] == 2
 
 
 @in_loop
-async def test_a_node_that_stops_gives_back_at_once_what_nobody_came_for() -> None:
-    async with served() as house:
-        connection = await house.connect()
-        house.node.hold()
+async def test_a_stopping_node_releases_abandoned_grants() -> None:
+    async with served() as server:
+        connection = await server.connect()
+        server.node.hold()
         connection.send("POST", ACQUIRE, BODY, key("k"))
-        await until(lambda: house.node.proposed == 1)
+        await until(lambda: server.node.proposed == 1)
         connection.close()
-        await until(lambda: bool(house.gateway.acquires._lingering))
-        house.node.let_go()
-        assert house.machine.locks.table.rows
-        house.gateway.close()
-        await until(lambda: not house.machine.locks.table.rows)
+        await until(lambda: bool(server.gateway.acquires._lingering))
+        server.node.let_go()
+        assert server.machine.locks.table.rows
+        server.gateway.close()
+        await until(lambda: not server.machine.locks.table.rows)
 
 
 @pytest.mark.parametrize("name", ["k", None])
@@ -251,9 +251,9 @@ async def test_a_node_that_stops_gives_back_at_once_what_nobody_came_for() -> No
 async def test_an_unknown_outcome_names_the_key_under_which_to_repeat(
     faults: list[Fault], name: str | None
 ) -> None:
-    async with served() as house:
-        house.node.faults.extend(faults)
+    async with served() as server:
+        server.node.faults.extend(faults)
         with pytest.raises(OutcomeUnknown) as raised:
-            await house.gateway.submit(OpenSession(2_000), key=name, timeout=0.05)
+            await server.gateway.submit(OpenSession(2_000), key=name, timeout=0.05)
         assert raised.value.fields == {"reason": "timeout", "idempotency_key": name}
         assert "Idempotency-Key" in raised.value.detail

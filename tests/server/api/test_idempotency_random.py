@@ -13,7 +13,7 @@ import pytest
 from raftcoord.commands import AcquireLock, AnyCommand, Granted, OpenSession, ReleaseLock
 from raftcoord.errors import NoLeader, OutcomeUnknown
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.gateway import waiters as waits
+from raftcoord.server.gateway import waiters
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
@@ -45,7 +45,7 @@ class Cluster:
         if self.random.random() < 0.1:
             self.machine.restore(list(self.machine.pack()))
 
-    async def ask(self, command: AnyCommand, key: str) -> Any:
+    async def submit(self, command: AnyCommand, key: str) -> Any:
         """Retry until there is a reply, sometimes with two concurrent attempts or a disconnect."""
         while True:
             count = self.random.choice((1, 1, 2))
@@ -53,12 +53,12 @@ class Cluster:
             if self.random.random() < 0.2:
                 await asyncio.sleep(0.002 * self.random.random())
                 attempts[0].cancel()
-            ended = await asyncio.gather(*attempts, return_exceptions=True)
-            answers = [one for one in ended if isinstance(one, CommandResult)]
-            if answers:
-                assert len({_told(one.reply) for one in answers}) == 1
-                return answers[0].reply
-            for one in ended:
+            outcomes = await asyncio.gather(*attempts, return_exceptions=True)
+            results = [one for one in outcomes if isinstance(one, CommandResult)]
+            if results:
+                assert len({_comparable(one.reply) for one in results}) == 1
+                return results[0].reply
+            for one in outcomes:
                 assert isinstance(one, NoLeader | OutcomeUnknown | asyncio.CancelledError), one
 
     async def _attempt(self, command: AnyCommand, key: str) -> CommandResult:
@@ -67,45 +67,45 @@ class Cluster:
             return await gateway.acquire(command, key=key, timeout=0.03)
         return await gateway.submit(command, key=key, timeout=0.03)
 
-    async def calm(self) -> None:
+    async def settle(self) -> None:
         """Wait until no command is pending and all abandoned grants are released."""
         for gateway in self.gateways:
             await until(lambda gateway=gateway: not gateway.acquires._lingering)  # type: ignore[misc]
             await until(lambda gateway=gateway: not len(gateway.submissions))  # type: ignore[misc]
 
 
-def _told(reply: Any) -> Any:
+def _comparable(reply: Any) -> Any:
     return reply.token if isinstance(reply, Granted) else reply
 
 
-async def played(random: Random) -> None:
+async def run_clients(random: Random) -> None:
     cluster = Cluster(random)
     machine = cluster.machine
     done = 0
 
-    async def call(name: str) -> None:
+    async def run_client(name: str) -> None:
         nonlocal done
         for number in range(ROUNDS):
             key = f"{name}-{number}"
-            session = await cluster.ask(OpenSession(86_400_000), f"{key}-open")
-            assert await cluster.ask(OpenSession(86_400_000), f"{key}-open") == session
+            session = await cluster.submit(OpenSession(86_400_000), f"{key}-open")
+            assert await cluster.submit(OpenSession(86_400_000), f"{key}-open") == session
             acquire = AcquireLock("a", name, session.id, wait=60_000)
-            granted = await cluster.ask(acquire, f"{key}-take")
+            granted = await cluster.submit(acquire, f"{key}-take")
             assert machine.locks.check("a", granted.token) is not None
             release = ReleaseLock("a", name, granted.token, session.id)
-            assert (await cluster.ask(release, f"{key}-free")).token == granted.token
+            assert (await cluster.submit(release, f"{key}-free")).token == granted.token
             done += 1
 
-    await asyncio.gather(*(call(f"c{number}") for number in range(CALLERS)))
+    await asyncio.gather(*(run_client(f"c{number}") for number in range(CALLERS)))
     cluster.node.faults.clear()
-    await cluster.calm()
+    await cluster.settle()
     assert done == CALLERS * ROUNDS
     assert len(machine.sessions.table) == done
     assert not machine.alarms
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_is_asked_under_a_key_is_done_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waits, "LINGER", 0.02)
-    monkeypatch.setattr(waits, "CANCEL_TIMEOUT", 0.2)
-    asyncio.run(played(Random(seed)))
+def test_a_keyed_command_runs_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiters, "LINGER", 0.02)
+    monkeypatch.setattr(waiters, "CANCEL_TIMEOUT", 0.2)
+    asyncio.run(run_clients(Random(seed)))

@@ -1,0 +1,1 @@
+"""Tests of the HTTP server, the fast path and the stream."""

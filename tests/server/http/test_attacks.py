@@ -28,7 +28,7 @@ LIVE = b"GET /livez HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
 class Victim:
-    """A node process whose memory is measured."""
+    """The node process under attack."""
 
     def __init__(self, folder: Path) -> None:
         self.port = free_port(1)
@@ -119,17 +119,17 @@ def test_a_head_without_an_end_is_not_kept(victim: Victim) -> None:
 
 
 @pytest.mark.parametrize(
-    "asked",
+    "data",
     [
         LIVE,
         b"POST /v1/locks/p/acquire HTTP/1.1\r\n" + HOST + b"Content-Length: 2\r\n\r\n{}",
         b"GET /openapi.json HTTP/1.1\r\n" + HOST + b"\r\n",
     ],
-    ids=["long way", "short way", "large answers"],
+    ids=["ordinary path", "fast path", "large responses"],
 )
-def test_who_asks_on_without_reading_is_not_read(victim: Victim, asked: bytes) -> None:
+def test_pipelining_without_reading_causes_backpressure(victim: Victim, data: bytes) -> None:
     with victim.unharmed(), victim.connect() as connection:
-        sent = flood(connection, lambda _: asked * 1_000, 200 << 20)
+        sent = flood(connection, lambda _: data * 1_000, 200 << 20)
         assert sent < 200 << 20
         assert request(victim.port, "/livez")[0] == 200
 
@@ -152,26 +152,26 @@ def test_frames_are_not_kept(victim: Victim, first: bytes, kind: int, data: byte
         assert request(victim.port, "/livez")[0] == 200
 
 
-def test_who_watches_and_does_not_read_costs_nothing(victim: Victim) -> None:
+def test_slow_watchers_use_bounded_memory(victim: Victim) -> None:
     with victim.unharmed():
         watching = [victim.connect() for _ in range(100)]
         for connection in watching:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             connection.sendall(b"GET /v1/watch HTTP/1.1\r\n" + HOST + b"\r\n")
-        asking = http.client.HTTPConnection("127.0.0.1", victim.port, timeout=PATIENCE)
+        client = http.client.HTTPConnection("127.0.0.1", victim.port, timeout=PATIENCE)
         meta = "x" * 3_000
         for number in range(500):  # 1.5 MB of events per watcher
             body = msgspec.json.encode({"owner": "a", "ttl": 0.001, "meta": {"text": meta}})
             headers = {"Content-Type": "application/json"}
-            asking.request("POST", f"/v1/locks/w{number}/acquire", body, headers)
-            assert asking.getresponse().read()
-        asking.close()
+            client.request("POST", f"/v1/locks/w{number}/acquire", body, headers)
+            assert client.getresponse().read()
+        client.close()
     for connection in watching:
         connection.close()
 
 
 @pytest.mark.slow
-def test_who_sends_a_byte_at_a_time_has_his_connection_for_seconds(victim: Victim) -> None:
+def test_slow_requests_time_out(victim: Victim) -> None:
     """At this rate, the heads and bodies would take far longer than their timeouts."""
     head = b"GET /livez HTTP/1.1\r\n" + HOST + b"X-Slow: " + b"x" * 4_000
     body = b"POST /v1/sessions HTTP/1.1\r\n" + HOST + b"Content-Length: 4000\r\n\r\n" + b" " * 4_000
@@ -179,22 +179,22 @@ def test_who_sends_a_byte_at_a_time_has_his_connection_for_seconds(victim: Victi
         begun = [(victim.connect(), data) for data in (head, body) * 100]
         for connection, data in begun:
             connection.sendall(data[:100])
-        until, sent, said = time.monotonic() + 30, 100, dict[socket.socket, bytes]()
-        while len(said) < len(begun):
+        until, sent, responses = time.monotonic() + 30, 100, dict[socket.socket, bytes]()
+        while len(responses) < len(begun):
             assert time.monotonic() < until
             for connection, data in begun:
-                if connection in said:
+                if connection in responses:
                     continue
                 with suppress(OSError):
                     connection.send(data[sent : sent + 1])
                 connection.setblocking(False)
                 with suppress(BlockingIOError):
-                    said[connection] = connection.recv(4_096)
+                    responses[connection] = connection.recv(4_096)
                 connection.setblocking(True)
             sent += 1
             time.sleep(0.1)  # the pace of the attack
         assert request(victim.port, "/livez")[0] == 200
     for connection, data in begun:
         status = b"408" if data is head else b"400"
-        assert said[connection].startswith(b"HTTP/1.1 " + status)
+        assert responses[connection].startswith(b"HTTP/1.1 " + status)
         connection.close()

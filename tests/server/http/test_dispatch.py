@@ -14,22 +14,22 @@ from raftcoord.server.app import build
 from raftcoord.testing.house import InMemory
 
 
-def test_an_acquire_of_unknown_outcome_can_still_be_given_back(
+def test_an_acquire_with_unknown_outcome_can_be_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The client may disconnect before the error is written, and the lock be granted later."""
-    begun = cast("Any", SimpleNamespace(waited=lambda: 0.0, submission=None))
+    wait = cast("Any", SimpleNamespace(waited=lambda: 0.0, submission=None))
 
-    async def handler(front: Any, call: Request) -> Any:
-        call.acquires(begun)
-        raise OutcomeUnknown("nobody knows", reason="timeout", idempotency_key=None)
+    async def handler(context: Any, request: Request) -> Any:
+        request.set_wait(wait)
+        raise OutcomeUnknown("timed out", reason="timeout", idempotency_key=None)
 
-    door = build(
+    app = build(
         InMemory().front, revision=lambda: 1, incident=lambda: "i1", hosts=[], simple_protocol=True
     )
-    monkeypatch.setattr(door, "_router", SimpleNamespace(resolve=lambda *_: (handler, ())))
-    door.front.gateway.submissions = cast("Any", SimpleNamespace(prefix="n1-1-"))
-    request = cast("Any", SimpleNamespace(headers={}))
-    answer = asyncio.run(door.handle(Request.of(request, "POST", "/v1/locks/a/acquire")))
-    assert answer.status == 503
-    assert answer.wait is begun
+    monkeypatch.setattr(app, "_router", SimpleNamespace(resolve=lambda *_: (handler, ())))
+    app.context.gateway.submissions = cast("Any", SimpleNamespace(prefix="n1-1-"))
+    http = cast("Any", SimpleNamespace(headers={}))
+    response = asyncio.run(app.handle(Request.of(http, "POST", "/v1/locks/a/acquire")))
+    assert response.status == 503
+    assert response.wait is wait

@@ -18,21 +18,21 @@ import pytest
 from msgspec.structs import replace
 
 from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
-from raftcoord.server.http import fast_path as hot
-from raftcoord.server.http import fast_writes as hot_changes
+from raftcoord.server.http import fast_path
+from raftcoord.server.operations.metrics import render
 from tests.server.conftest import begin_at
-from tests.server.harness import House, in_loop, opened, raise_level, sent, served, until
+from tests.server.harness import Harness, in_loop, opened, raise_level, sent, served, until
 from tests.server.http.test_fast_path_equivalence import (
-    ODD,
-    OTHER,
-    PLAIN,
+    ACQUIRE,
+    RELEASE,
     SESSION,
     STATUS,
-    lose_answer,
+    UNUSUAL,
+    lose_outcome,
     post,
     splits,
 )
-from tests.server.http.wire import Wire, furnished, quiet
+from tests.server.http.wire import Wire, run_until_idle, seeded_server
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 
@@ -40,192 +40,194 @@ WAIT = post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait
 BODY = b'{"owner":"w","ttl":30}'
 
 
-def taken(house: House) -> int:
-    assert house.manager.hot is not None
-    return house.manager.hot.taken
+def handled(server: Harness) -> int:
+    assert server.manager.fast_path is not None
+    return server.manager.fast_path.handled
 
 
-def cancels(house: House) -> int:
-    return sum(isinstance(one.command, CancelAcquire) for one in sent(house.node.entries))
+def cancels(server: Harness) -> int:
+    return sum(isinstance(one.command, CancelAcquire) for one in sent(server.node.entries))
 
 
-def wired(**options: Any) -> tuple[House, Wire]:
-    house = furnished()
-    opened(house, hot=True, **options)
-    return house, Wire(house)
+def wired(**options: Any) -> tuple[Harness, Wire]:
+    server = seeded_server()
+    opened(server, fast_path=True, **options)
+    return server, Wire(server)
 
 
 # When the fast path is used.
 
 
-def test_this_aiohttp_has_what_is_needed() -> None:
-    assert hot.possible()
+def test_the_installed_aiohttp_is_supported() -> None:
+    assert fast_path.is_supported()
 
 
 @in_loop
-async def test_another_aiohttp_goes_the_long_way(
+async def test_an_unsupported_aiohttp_disables_the_fast_path(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(hot, "_NEEDED", ("_waiter", "_of_another_release"))
-    house, wire = wired()
+    monkeypatch.setattr(fast_path, "_AIOHTTP_INTERNALS", ("_waiter", "_of_another_release"))
+    server, wire = wired()
     assert "_of_another_release" in caplog.text
-    assert house.manager.hot is None
-    wire.send(PLAIN)
-    await quiet(house, wire)
+    assert server.manager.fast_path is None
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
 
 
 @in_loop
-async def test_plain_requests_are_taken_between_others() -> None:
-    house, wire = wired()
-    for count, data in enumerate((PLAIN, OTHER, PLAIN), 1):
-        for other in (STATUS, SESSION, SESSION + STATUS, ODD["cookie"], ODD["check"]):
+async def test_plain_requests_between_others_take_the_fast_path() -> None:
+    server, wire = wired()
+    for count, data in enumerate((ACQUIRE, RELEASE, ACQUIRE), 1):
+        for other in (STATUS, SESSION, SESSION + STATUS, UNUSUAL["cookie"], UNUSUAL["check"]):
             wire.send(other)
-            await quiet(house, wire)
+            await run_until_idle(server, wire)
         wire.send(data)
-        await quiet(house, wire)
-        assert taken(house) == count
+        await run_until_idle(server, wire)
+        assert handled(server) == count
     for one, two in splits(STATUS + SESSION):
-        for piece in (one, two, PLAIN):
+        for piece in (one, two, ACQUIRE):
             wire.send(piece)
-            await quiet(house, wire)
-    assert taken(house) == 3 + len(STATUS + SESSION) - 1
+            await run_until_idle(server, wire)
+    assert handled(server) == 3 + len(STATUS + SESSION) - 1
 
 
 @in_loop
-async def test_a_wait_is_taken() -> None:
-    house, wire = wired()
+async def test_a_waiting_acquire_takes_the_fast_path() -> None:
+    server, wire = wired()
     wire.send(WAIT)
-    await quiet(house, wire)
-    house.node.advance(60_000)
-    await quiet(house, wire)
-    assert taken(house) == 1
+    await run_until_idle(server, wire)
+    server.node.advance(60_000)
+    await run_until_idle(server, wire)
+    assert handled(server) == 1
     assert b"lock-held" in wire.written
 
 
 @in_loop
-async def test_a_body_that_comes_behind_its_head_is_taken() -> None:
-    house, wire = wired()
-    for data in (PLAIN[:-22], PLAIN[-22:-10], PLAIN[-10:]):
-        await quiet(house, wire)
+async def test_a_body_sent_after_its_head_takes_the_fast_path() -> None:
+    server, wire = wired()
+    for data in (ACQUIRE[:-22], ACQUIRE[-22:-10], ACQUIRE[-10:]):
+        await run_until_idle(server, wire)
         wire.send(data)
-    await quiet(house, wire)
-    assert taken(house) == 1
+    await run_until_idle(server, wire)
+    assert handled(server) == 1
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
 
 
 @in_loop
-async def test_python_is_taken_as_it_speaks() -> None:
-    async with served() as house:
+async def test_http_client_takes_the_fast_path() -> None:
+    async with served() as server:
 
-        def speak() -> None:
-            connection = http.client.HTTPConnection("127.0.0.1", house.port, timeout=60)
+        def send_requests() -> None:
+            connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=60)
             for owner in "vw":
                 headers = {"Content-Type": "application/json"}
                 connection.request("POST", f"/v1/locks/{owner}/acquire", BODY, headers)
                 assert json.load(connection.getresponse())["holder"] == {"owner": "w"}
             connection.close()
             # urllib sends `Connection: close`, so its request is not plain.
-            url = f"http://127.0.0.1:{house.port}/v1/locks/u/acquire"
+            url = f"http://127.0.0.1:{server.port}/v1/locks/u/acquire"
             request = urllib.request.Request(url, BODY, {"Content-Type": "application/json"})
             with urllib.request.urlopen(request, timeout=60) as reply:
                 assert reply.status == 200
 
-        await asyncio.to_thread(speak)
-        assert taken(house) == 2
+        await asyncio.to_thread(send_requests)
+        assert handled(server) == 2
 
 
 @in_loop
-async def test_aiohttp_is_taken_as_it_speaks() -> None:
-    async with served() as house, aiohttp.ClientSession() as session:
-        url = f"http://127.0.0.1:{house.port}/v1/locks/orders%2F42"
+async def test_the_aiohttp_client_takes_the_fast_path() -> None:
+    async with served() as server, aiohttp.ClientSession() as session:
+        url = f"http://127.0.0.1:{server.port}/v1/locks/orders%2F42"
         async with session.post(f"{url}/acquire", json={"owner": "w", "ttl": 30}) as reply:
             token = (await reply.json())["token"]
         async with session.post(f"{url}/release", json={"owner": "w", "token": token}) as reply:
             assert reply.status == 200
-        assert taken(house) == 2
+        assert handled(server) == 2
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @in_loop
-async def test_curl_is_taken_as_it_speaks() -> None:
-    async with served() as house:
+async def test_curl_takes_the_fast_path() -> None:
+    async with served() as server:
         process = await asyncio.create_subprocess_exec(
             *("curl", "-s", "-H", "Content-Type: application/json", "-d", BODY.decode()),
-            f"http://127.0.0.1:{house.port}/v1/locks/a/acquire",
+            f"http://127.0.0.1:{server.port}/v1/locks/a/acquire",
             stdout=asyncio.subprocess.PIPE,
         )
-        said, _ = await process.communicate()
-        assert json.loads(said)["token"] == 1
-        assert taken(house) == 1
+        output, _ = await process.communicate()
+        assert json.loads(output)["token"] == 1
+        assert handled(server) == 1
 
 
 @in_loop
-async def test_where_our_count_is_not_the_parsers_the_long_way_is_taken() -> None:
-    house, wire = wired()
+async def test_a_request_count_mismatch_avoids_the_fast_path() -> None:
+    server, wire = wired()
     wire.send(STATUS)
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     wire.protocol._request_count += 1
-    wire.send(PLAIN)
-    await quiet(house, wire)
-    assert taken(house) == 0
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
+    assert handled(server) == 0
     assert wire.written.count(b"HTTP/1.1 200 OK") == 2
 
 
 @in_loop
-async def test_to_refuse_costs_a_small_part_of_an_answer() -> None:
-    house, wire = wired()
+async def test_an_overload_rejection_is_cheap_and_counted() -> None:
+    server, wire = wired()
 
     async def spent(count: int) -> float:
         """Return the CPU seconds needed to respond to `count` acquires."""
         began = time.process_time()
         for _ in range(count):
             wire.written.clear()
-            wire.protocol.data_received(PLAIN)
+            wire.protocol.data_received(ACQUIRE)
             while not wire.written:
                 await asyncio.sleep(0)
         return time.process_time() - began
 
     served = min([await spent(20) for _ in range(20)])
-    house.gateway.submissions.pace.limit = 0
-    refused = min([await spent(20) for _ in range(20)])
+    server.gateway.submissions.pace.limit = 0
+    rejected = min([await spent(20) for _ in range(20)])
     assert wire.written.startswith(b"HTTP/1.1 503 ")
     assert b"Retry-After: " in wire.written
-    assert refused < served / 3
+    metrics = render(server.manager.app.context)
+    assert re.search(rb'raftcoord_request_seconds_count{.*acquire",status="503"} 400\b', metrics)
+    assert rejected < served / 3
 
 
 @in_loop
 async def test_an_acquire_whose_outcome_is_lost_is_sent_again_and_granted_once() -> None:
-    house, wire = wired()
-    lose_answer(house)
-    wire.send(PLAIN)
-    await quiet(house, wire)
+    server, wire = wired()
+    lose_outcome(server)
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
     assert b'"token":2' in wire.written
-    assert len({entry.seq for entry in sent(house.node.entries)}) == 1
-    assert len(house.node.entries) == 2
-    wire.send(OTHER)
-    await quiet(house, wire)
+    assert len({entry.seq for entry in sent(server.node.entries)}) == 1
+    assert len(server.node.entries) == 2
+    wire.send(RELEASE)
+    await run_until_idle(server, wire)
     assert wire.written.count(b"HTTP/1.1 200 OK") == 2
 
 
 @in_loop
 async def test_requests_of_one_turn_are_one_entry_and_each_is_answered() -> None:
-    house = furnished()
-    opened(house, hot=True)
-    wires = [Wire(house) for _ in range(300)]
+    server = seeded_server()
+    opened(server, fast_path=True)
+    wires = [Wire(server) for _ in range(300)]
     for number, wire in enumerate(wires):
         wire.send(post(target=f"/v1/locks/l{number % 280}/acquire"))
     for wire in wires:
-        await quiet(house, wire)
+        await run_until_idle(server, wire)
     # The last 20 request locks that the first 20 already hold.
     assert [wire.written.startswith(b"HTTP/1.1 200 OK") for wire in wires] == (
         [True] * 280 + [False] * 20
     )
     assert all(b"already-held" in wire.written for wire in wires[280:])
-    assert [len(sent([entry])) for entry in house.node.entries] == [256, 44]
+    assert [len(sent([entry])) for entry in server.node.entries] == [256, 44]
     ids = {re.search(rb"X-Request-Id: ([^\r]*)", bytes(wire.written)) for wire in wires}
     assert len({found[1] for found in ids if found is not None}) == 300
-    assert taken(house) == 300
+    assert handled(server) == 300
 
 
 @in_loop
@@ -233,122 +235,122 @@ async def test_requests_are_sent_together_as_soon_as_the_cluster_allows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     begin_at(1, monkeypatch)
-    house, wire = wired()
-    wire.send(PLAIN)
-    await quiet(house, wire)
-    raise_level(house)
-    wire.send(OTHER)
-    await quiet(house, wire)
-    first, _, last = (decode(entry).command for entry in house.node.entries)
+    server, wire = wired()
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
+    raise_level(server)
+    wire.send(RELEASE)
+    await run_until_idle(server, wire)
+    first, _, last = (decode(entry).command for entry in server.node.entries)
     assert isinstance(first, AcquireLock)
     assert isinstance(last, Batch)
     assert wire.written.count(b"HTTP/1.1 200 OK") == 2
 
 
 @in_loop
-async def test_only_those_who_left_give_their_grants_back() -> None:
-    house = furnished()
-    opened(house, hot=True)
-    wires = [Wire(house) for _ in range(4)]
-    house.node.hold()
+async def test_only_disconnected_clients_lose_their_grants() -> None:
+    server = seeded_server()
+    opened(server, fast_path=True)
+    wires = [Wire(server) for _ in range(4)]
+    server.node.hold()
     for number, wire in enumerate(wires):
         wire.send(post(target=f"/v1/locks/l{number}/acquire"))
-    await quiet(house, wires[0])
+    await run_until_idle(server, wires[0])
     wires[1].protocol.connection_lost(None)
     wires[2].closing = True  # closing, but connection_lost has not been called yet
-    house.node.let_go()
+    server.node.let_go()
     for wire in wires:
-        await quiet(house, wire)
-    await until(lambda: not house.gateway.submissions)
-    held = [bool(house.machine.locks.get(f"l{number}").holders) for number in range(4)]
+        await run_until_idle(server, wire)
+    await until(lambda: not server.gateway.submissions)
+    held = [bool(server.machine.locks.get(f"l{number}").holders) for number in range(4)]
     assert held == [True, False, False, True]
-    assert cancels(house) == 2
+    assert cancels(server) == 2
 
 
 # Disconnects.
 
 
 @in_loop
-async def test_a_grant_that_is_not_written_yet_is_given_back() -> None:
-    house, wire = wired()
-    house.node.hold()
-    wire.send(PLAIN)
-    await quiet(house, wire)
-    house.node.let_go()
-    assert house.machine.locks.get("a").holders
+async def test_a_disconnect_before_the_response_releases_the_grant() -> None:
+    server, wire = wired()
+    server.node.hold()
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
+    server.node.let_go()
+    assert server.machine.locks.get("a").holders
     assert not wire.written  # responses are written after the consensus turn
     wire.protocol.connection_lost(None)
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     assert not wire.written
-    assert cancels(house) == 1
-    assert house.machine.locks.get("a").holders == ()
+    assert cancels(server) == 1
+    assert server.machine.locks.get("a").holders == ()
 
 
-@pytest.mark.parametrize("data", [PLAIN, OTHER])
+@pytest.mark.parametrize("data", [ACQUIRE, RELEASE])
 @in_loop
 async def test_nothing_is_written_to_a_connection_that_closes(data: bytes) -> None:
-    house, wire = wired()
-    house.node.hold()
+    server, wire = wired()
+    server.node.hold()
     wire.send(data)
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     wire.closing = True  # closing, but connection_lost has not been called yet
-    house.node.let_go()
-    await quiet(house, wire)
-    assert cancels(house) == (data is PLAIN)
+    server.node.let_go()
+    await run_until_idle(server, wire)
+    assert cancels(server) == (data is ACQUIRE)
     wire.protocol.connection_lost(None)
-    await quiet(house, wire)
-    assert cancels(house) == (data is PLAIN)
+    await run_until_idle(server, wire)
+    assert cancels(server) == (data is ACQUIRE)
     async with asyncio.timeout(1):
-        await house.manager._door.drained(10)
+        await server.manager.app.drained(10)
 
 
 # Connection lifecycle.
 
 
 @in_loop
-async def test_a_node_that_stops_waits_for_the_answer_and_closes_then() -> None:
-    house, wire = wired()
-    house.node.hold()
-    wire.send(PLAIN)
-    await quiet(house, wire)
-    house.manager.pre_shutdown()
-    drained = asyncio.create_task(house.manager._door.drained(60))
-    for _ in range(hot.MAX_PIECES):
-        wire.send(OTHER)
+async def test_a_stopping_node_responds_before_closing() -> None:
+    server, wire = wired()
+    server.node.hold()
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
+    server.manager.pre_shutdown()
+    drained = asyncio.create_task(server.manager.app.drained(60))
+    for _ in range(fast_path.MAX_BUFFERED_CHUNKS):
+        wire.send(RELEASE)
     assert wire.paused
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     assert not drained.done()
     assert not wire.closing
-    house.node.let_go()
+    server.node.let_go()
     await asyncio.wait_for(drained, 60)
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 200 OK")
     assert wire.written.count(b"HTTP/1.1") == 1
     assert wire.closing
 
 
 @in_loop
-async def test_a_connection_is_idle_when_its_last_answer_is_old() -> None:
-    house, wire = wired()
+async def test_the_idle_timeout_starts_at_the_last_response() -> None:
+    server, wire = wired()
     protocol = wire.protocol
 
     async def after(seconds: float) -> None:
         """Fire the keep-alive timer as if `seconds` more had passed."""
         protocol._next_keepalive_close_time -= seconds
         protocol._process_keepalive()
-        await quiet(house, wire)
+        await run_until_idle(server, wire)
 
     await after(599)
-    wire.send(PLAIN)
-    await quiet(house, wire)
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
     await after(599)  # since that response
     assert not wire.closing
     wire.send(WAIT)
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     await after(601)  # a request is waiting, so the connection is not idle
     assert not wire.closing
-    house.node.advance(60_000)
-    await quiet(house, wire)
+    server.node.advance(60_000)
+    await run_until_idle(server, wire)
     await after(599)
     assert not wire.closing
     await after(2)
@@ -357,25 +359,25 @@ async def test_a_connection_is_idle_when_its_last_answer_is_old() -> None:
 
 @pytest.mark.parametrize("size", [1, 100, 10_000])
 @in_loop
-async def test_what_comes_before_the_answer_is_kept_up_to_a_bound(size: int) -> None:
-    house, wire = wired()
-    house.node.hold()
-    wire.send(PLAIN)
-    rest = (STATUS + OTHER + SESSION) * 100
+async def test_pipelined_input_is_buffered_up_to_a_limit(size: int) -> None:
+    server, wire = wired()
+    server.node.hold()
+    wire.send(ACQUIRE)
+    rest = (STATUS + RELEASE + SESSION) * 100
     sent = 0
     while not wire.paused:
-        assert sent < 2 * max(hot.MAX_KEPT, size * hot.MAX_PIECES)
+        assert sent < 2 * max(fast_path.MAX_BUFFERED_BYTES, size * fast_path.MAX_BUFFERED_CHUNKS)
         wire.send(rest[sent : sent + size])
         sent += size
-    await quiet(house, wire)
+    await run_until_idle(server, wire)
     assert not wire.written
-    house.node.let_go()
-    await quiet(house, wire)
+    server.node.let_go()
+    await run_until_idle(server, wire)
     assert not wire.paused
     wire.send(rest[sent:])
     async with asyncio.timeout(60):
         while wire.written.count(b"HTTP/1.1 ") < 301:
-            await quiet(house, wire)
+            await run_until_idle(server, wire)
     assert wire.written.count(b"HTTP/1.1 ") == 301
     assert wire.written.count(b"HTTP/1.1 200 OK") == 1 + 200 + 1  # only one release succeeds
 
@@ -384,67 +386,67 @@ async def test_what_comes_before_the_answer_is_kept_up_to_a_bound(size: int) -> 
 async def test_a_body_that_does_not_come_is_left_to_aiohttp(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(hot, "PATIENCE", 0.01)
-    monkeypatch.setattr("raftcoord.server.api.request.BODY_PATIENCE", 0.05)
-    house, wire = wired()
-    wire.send(PLAIN[:-1])
+    monkeypatch.setattr(fast_path, "BODY_WAIT", 0.01)
+    monkeypatch.setattr("raftcoord.server.api.request.BODY_TIMEOUT", 0.05)
+    server, wire = wired()
+    wire.send(ACQUIRE[:-1])
     await until(lambda: bool(wire.written))
     assert wire.written.startswith(b"HTTP/1.1 400 ")
-    assert b"did not come within" in wire.written
-    assert taken(house) == 0
+    assert b"did not arrive within" in wire.written
+    assert handled(server) == 0
 
 
 @in_loop
-async def test_a_caller_who_does_not_read_is_left_to_aiohttp() -> None:
-    house, wire = wired()
+async def test_a_slow_reader_is_left_to_aiohttp() -> None:
+    server, wire = wired()
     wire.protocol.pause_writing()
-    wire.send(PLAIN)
-    await quiet(house, wire)
-    assert taken(house) == 0
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
+    assert handled(server) == 0
 
 
 # Errors.
 
 
-@pytest.mark.parametrize("where", ["request", "answer"])
+@pytest.mark.parametrize("where", ["request", "response"])
 @in_loop
-async def test_a_bug_is_an_answer_with_a_name(
+async def test_a_bug_becomes_a_500_with_an_incident_id(
     where: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def bug(*_: Any, **__: Any) -> None:
-        raise RuntimeError("secret of the house")
+        raise RuntimeError("secret detail")
 
-    house, wire = wired()
-    change = hot_changes.CHANGES[b"acquire"]
+    server, wire = wired()
+    operation = fast_path._OPERATIONS[b"acquire"]
     if where == "request":
-        monkeypatch.setattr(house.gateway, "send_plain", bug)
+        monkeypatch.setattr(server.gateway, "send_plain", bug)
     else:
-        monkeypatch.setitem(hot_changes.CHANGES, b"acquire", replace(change, answer=bug))
-    wire.send(PLAIN)
-    await quiet(house, wire)
+        monkeypatch.setitem(fast_path._OPERATIONS, b"acquire", replace(operation, render=bug))
+    wire.send(ACQUIRE)
+    await run_until_idle(server, wire)
     assert wire.written.startswith(b"HTTP/1.1 500 ")
     assert b'"incident":"i1"' in wire.written
     assert b"secret" not in wire.written
     assert "incident i1: POST /v1/locks/a/acquire" in caplog.text
-    assert "secret of the house" in caplog.text
+    assert "secret detail" in caplog.text
     monkeypatch.undo()
-    wire.send(OTHER)
-    await quiet(house, wire)
+    wire.send(RELEASE)
+    await run_until_idle(server, wire)
     assert wire.written.count(b"HTTP/1.1 ") == 2
-    assert taken(house) == 2
+    assert handled(server) == 2
 
 
 @in_loop
-async def test_a_request_leaves_the_collector_nothing() -> None:
-    house, wire = wired()
+async def test_requests_leave_no_reference_cycles() -> None:
+    server, wire = wired()
 
     async def cycles() -> None:
         for _ in range(20):
-            wire.send(PLAIN)
-            await quiet(house, wire)
-            token = house.machine.locks.get("a").holders[0].token
+            wire.send(ACQUIRE)
+            await run_until_idle(server, wire)
+            token = server.machine.locks.get("a").holders[0].token
             wire.send(post("release", {"owner": "w", "token": token}))
-            await quiet(house, wire)
+            await run_until_idle(server, wire)
 
     await cycles()
     gc.collect()
@@ -454,17 +456,17 @@ async def test_a_request_leaves_the_collector_nothing() -> None:
         assert gc.collect() < 20
     finally:
         gc.enable()
-    assert taken(house) == 80
+    assert handled(server) == 80
 
 
-@pytest.mark.parametrize("crowded", [True, False])
+@pytest.mark.parametrize("overloaded", [True, False])
 @in_loop
-async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(crowded: bool) -> None:
-    house, wire = wired()
-    if crowded:
-        house.gateway.submissions.pace.limit = 0
+async def test_errors_are_written_in_the_next_loop_iteration_and_in_order(overloaded: bool) -> None:
+    server, wire = wired()
+    if overloaded:
+        server.gateway.submissions.pace.limit = 0
     wire.send(post(body={"owner": "w", "ttl": -1}))
     wire.send(STATUS)
     assert not wire.written
-    await quiet(house, wire)
-    assert re.findall(rb"HTTP/1.1 (\d)", wire.written) == [b"5" if crowded else b"4", b"2"]
+    await run_until_idle(server, wire)
+    assert re.findall(rb"HTTP/1.1 (\d)", wire.written) == [b"5" if overloaded else b"4", b"2"]

@@ -8,21 +8,21 @@ import msgspec
 import pytest
 
 from raftcoord.commands.access import PutIdentity
-from tests.server.api.test_access import Asker, identity, locked_down
-from tests.server.api.test_access_revocation import behind
-from tests.server.harness import House, in_loop
+from tests.server.api.test_access import ApiClient, identity, locked_down
+from tests.server.api.test_access_revocation import apply_at_next_barrier
+from tests.server.harness import Harness, in_loop
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 
 Row = list[Any]
 
 
-async def streamed(house: House, asker: Asker, *requests: tuple[Any, ...]) -> list[Row]:
+async def streamed(server: Harness, client: ApiClient, *requests: tuple[Any, ...]) -> list[Row]:
     """Send the requests on an authenticated stream; return the status and value of each."""
-    url = f"http://127.0.0.1:{house.port}/v1/stream"
+    url = f"http://127.0.0.1:{server.port}/v1/stream"
     async with (
         aiohttp.ClientSession() as http,
-        http.ws_connect(url, headers=asker.headers) as socket,
+        http.ws_connect(url, headers=client.headers) as socket,
     ):
         found = []
         for number, request in enumerate(requests):
@@ -32,12 +32,12 @@ async def streamed(house: House, asker: Asker, *requests: tuple[Any, ...]) -> li
     return found
 
 
-async def posted(house: House, asker: Asker, *requests: tuple[Any, ...]) -> list[Row]:
+async def posted(server: Harness, client: ApiClient, *requests: tuple[Any, ...]) -> list[Row]:
     """Send the requests on one HTTP connection; return the status and value of each."""
-    connection = await house.connect()
+    connection = await server.connect()
     found = []
     for method, target, *body in requests:
-        reply = await connection.request(method, target, *(body or [None]), asker.headers)
+        reply = await connection.request(method, target, *(body or [None]), client.headers)
         found.append([reply.status, reply.json()])
     connection.close()
     return found
@@ -56,61 +56,74 @@ REQUESTS = [
     ("POST", "/v1/sessions/1/keepalive"),
     ("POST", "/v1/sessions/2/keepalive"),
 ]
-SHORT = 4
+ON_FAST_PATH = 4
 """Number of `REQUESTS` that take the HTTP fast path: the valid, permitted lock writes."""
 
 
-def timeless(rows: list[Row]) -> list[Row]:
+def without_times(rows: list[Row]) -> list[Row]:
     passing = ("expires_in", "grant")
     return [
-        [status, {key: said for key, said in value.items() if key not in passing}]
+        [status, {key: content for key, content in value.items() if key not in passing}]
         for status, value in rows
     ]
 
 
-@pytest.mark.parametrize("ask", [posted, streamed])
+@pytest.mark.parametrize("send", [posted, streamed])
 @in_loop
-async def test_both_ways_answer_alike(ask: Callable[..., Any]) -> None:
-    told = []
-    for way in ("short", "long"):
-        async with locked_down() as (house, admin):
+async def test_fast_and_ordinary_path_respond_alike(send: Callable[..., Any]) -> None:
+    results = []
+    for path in ("fast", "ordinary"):
+        async with locked_down() as (server, admin):
             ann = await identity(admin, "ann", "write locks a")
             await admin("POST", "/v1/sessions", {"ttl": 60})
             await ann("POST", "/v1/sessions", {"ttl": 60})
             await admin("POST", "/v1/locks/other/acquire", HOLD)
-            assert house.manager.hot is not None
-            if way == "long":
-                object.__setattr__(house.front.auth, "permitted", lambda *asked, **how: None)
-            before = house.manager.hot.taken
-            told.append(timeless(await ask(house, ann, *REQUESTS)))
-            if ask is posted:
-                assert house.manager.hot.taken - before == (0 if way == "long" else SHORT)
-    assert told[0] == told[1]
-    assert [status for status, _ in told[0]] == [200, 409, 200, 409, 403, 400, 400, 403, 403, 200]
+            assert server.manager.fast_path is not None
+            if path == "ordinary":
+                object.__setattr__(server.front.auth, "try_authorize", lambda *args, **kwargs: None)
+            before = server.manager.fast_path.handled
+            results.append(without_times(await send(server, ann, *REQUESTS)))
+            if send is posted:
+                assert server.manager.fast_path.handled - before == (
+                    0 if path == "ordinary" else ON_FAST_PATH
+                )
+    assert results[0] == results[1]
+    assert [status for status, _ in results[0]] == [
+        200,
+        409,
+        200,
+        409,
+        403,
+        400,
+        400,
+        403,
+        403,
+        200,
+    ]
 
 
-@pytest.mark.parametrize("ask", [posted, streamed])
+@pytest.mark.parametrize("send", [posted, streamed])
 @in_loop
-async def test_a_refusal_on_the_short_way_tells_a_stranger_nothing(ask: Callable[..., Any]) -> None:
-    async with locked_down() as (house, admin):
+async def test_a_rejection_leaks_nothing_after_a_revocation(send: Callable[..., Any]) -> None:
+    async with locked_down() as (server, admin):
         ann = await identity(admin, "ann", "write locks")
         await admin("POST", "/v1/locks/a/acquire", {"owner": "secret", "ttl": 30})
-        ((_, held),) = await ask(house, ann, ("POST", "/v1/locks/a/acquire", HOLD))
+        ((_, held),) = await send(server, ann, ("POST", "/v1/locks/a/acquire", HOLD))
         assert held["type"] == "lock-held"
-        behind(house, PutIdentity("ann", ()))
-        ((_, said),) = await ask(house, ann, ("POST", "/v1/locks/a/acquire", HOLD))
-        assert said["type"] == "forbidden"
-        assert "secret" not in str(said)
+        apply_at_next_barrier(server, PutIdentity("ann", ()))
+        ((_, content),) = await send(server, ann, ("POST", "/v1/locks/a/acquire", HOLD))
+        assert content["type"] == "forbidden"
+        assert "secret" not in str(content)
 
 
 @in_loop
-async def test_a_right_that_was_just_given_holds_on_the_short_way() -> None:
+async def test_a_new_permission_takes_effect_immediately() -> None:
     """The local state rejects the request, so the ordinary path rechecks after a read barrier."""
-    async with locked_down() as (house, admin):
+    async with locked_down() as (server, admin):
         ann = await identity(admin, "ann")
         assert (await admin("PUT", "/v1/roles/all", {"rules": [ALL_LOCKS]})).status == 200
-        behind(house, PutIdentity("ann", ("all",)))
-        ((status, _),) = await posted(house, ann, REQUESTS[0])
+        apply_at_next_barrier(server, PutIdentity("ann", ("all",)))
+        ((status, _),) = await posted(server, ann, REQUESTS[0])
         assert status == 200
 
 

@@ -14,18 +14,18 @@ from hypothesis import strategies as st
 
 from raftcoord.commands import Envelope, ReleaseLock, encode
 from tests.server.api.test_bad_input import CASES
-from tests.server.harness import House, in_loop
-from tests.server.http.wire import Step, both
+from tests.server.harness import Harness, in_loop
+from tests.server.http.wire import Step, compare_paths
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 
 LINES = [b"Host: 127.0.0.1", b"Content-Type: application/json"]
-TAKE = b'{"owner":"w","ttl":30}'
+ACQUIRE_BODY = b'{"owner":"w","ttl":30}'
 
 
 def post(
     what: str = "acquire",
-    body: Any = TAKE,
+    body: Any = ACQUIRE_BODY,
     *,
     target: str | None = None,
     lines: list[bytes] | None = None,
@@ -43,8 +43,8 @@ def post(
     return b"\r\n".join(head) + b"\r\n\r\n" + data
 
 
-PLAIN = post()
-OTHER = post("release", {"owner": "w", "token": 2})
+ACQUIRE = post()
+RELEASE = post("release", {"owner": "w", "token": 2})
 STATUS = b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
 SESSION = post(target="/v1/sessions", body=b'{"ttl":10}')
 
@@ -52,25 +52,25 @@ SESSION = post(target="/v1/sessions", body=b'{"ttl":10}')
 def release(owner: str, token: int, name: str = "held") -> Step:
     """Return a step in which another client releases a lock."""
 
-    def step(house: House) -> None:
+    def step(server: Harness) -> None:
         command = ReleaseLock(name, owner, token)
-        house.node.append(encode(Envelope("other", 1, 3, 3, "", command)))
+        server.node.append(encode(Envelope("other", 1, 3, 3, "", command)))
 
     return step
 
 
-def hold(house: House) -> None:
-    house.node.hold()
+def hold(server: Harness) -> None:
+    server.node.hold()
 
 
-def let_go(house: House) -> None:
-    house.node.let_go()
+def let_go(server: Harness) -> None:
+    server.node.let_go()
 
 
-def lose_answer(house: House) -> None:
+def lose_outcome(server: Harness) -> None:
     """Lose the outcome of the next command, so that it is retried immediately."""
-    house.node.faults.append("answer-lost")
-    house.gateway.submissions._pause = 0.0
+    server.node.faults.append("answer-lost")
+    server.gateway.submissions._pause = 0.0
 
 
 def get(name: str = "held", *lines: bytes) -> bytes:
@@ -79,48 +79,48 @@ def get(name: str = "held", *lines: bytes) -> bytes:
     return b"\r\n".join(head) + b"\r\n\r\n"
 
 
-def lose_leader(house: House) -> None:
-    house.node.has_leader = False
+def lose_leader(server: Harness) -> None:
+    server.node.has_leader = False
 
 
-def find_leader(house: House) -> None:
-    house.node.has_leader = True
-    house.gateway.leader_changed()
+def find_leader(server: Harness) -> None:
+    server.node.has_leader = True
+    server.gateway.leader_changed()
 
 
-GOOD: dict[str, list[Step]] = {
+SCENARIOS: dict[str, list[Step]] = {
     "refresh": [
-        PLAIN,
+        ACQUIRE,
         post("refresh", {"owner": "w", "token": 2}),
         post("refresh", {"owner": "w", "token": 2, "ttl": 60}),
         post("refresh", {"owner": "w", "token": 2, "ttl": None}),
         post("refresh", {"owner": "w", "token": 2, "ttl": 0}),
         post("refresh", {"owner": "w", "token": 7}),
         post("refresh", {"owner": "w", "session": 1, "token": 2}),
-        OTHER,
+        RELEASE,
         post("refresh", {"owner": "w", "token": 2}),
     ],
     "read": [get(), get("free"), get("n" * 256), get("n" * 257), get(".a"), get("a%20b")],
-    "read between others": [get(), PLAIN, get("a"), STATUS, get(), OTHER, get("a")],
-    "read twice at once": [get() + get(), (get(), get("a"), PLAIN), (get()[:9], get()[9:])],
+    "read between others": [get(), ACQUIRE, get("a"), STATUS, get(), RELEASE, get("a")],
+    "read twice at once": [get() + get(), (get(), get("a"), ACQUIRE), (get()[:9], get()[9:])],
     "read with a body": [get("a", b"Content-Length: 2") + b"{}", get()],
-    "read and say a type": [get("a", b"Content-Type: application/json"), get()],
+    "read with a content type": [get("a", b"Content-Type: application/json"), get()],
     "read as MessagePack": [get("a", b"Accept: application/msgpack"), get()],
     "read with a condition": [get("a", b"If-None-Match: *"), get("a", b"If-Match: *")],
     "read with a query": [get("a?consistency=stale"), get("a?x=1"), get("a?")],
     "read and close": [get("a", b"Connection: close")],
-    "read without a leader": [lose_leader, get(), PLAIN, find_leader, get()],
-    "read in a crowd": [lambda house: setattr(house.gateway.reading.pace, "limit", 0), get()],
-    "read while the node stops": [lambda house: house.gateway.close(), get()],
-    "take and free": [PLAIN, OTHER],
-    "twice": [PLAIN, PLAIN],
+    "read without a leader": [lose_leader, get(), ACQUIRE, find_leader, get()],
+    "read under overload": [lambda server: setattr(server.gateway.reading.pace, "limit", 0), get()],
+    "read while the node stops": [lambda server: server.gateway.close(), get()],
+    "acquire and release": [ACQUIRE, RELEASE],
+    "twice": [ACQUIRE, ACQUIRE],
     "held": [post(target="/v1/locks/held/acquire")],
-    "free what another has": [post("release", {"owner": "w", "token": 1})],
-    "free what is free": [post("release", {"owner": "w", "token": 7})],
+    "release with another holder's token": [post("release", {"owner": "w", "token": 1})],
+    "release a free lock": [post("release", {"owner": "w", "token": 7})],
     "with a session": [post(body={"owner": "w", "session": 1})],
-    "with no session": [post(body={"owner": "w", "session": 9})],
+    "with an unknown session": [post(body={"owner": "w", "session": 9})],
     "with a session and a ttl": [post(body={"owner": "w", "session": 1, "ttl": 5})],
-    "free with a session": [
+    "release with a session": [
         post(body={"owner": "w", "session": 1}),
         post("release", {"owner": "w", "session": 1, "token": 2}),
     ],
@@ -141,59 +141,66 @@ GOOD: dict[str, list[Step]] = {
     ],
     "a wait that ends": [
         post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60}),
-        lambda house: house.node.advance(60_000),
+        lambda server: server.node.advance(60_000),
     ],
-    "a wait, and the caller goes": [
+    "disconnect while waiting": [
         post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60})
     ],
-    "a wait, and more behind it": [
+    "requests pipelined after a wait": [
         post(target="/v1/locks/held/acquire", body={"owner": "w", "ttl": 1, "wait": 60}),
-        PLAIN,
+        ACQUIRE,
         STATUS,
         release("other", 1),
     ],
-    "the caller goes before the outcome": [hold, PLAIN],
-    "the caller goes before the outcome of a release": [PLAIN, hold, OTHER],
-    "more comes before the outcome": [hold, PLAIN, SESSION, OTHER, STATUS, let_go],
-    "another is asked first": [hold, SESSION, PLAIN, OTHER, let_go],
-    "two in one piece": [PLAIN + OTHER],
-    "at once": [(PLAIN, OTHER, PLAIN)],
-    "at once behind another": [(SESSION, PLAIN, STATUS, OTHER)],
-    "at once behind half of another": [(SESSION[:-3], SESSION[-3:], PLAIN), (STATUS[:-1], b"\n")],
-    "a body at once behind its head": [(PLAIN[:-22], PLAIN[-22:]), (OTHER[:-5], OTHER[-5:])],
-    "all in one piece": [STATUS + PLAIN + SESSION + OTHER + STATUS + PLAIN],
-    "forty in one piece": [(PLAIN + OTHER) * 20],
+    "disconnect before the outcome": [hold, ACQUIRE],
+    "disconnect before the outcome of a release": [ACQUIRE, hold, RELEASE],
+    "more comes before the outcome": [hold, ACQUIRE, SESSION, RELEASE, STATUS, let_go],
+    "after an ordinary request": [hold, SESSION, ACQUIRE, RELEASE, let_go],
+    "two in one piece": [ACQUIRE + RELEASE],
+    "at once": [(ACQUIRE, RELEASE, ACQUIRE)],
+    "at once behind another": [(SESSION, ACQUIRE, STATUS, RELEASE)],
+    "at once behind half of another": [(SESSION[:-3], SESSION[-3:], ACQUIRE), (STATUS[:-1], b"\n")],
+    "a body at once behind its head": [
+        (ACQUIRE[:-22], ACQUIRE[-22:]),
+        (RELEASE[:-5], RELEASE[-5:]),
+    ],
+    "all in one piece": [STATUS + ACQUIRE + SESSION + RELEASE + STATUS + ACQUIRE],
+    "forty in one piece": [(ACQUIRE + RELEASE) * 20],
     "a thousand refusals in one piece": [post(body=b"{") * 1_000],
     "a large body": [post(body=b'{"owner":"w","ttl":1' + b" " * 20_000 + b"}")],
     "the largest plain body": [post(body=b'{"owner":"w","ttl":1' + b" " * 8_171 + b"}")],
-    "no room": [
-        lambda house: setattr(house.gateway.acquires, "_limit", 0),
-        PLAIN,
+    "acquires under overload": [  # enough of them to change the length of the request id
+        lambda server: setattr(server.gateway.submissions.pace, "limit", 0),
+        *[ACQUIRE, RELEASE] * 11,
+    ],
+    "too many waiters": [
+        lambda server: setattr(server.gateway.acquires, "_limit", 0),
+        ACQUIRE,
         post("release", {"owner": "w", "token": 1}),
     ],
-    "room for releases only": [
-        PLAIN,
-        lambda house: house.gateway.submissions._load.__setitem__(False, 1 << 20),
+    "capacity for releases only": [
+        ACQUIRE,
+        lambda server: server.gateway.submissions._load.__setitem__(False, 1 << 20),
         post(target="/v1/locks/b/acquire"),
-        OTHER,
+        RELEASE,
     ],
-    "refused": [lambda house: house.node.faults.append("storage-full"), PLAIN],
-    "overloaded": [lambda house: house.node.faults.append("overloaded"), OTHER],
-    "answer lost": [PLAIN, lose_answer, OTHER],
-    "the node stops": [lambda house: house.gateway.close(), PLAIN, OTHER],
+    "refused": [lambda server: server.node.faults.append("storage-full"), ACQUIRE],
+    "overloaded": [lambda server: server.node.faults.append("overloaded"), RELEASE],
+    "answer lost": [ACQUIRE, lose_outcome, RELEASE],
+    "the node stops": [lambda server: server.gateway.close(), ACQUIRE, RELEASE],
     "the node stops meanwhile": [
         hold,
-        PLAIN,
-        lambda house: house.manager.pre_shutdown(),
-        OTHER,
+        ACQUIRE,
+        lambda server: server.manager.pre_shutdown(),
+        RELEASE,
         let_go,
     ],
-    "the node gives up": [hold, PLAIN, lambda house: house.gateway.abort()],
-    "idle and the node stops": [PLAIN, lambda house: house.manager.pre_shutdown(), OTHER],
-    "a bug": [lambda house: setattr(house.gateway.submissions, "_next", None), PLAIN],
+    "the node aborts": [hold, ACQUIRE, lambda server: server.gateway.abort()],
+    "idle and the node stops": [ACQUIRE, lambda server: server.manager.pre_shutdown(), RELEASE],
+    "a bug": [lambda server: setattr(server.gateway.submissions, "_next", None), ACQUIRE],
 }
 
-ODD: dict[str, bytes] = {
+UNUSUAL: dict[str, bytes] = {
     "lower case": post(lines=[b"host: 127.0.0.1", b"content-type: application/json"]),
     "upper case": post(lines=[b"HOST: 127.0.0.1", b"CONTENT-TYPE: application/json"]),
     "no space": post(lines=[b"Host:127.0.0.1"]),
@@ -213,7 +220,7 @@ ODD: dict[str, bytes] = {
     "folded length": post(length=b"Content-Length:\r\n 22"),
     "bare LF": post(lines=[*LINES, b"User-Agent: a\nOrigin: http://evil.example"]),
     "bare CR": post(lines=[*LINES, b"User-Agent: a\rOrigin: http://evil.example"]),
-    "only LF": PLAIN.replace(b"\r\n", b"\n"),
+    "only LF": ACQUIRE.replace(b"\r\n", b"\n"),
     "NUL in a value": post(lines=[*LINES, b"User-Agent: a\0b"]),
     "NUL in a name": post(lines=[*LINES, b"User\0Agent: a"]),
     "NUL in the path": post(target="/v1/locks/a\0/acquire"),
@@ -233,7 +240,7 @@ ODD: dict[str, bytes] = {
     "text": post(lines=[LINES[0], b"Content-Type: text/plain"]),
     "a form": post(lines=[LINES[0], b"Content-Type: application/x-www-form-urlencoded"]),
     "charset": post(lines=[LINES[0], b"Content-Type: application/json; charset=utf-8"]),
-    "loud type": post(lines=[LINES[0], b"Content-Type: APPLICATION/JSON"]),
+    "upper-case type": post(lines=[LINES[0], b"Content-Type: APPLICATION/JSON"]),
     "msgpack in a type": post(lines=[LINES[0], b"Content-Type: application/json; x=msgpack"]),
     "msgpack": post(
         body=b"\x82\xa5owner\xa1w\xa3ttl\x01",
@@ -245,8 +252,8 @@ ODD: dict[str, bytes] = {
     "reads html": post(lines=[*LINES, b"Accept: text/html,*/*;q=0.8"]),
     "prefers json": post(lines=[*LINES, b"Accept: application/msgpack;q=0.1, application/json"]),
     "reads no json": post(lines=[*LINES, b"Accept: application/json;q=0, */*"]),
-    "reads loud msgpack": post(lines=[*LINES, b"Accept: APPLICATION/MSGPACK"]),
-    "a byte order mark": post(body=b"\xef\xbb\xbf" + TAKE),
+    "accepts upper-case msgpack": post(lines=[*LINES, b"Accept: APPLICATION/MSGPACK"]),
+    "a byte order mark": post(body=b"\xef\xbb\xbf" + ACQUIRE_BODY),
     "if none match": post(lines=[*LINES, b"If-None-Match: *"]),
     "coded": post(lines=[*LINES, b"Content-Encoding: gzip"]),
     "identity": post(lines=[*LINES, b"Content-Encoding: identity"]),
@@ -265,14 +272,14 @@ ODD: dict[str, bytes] = {
     "1.0 keep": post(lines=[*LINES, b"Connection: keep-alive"], version=b"HTTP/1.0"),
     "1.2": post(version=b"HTTP/1.2"),
     "2.0": post(version=b"HTTP/2.0"),
-    "loud version": post(version=b"http/1.1"),
+    "lower-case version": post(version=b"http/1.1"),
     "no version": post(version=b""),
     "two spaces": post(target=" /v1/locks/a/acquire"),
     "space in the path": post(target="/v1/locks/a b/acquire"),
     "GET": post(method=b"GET"),
     "PUT": post(method=b"PUT"),
-    "quiet method": post(method=b"post"),
-    "empty lines first": b"\r\n\r\n" + PLAIN,
+    "lower-case method": post(method=b"post"),
+    "empty lines first": b"\r\n\r\n" + ACQUIRE,
     "absolute": post(target="http://127.0.0.1/v1/locks/a/acquire"),
     "absolute elsewhere": post(target="http://evil.example/v1/locks/a/acquire"),
     "two slashes": post(target="//v1/locks/a/acquire"),
@@ -283,7 +290,7 @@ ODD: dict[str, bytes] = {
     "empty query": post(target="/v1/locks/a/acquire?"),
     "fragment": post(target="/v1/locks/a/acquire#b"),
     "percent in the action": post(target="/v1/locks/a/%61cquire"),
-    "percent in the room": post(target="/v1/%6Cocks/a/acquire"),
+    "percent in the collection": post(target="/v1/%6Cocks/a/acquire"),
     "refresh": post("refresh", {"owner": "w", "token": 1}),
     "check": post("check", {"token": 1}),
     "nothing": post("steal"),
@@ -314,11 +321,14 @@ ODD: dict[str, bytes] = {
     "two other lengths": post(length=b"Content-Length: 22\r\nContent-Length: 5"),
     "length and chunks": post(length=b"Content-Length: 22\r\nTransfer-Encoding: chunked"),
     "chunks and length": post(
-        body=b"0\r\n\r\n" + OTHER, length=b"Transfer-Encoding: chunked\r\nContent-Length: 5"
+        body=b"0\r\n\r\n" + RELEASE, length=b"Transfer-Encoding: chunked\r\nContent-Length: 5"
     ),
-    "chunks": post(body=b"16\r\n" + TAKE + b"\r\n0\r\n\r\n", length=b"Transfer-Encoding: chunked"),
+    "chunks": post(
+        body=b"16\r\n" + ACQUIRE_BODY + b"\r\n0\r\n\r\n", length=b"Transfer-Encoding: chunked"
+    ),
     "chunks with a trailer": post(
-        body=b"16\r\n" + TAKE + b"\r\n0\r\nOrigin: a\r\n\r\n", length=b"Transfer-Encoding: chunked"
+        body=b"16\r\n" + ACQUIRE_BODY + b"\r\n0\r\nOrigin: a\r\n\r\n",
+        length=b"Transfer-Encoding: chunked",
     ),
     "other chunks": post(length=b"Transfer-Encoding: xchunked\r\nContent-Length: 22"),
     "chunks somewhere": post(length=b"Transfer-Encoding: gzip, chunked\r\nContent-Length: 22"),
@@ -326,9 +336,9 @@ ODD: dict[str, bytes] = {
     "chunks behind a space": post(length=b"Transfer-Encoding : chunked\r\nContent-Length: 22"),
     "length behind LF": post(lines=[*LINES, b"User-Agent: a\nContent-Length: 0"]),
     "a request in a body": post(
-        target="/v1/sessions", body=PLAIN, lines=[LINES[0], b"Content-Type: text/plain"]
+        target="/v1/sessions", body=ACQUIRE, lines=[LINES[0], b"Content-Type: text/plain"]
     ),
-    "a request in a value": b"GET /livez HTTP/1.1\r\nX: " + PLAIN,
+    "a request in a value": b"GET /livez HTTP/1.1\r\nX: " + ACQUIRE,
 }
 
 
@@ -336,80 +346,90 @@ def splits(data: bytes) -> list[tuple[bytes, bytes]]:
     return [(data[:at], data[at:]) for at in range(1, len(data))]
 
 
-@pytest.mark.parametrize("steps", GOOD.values(), ids=GOOD.keys())
+@pytest.mark.parametrize("steps", SCENARIOS.values(), ids=SCENARIOS.keys())
 @in_loop
-async def test_what_is_right_or_refused_by_its_meaning(steps: list[Step], each_level: None) -> None:
-    await both(steps)
+async def test_well_formed_requests(steps: list[Step], each_level: None) -> None:
+    await compare_paths(steps)
 
 
 @pytest.mark.parametrize(
-    ("asked", "body"),
+    ("line", "body"),
     [
-        (asked, body)
-        for asked, body, _ in CASES
-        if asked.startswith("POST /v1/locks/") and asked.endswith(("/acquire", "/release"))
+        (line, body)
+        for line, body, _ in CASES
+        if line.startswith("POST /v1/locks/") and line.endswith(("/acquire", "/release"))
     ],
 )
 @in_loop
-async def test_bad_input(asked: str, body: Any) -> None:
-    target = asked.removeprefix("POST ")
-    record = await both([post(target=target, body=body), PLAIN])
-    assert record.answers.startswith(b"HTTP/1.1 400 ")
-    assert record.taken >= 1
+async def test_bad_input(line: str, body: Any) -> None:
+    target = line.removeprefix("POST ")
+    record = await compare_paths([post(target=target, body=body), ACQUIRE])
+    assert record.responses.startswith(b"HTTP/1.1 400 ")
+    assert record.handled >= 1
 
 
-@pytest.mark.parametrize("data", ODD.values(), ids=ODD.keys())
+@pytest.mark.parametrize("data", UNUSUAL.values(), ids=UNUSUAL.keys())
 @in_loop
 async def test_odd_requests(data: bytes) -> None:
-    await both([data])
-    await both([data, PLAIN])
-    await both([data + PLAIN])
-    await both([PLAIN, data, OTHER])
-    await both([PLAIN + data + OTHER])
+    await compare_paths([data])
+    await compare_paths([data, ACQUIRE])
+    await compare_paths([data + ACQUIRE])
+    await compare_paths([ACQUIRE, data, RELEASE])
+    await compare_paths([ACQUIRE + data + RELEASE])
 
 
-@pytest.mark.parametrize("patience", [0.0, 60.0])
+@pytest.mark.parametrize("body_wait", [0.0, 60.0])
 @pytest.mark.parametrize("name", ["a", "b%2F1", "%FF", "."])
 @in_loop
-async def test_pieces(monkeypatch: pytest.MonkeyPatch, name: str, patience: float) -> None:
-    monkeypatch.setattr("raftcoord.server.http.fast_path.PATIENCE", patience)
+async def test_a_request_split_at_every_byte(
+    monkeypatch: pytest.MonkeyPatch, name: str, body_wait: float
+) -> None:
+    monkeypatch.setattr("raftcoord.server.http.fast_path.BODY_WAIT", body_wait)
     request = post(target=f"/v1/locks/{name}/acquire")
     for one, two in splits(request + STATUS):
-        await both([one, two, PLAIN])
+        await compare_paths([one, two, ACQUIRE])
 
 
-@pytest.mark.parametrize("patience", [0.0, 60.0])
+@pytest.mark.parametrize("body_wait", [0.0, 60.0])
 @in_loop
-async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, patience: float) -> None:
-    monkeypatch.setattr("raftcoord.server.http.fast_path.PATIENCE", patience)
-    data = PLAIN + SESSION + OTHER + STATUS + PLAIN
-    record = await both([data[at : at + 1] for at in range(len(data))])
-    assert record.answers.count(b"HTTP/1.1 200 OK") == 5
-    await both([PLAIN, *(ODD["chunks"][at : at + 1] for at in range(len(ODD["chunks"]))), OTHER])
+async def test_one_byte_after_the_other(monkeypatch: pytest.MonkeyPatch, body_wait: float) -> None:
+    monkeypatch.setattr("raftcoord.server.http.fast_path.BODY_WAIT", body_wait)
+    data = ACQUIRE + SESSION + RELEASE + STATUS + ACQUIRE
+    record = await compare_paths([data[at : at + 1] for at in range(len(data))])
+    assert record.responses.count(b"HTTP/1.1 200 OK") == 5
+    await compare_paths(
+        [
+            ACQUIRE,
+            *(UNUSUAL["chunks"][at : at + 1] for at in range(len(UNUSUAL["chunks"]))),
+            RELEASE,
+        ]
+    )
 
 
-@pytest.mark.parametrize("data", [PLAIN, SESSION, ODD["chunks"], ODD["a request in a body"]])
+@pytest.mark.parametrize(
+    "data", [ACQUIRE, SESSION, UNUSUAL["chunks"], UNUSUAL["a request in a body"]]
+)
 @in_loop
-async def test_the_rest_never_comes(data: bytes) -> None:
+async def test_truncated_requests(data: bytes) -> None:
     for one, _ in splits(data):
-        await both([PLAIN, one])
-        await both([one])
+        await compare_paths([ACQUIRE, one])
+        await compare_paths([one])
 
 
 @pytest.mark.parametrize("cut", [b"X: ", b"X: 1\r\n", b"X", b""])
 @in_loop
-async def test_what_looks_like_a_request_within_another(cut: bytes) -> None:
+async def test_a_request_embedded_in_another(cut: bytes) -> None:
     begun = b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n" + cut
-    await both([begun, PLAIN, PLAIN])
-    for length in (1, len(PLAIN) - 1, len(PLAIN), len(PLAIN) + 1, 3 * len(PLAIN)):
+    await compare_paths([begun, ACQUIRE, ACQUIRE])
+    for length in (1, len(ACQUIRE) - 1, len(ACQUIRE), len(ACQUIRE) + 1, 3 * len(ACQUIRE)):
         head = post(target="/v1/sessions", body=b"", length=b"Content-Length: %d" % length)
-        await both([head, PLAIN, PLAIN, PLAIN])
+        await compare_paths([head, ACQUIRE, ACQUIRE, ACQUIRE])
 
 
 NAMES = st.sampled_from(["a", "b", "held", "a%2Fb", "%FF", ".", "n" * 257])
 BODIES = st.sampled_from(
     [
-        TAKE,
+        ACQUIRE_BODY,
         b'{"owner":"v","ttl":30}',
         b'{"owner":"w","ttl":30,"wait":5}',
         b'{"owner":"w","session":1}',
@@ -447,7 +467,7 @@ MORE_LINES = st.lists(
 def requests(draw: st.DrawFn) -> bytes:
     kind = draw(st.sampled_from(["acquire", "acquire", "release", "refresh", "odd", "other"]))
     if kind == "odd":
-        return draw(st.sampled_from(sorted(ODD.values())))
+        return draw(st.sampled_from(sorted(UNUSUAL.values())))
     if kind == "other":
         return draw(st.sampled_from([STATUS, SESSION, b"\r\n", b"POST /v1/locks/"]))
     body = draw(BODIES)
@@ -463,7 +483,7 @@ def requests(draw: st.DrawFn) -> bytes:
 
 
 @st.composite
-def plays(draw: st.DrawFn) -> list[Step]:
+def scenarios(draw: st.DrawFn) -> list[Step]:
     """Draw several requests as one byte stream, cut into chunks with server events in between."""
     stream = b"".join(draw(st.lists(requests(), min_size=1, max_size=6)))
     ends = draw(st.lists(st.integers(0, len(stream)), max_size=6).map(sorted))
@@ -483,6 +503,6 @@ def plays(draw: st.DrawFn) -> list[Step]:
 
 
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(plays())
-def test_any_stream_in_any_pieces(steps: list[Step]) -> None:
-    in_loop(both)(steps)
+@given(scenarios())
+def test_random_requests_in_random_chunks(steps: list[Step]) -> None:
+    in_loop(compare_paths)(steps)

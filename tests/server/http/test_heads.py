@@ -9,26 +9,27 @@ from aiohttp.http import HttpProcessingError, HttpRequestParser
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftcoord.server.http import fast_path as hot
-from raftcoord.server.http import heads
-from raftcoord.server.http.heads import END, Head, Heads, Place
+from raftcoord.server.http import fast_path, heads
+from raftcoord.server.http.heads import END, BoundaryTracker, Head, HeadReader
 from tests.server.http.test_fast_path_equivalence import (
+    ACQUIRE,
     LINES,
-    ODD,
-    OTHER,
-    PLAIN,
+    RELEASE,
     SESSION,
     STATUS,
+    UNUSUAL,
     post,
 )
 
 
-def knows(host: str) -> bool:
+def is_known_host(host: str) -> bool:
     return host == "127.0.0.1"
 
 
-def head(*lines: bytes, known: Heads | None = None) -> Head:
-    return (known or Heads(knows)).read(b"".join(line + b"\r\n" for line in lines) + b"\r\n")
+def head(*lines: bytes, known: HeadReader | None = None) -> Head:
+    return (known or HeadReader(is_known_host)).read(
+        b"".join(line + b"\r\n" for line in lines) + b"\r\n"
+    )
 
 
 HOST = b"Host: 127.0.0.1"
@@ -103,7 +104,7 @@ CLIENTS = {
 
 
 @pytest.mark.parametrize("lines", CLIENTS.values(), ids=CLIENTS.keys())
-def test_what_clients_send_is_plain(lines: list[bytes]) -> None:
+def test_common_clients_send_plain_requests(lines: list[bytes]) -> None:
     assert head(*lines).plain
 
 
@@ -129,35 +130,35 @@ def test_what_clients_send_is_plain(lines: list[bytes]) -> None:
         b"X-Anything: 1",
     ],
 )
-def test_a_line_that_may_mean_something_is_not_plain(line: bytes) -> None:
+def test_a_significant_header_is_not_plain(line: bytes) -> None:
     assert head(HOST).plain
     assert not head(HOST, line).plain
 
 
-def test_who_asks_is_read() -> None:
-    said = head(HOST, b"Authorization: Bearer x")
-    assert (said.plain, said.authorization) == (True, "Bearer x")
+def test_the_authorization_header_is_extracted() -> None:
+    summary = head(HOST, b"Authorization: Bearer x")
+    assert (summary.plain, summary.authorization) == (True, "Bearer x")
     assert head(HOST).authorization is None
     assert not head(HOST, b"Authorization: Bearer x", b"Authorization: Bearer y").plain
 
 
-def test_a_host_is_asked_for_until_it_is_known() -> None:
+def test_only_known_hosts_are_cached() -> None:
     known: set[str] = set()
-    asked = Heads(lambda host: host in known)
-    assert not head(b"Host: new.example", known=asked).plain
+    reader = HeadReader(lambda host: host in known)
+    assert not head(b"Host: new.example", known=reader).plain
     known.add("new.example")
-    assert head(b"Host: new.example", known=asked).plain
+    assert head(b"Host: new.example", known=reader).plain
     known.clear()
-    assert head(b"Host: new.example", known=asked).plain  # cached
+    assert head(b"Host: new.example", known=reader).plain  # cached
 
 
-def test_what_is_remembered_is_bounded() -> None:
-    known = Heads(knows)
+def test_the_cache_is_bounded() -> None:
+    known = HeadReader(is_known_host)
     for number in range(2_000):
         head(HOST, b"User-Agent: %d" % number, known=known)
-        head(HOST, b"User-Agent: %d" % number + b"x" * heads.MAX_LINES, known=known)
-    assert len(known._remembered) <= 512
-    assert max(map(len, known._remembered)) <= heads.MAX_LINES
+        head(HOST, b"User-Agent: %d" % number + b"x" * heads.MAX_HEADER_BYTES, known=known)
+    assert len(known._cache) <= 512
+    assert max(map(len, known._cache)) <= heads.MAX_HEADER_BYTES
 
 
 class Parser:
@@ -190,7 +191,7 @@ class Parser:
     def resume_reading(self, resume_parser: bool = True) -> None: ...
 
 
-REQUESTS = st.sampled_from([PLAIN, OTHER, STATUS, SESSION, *ODD.values()]).filter(
+REQUESTS = st.sampled_from([ACQUIRE, RELEASE, STATUS, SESSION, *UNUSUAL.values()]).filter(
     lambda data: len(data) < 4_000
 )
 BITS = st.sampled_from(
@@ -226,36 +227,36 @@ def pieces(data: bytes, ends: list[int]) -> list[bytes]:
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(damaged(), min_size=1, max_size=4), st.lists(st.integers(0, 10_000), max_size=5))
-def test_a_place_between_requests_is_one_for_the_parser(stream: list[bytes], ends: list[int]):
+def test_request_boundaries_agree_with_the_parser(stream: list[bytes], ends: list[int]):
     async def run() -> None:
-        place, parser = Place(Heads(knows)), Parser()
+        tracker, parser = BoundaryTracker(HeadReader(is_known_host)), Parser()
         for piece in pieces(b"".join(stream), ends):
-            place.feed(piece)
+            tracker.feed(piece)
             parser.feed(piece)
             if parser.failed or parser.upgraded:
-                assert parser.failed or place.lost
+                assert parser.failed or tracker.lost
                 return
-            if place.between:
-                assert len(parser.found) == place.given
+            if tracker.at_boundary:
+                assert len(parser.found) == tracker.request_count
                 assert all(payload.is_eof() for _, payload in parser.found)
-        if place.between:
-            parser.feed(PLAIN)
+        if tracker.at_boundary:
+            parser.feed(ACQUIRE)
             assert not parser.failed
-            assert len(parser.found) == place.given + 1
+            assert len(parser.found) == tracker.request_count + 1
             assert parser.found[-1][0].path == "/v1/locks/a/acquire"
 
     asyncio.run(run())
 
 
 @settings(max_examples=500, deadline=None)
-@given(damaged().filter(lambda data: hot._LINE.match(data) is not None))
+@given(damaged().filter(lambda data: fast_path._WRITE_LINE.match(data) is not None))
 def test_a_plain_request_is_the_same_for_the_parser(data: bytes) -> None:
     async def run() -> None:
-        line = hot._LINE.match(data)
+        line = fast_path._WRITE_LINE.match(data)
         assert line is not None
         end = data.find(END, line.end() - 2) + len(END)
-        said = Heads(knows).read(data[line.end() : end])
-        if end < len(END) or not said.plain or len(data) != end + said.length:
+        summary = HeadReader(is_known_host).read(data[line.end() : end])
+        if end < len(END) or not summary.plain or len(data) != end + summary.length:
             return
         parser = Parser()
         parser.feed(data)
@@ -271,30 +272,34 @@ def test_a_plain_request_is_the_same_for_the_parser(data: bytes) -> None:
     asyncio.run(run())
 
 
-def test_places() -> None:
-    place = Place(Heads(knows))
+def test_request_boundaries() -> None:
+    tracker = BoundaryTracker(HeadReader(is_known_host))
     for data, between, requests in (
         (b"", True, 0),
-        (PLAIN, True, 1),
-        (PLAIN[:10], False, 1),
-        (PLAIN[10:-5], False, 2),
-        (PLAIN[-5:-1], False, 2),
-        (PLAIN[-1:] + STATUS + SESSION, True, 4),
+        (ACQUIRE, True, 1),
+        (ACQUIRE[:10], False, 1),
+        (ACQUIRE[10:-5], False, 2),
+        (ACQUIRE[-5:-1], False, 2),
+        (ACQUIRE[-1:] + STATUS + SESSION, True, 4),
         (STATUS + SESSION[:-1], False, 6),
         (SESSION[-1:], True, 6),
     ):
-        place.feed(data)
-        assert (place.between, place.given, place.lost) == (between, requests, False)
-    place.feed(post(length=b"Transfer-Encoding: chunked", lines=LINES))
-    assert place.lost
-    place.feed(PLAIN)
-    assert not place.between
+        tracker.feed(data)
+        assert (tracker.at_boundary, tracker.request_count, tracker.lost) == (
+            between,
+            requests,
+            False,
+        )
+    tracker.feed(post(length=b"Transfer-Encoding: chunked", lines=LINES))
+    assert tracker.lost
+    tracker.feed(ACQUIRE)
+    assert not tracker.at_boundary
 
 
-def test_a_head_without_an_end_is_not_kept_for_ever() -> None:
-    place = Place(Heads(knows))
-    place.feed(STATUS[:-2])
+def test_an_endless_head_is_not_buffered() -> None:
+    tracker = BoundaryTracker(HeadReader(is_known_host))
+    tracker.feed(STATUS[:-2])
     for _ in range(20):
-        place.feed(b"X: " + b"x" * 1_000 + b"\r\n")
-    assert place.lost
-    assert place._begun == b""
+        tracker.feed(b"X: " + b"x" * 1_000 + b"\r\n")
+    assert tracker.lost
+    assert tracker._partial_head == b""

@@ -9,10 +9,9 @@ import msgspec
 import pytest
 
 from bench.stream_client import Reply, StreamClient
-from raftcoord.server.api import streaming as event_stream
 from raftcoord.server.http import stream
 from raftcoord.server.routes import sessions
-from tests.server.harness import PATIENCE, House, in_loop, raise_level, served, until
+from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
 
 pytestmark = pytest.mark.usefixtures("each_level")
 
@@ -20,17 +19,17 @@ TTL = {"ttl": 60}
 
 
 @asynccontextmanager
-async def streaming(house: House) -> AsyncIterator[StreamClient]:
-    client = await StreamClient.connect(f"127.0.0.1:{house.port}")
+async def streaming(server: Harness) -> AsyncIterator[StreamClient]:
+    client = await StreamClient.connect(f"127.0.0.1:{server.port}")
     try:
-        async with asyncio.timeout(PATIENCE * 2):
+        async with asyncio.timeout(TIMEOUT * 2):
             yield client
     finally:
         await client.close()
 
 
-def held(house: House, name: str) -> bool:
-    return bool(house.machine.locks.get(name).holders)
+def held(server: Harness, name: str) -> bool:
+    return bool(server.machine.locks.get(name).holders)
 
 
 async def acquire(client: StreamClient, name: str, owner: str = "w", **fields: Any) -> Reply:
@@ -40,7 +39,7 @@ async def acquire(client: StreamClient, name: str, owner: str = "w", **fields: A
 @in_loop
 async def test_each_request_is_answered_as_over_http() -> None:
     """Compare status, revision and value for handlers, direct requests and the errors of both."""
-    asked: list[tuple[Any, ...]] = [
+    requests: list[tuple[Any, ...]] = [
         ("POST", "/v1/sessions", {"ttl": 5}),
         ("POST", "/v1/sessions/1/keepalive"),
         ("POST", "/v1/locks/s/acquire", {"owner": "w", "session": 1}),
@@ -71,38 +70,38 @@ async def test_each_request_is_answered_as_over_http() -> None:
     async with served() as one, served() as other, streaming(one) as client:
         raise_level(one)
         raise_level(other)
-        for request in asked:
+        for request in requests:
             reply = await client.ask(*request)
-            answer = await other.request(*request)
-            revision = int(answer.headers["raftcoord-revision"])
-            assert (reply.status, reply.revision) == (answer.status, revision), request
-            assert reply.value == answer.json(), request
+            response = await other.request(*request)
+            revision = int(response.headers["raftcoord-revision"])
+            assert (reply.status, reply.revision) == (response.status, revision), request
+            assert reply.value == response.json(), request
 
 
 @in_loop
-async def test_an_answer_that_cannot_be_written_takes_no_other_with_it(
+async def test_an_unencodable_response_does_not_affect_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sessions, "_opened", lambda reply: {"id": 1 << 64})
-    async with served() as house, streaming(house) as client:
-        house.node.hold()  # so that all responses are ready in the same turn
-        asked = [
+    async with served() as server, streaming(server) as client:
+        server.node.hold()  # so that all responses are ready in the same turn
+        requests = [
             asyncio.create_task(acquire(client, "a")),
             asyncio.create_task(client.ask("POST", "/v1/sessions", {"ttl": 5})),
             asyncio.create_task(acquire(client, "b")),
         ]
-        commands = house.gateway.submissions
+        commands = server.gateway.submissions
         await until(lambda: len(commands) == 3 and not any(commands._gathered))
-        house.node.let_go()
-        replies = await asyncio.gather(*asked)
+        server.node.let_go()
+        replies = await asyncio.gather(*requests)
         assert [reply.status for reply in replies] == [200, 500, 200]
         assert replies[1].value["incident"] == "i1"
-        await until(lambda: not house.manager._door._active)
+        await until(lambda: not server.manager.app._active)
 
 
 @in_loop
 async def test_a_frame_may_be_large() -> None:
-    async with served() as house, streaming(house) as client:
+    async with served() as server, streaming(server) as client:
         await client.ask("PUT", "/v1/rings/r/members/a", {})
         keys = [f"{number:090d}" for number in range(9_000)]  # 828,000 bytes
         for _ in range(3):
@@ -111,8 +110,8 @@ async def test_a_frame_may_be_large() -> None:
 
 
 @in_loop
-async def test_answers_come_as_they_are_ready() -> None:
-    async with served() as house, streaming(house) as client:
+async def test_responses_arrive_in_order_of_completion() -> None:
+    async with served() as server, streaming(server) as client:
         token = (await acquire(client, "a")).value["token"]
         waiting = asyncio.create_task(acquire(client, "a", "x", wait=30))
         others = await asyncio.gather(*(acquire(client, f"l{number}") for number in range(500)))
@@ -123,82 +122,84 @@ async def test_answers_come_as_they_are_ready() -> None:
 
 
 @in_loop
-async def test_a_cancelled_wait_ends_and_a_cancelled_grant_is_given_back() -> None:
-    async with served() as house, streaming(house) as client:
+async def test_cancel_ends_a_wait_or_releases_its_grant() -> None:
+    async with served() as server, streaming(server) as client:
         await acquire(client, "a")
         replies: list[Reply] = []
         body = {"owner": "x", "ttl": 60, "wait": 30}
         number = client.send(replies.append, "POST", "/v1/locks/a/acquire", body)
-        await until(lambda: house.machine.locks.get("a").queue == 1)
+        await until(lambda: server.machine.locks.get("a").queue == 1)
         client.put(number, "CANCEL")
-        await until(lambda: house.machine.locks.get("a").queue == 0)
+        await until(lambda: server.machine.locks.get("a").queue == 0)
         await until(lambda: bool(replies))
         assert [reply.status for reply in replies] == [499]
-        house.node.hold()
+        server.node.hold()
         number = client.send(replies.append, "POST", "/v1/locks/b/acquire", body)
-        await until(lambda: bool(house.node.held))
+        await until(lambda: bool(server.node.held))
         client.put(number, "CANCEL")
         await until(lambda: len(replies) == 2)
-        house.node.let_go()
-        await until(lambda: house.node.applied >= 5 and not held(house, "b"))
+        server.node.let_go()
+        await until(lambda: server.node.applied >= 5 and not held(server, "b"))
         client.put(77, "CANCEL")  # no request has this id
         assert (await acquire(client, "b")).status == 200
 
 
 @pytest.mark.parametrize("closing", [False, True], ids=["cancelled", "closed"])
 @in_loop
-async def test_a_plain_grant_that_nobody_waits_for_is_given_back(closing: bool) -> None:
-    async with served() as house:
+async def test_an_abandoned_grouped_grant_is_released(closing: bool) -> None:
+    async with served() as server:
         wire = _Wire(closing=False)
-        calls = stream.Stream(house.manager._door, cast(asyncio.Transport, wire))
-        house.node.hold()
+        connection = stream.Stream(server.manager.app, cast(asyncio.Transport, wire))
+        server.node.hold()
         body = {"owner": "w", **TTL}
         rows = [[number, "POST", f"/v1/locks/l{number}/acquire", body] for number in range(3)]
-        calls.take(msgspec.msgpack.encode(rows))
-        await until(lambda: bool(house.node.held))
+        connection.receive(msgspec.msgpack.encode(rows))
+        await until(lambda: bool(server.node.held))
         if closing:
-            calls.close()
+            connection.close()
             wire.closing = True
         else:
-            calls.take(msgspec.msgpack.encode([[1, "CANCEL"]]))
-        house.node.let_go()
+            connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
+        server.node.let_go()
         left = set() if closing else {"l0", "l2"}
-        await until(lambda: house.node.proposed > 1 and set(house.machine.locks.table.rows) == left)
-        assert not house.manager._door._active
-        answers = [
+        await until(
+            lambda: server.node.proposed > 1 and set(server.machine.locks.table.rows) == left
+        )
+        assert not server.manager.app._active
+        responses = [
             msgspec.msgpack.decode(frame[2 if frame[1] < 126 else 4 :]) for frame in wire.written
         ]
-        assert sorted(row[:2] for rows in answers for row in rows) == (
+        assert sorted(row[:2] for rows in responses for row in rows) == (
             [] if closing else [[0, 200], [1, 499], [2, 200]]
         )
 
 
-@pytest.mark.parametrize("way", ["acquire", "acquire?"], ids=["hot", "long"])
+@pytest.mark.parametrize("action", ["acquire", "acquire?"], ids=["fast", "ordinary"])
 @in_loop
-async def test_a_connection_that_closes_takes_its_requests_back(way: str) -> None:
-    async with served() as house:
-        async with streaming(house) as other:
+async def test_closing_the_stream_cancels_its_requests(action: str) -> None:
+    async with served() as server:
+        async with streaming(server) as other:
             await acquire(other, "a")
-            async with streaming(house) as client:
+            async with streaming(server) as client:
                 body = {"owner": "x", "ttl": 60, "wait": 30}
-                client.send(lambda reply: None, "POST", f"/v1/locks/a/{way}", body)
-                await until(lambda: house.machine.locks.get("a").queue == 1)
-            await until(lambda: house.machine.locks.get("a").queue == 0)
-            assert held(house, "a")
-        await until(lambda: house.manager._open == 0)
+                client.send(lambda reply: None, "POST", f"/v1/locks/a/{action}", body)
+                await until(lambda: server.machine.locks.get("a").queue == 1)
+            await until(lambda: server.machine.locks.get("a").queue == 0)
+            assert held(server, "a")
+        await until(lambda: server.manager._open == 0)
 
 
 @in_loop
-async def test_only_so_many_are_open_but_what_lets_go_has_room(
+async def test_the_in_flight_limit_reserves_capacity_for_releases(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(stream, "IN_FLIGHT", 8)
-    async with served() as house, streaming(house) as client:
+    monkeypatch.setattr(stream, "MAX_IN_FLIGHT", 8)
+    async with served() as server, streaming(server) as client:
         token = (await acquire(client, "a")).value["token"]
         waits = [
             asyncio.create_task(acquire(client, "a", f"x{number}", wait=30)) for number in range(8)
         ]
-        await until(lambda: house.machine.locks.get("a").queue == 8)
+        await until(lambda: server.machine.locks.get("a").queue == 8)
         reply = await client.ask("GET", "/v1/locks")
         assert (reply.status, reply.value["type"]) == (429, "limit-reached")
         assert (reply.value["field"], reply.value["limit"]) == ("in_flight", 8)
@@ -210,26 +211,26 @@ async def test_only_so_many_are_open_but_what_lets_go_has_room(
 
 @in_loop
 async def test_watches_share_the_connection() -> None:
-    async with served() as house, streaming(house) as client:
-        told: list[Reply] = []
-        number = client.send(told.append, "GET", "/v1/watch?prefix=locks/")
-        await until(lambda: len(told) == 1)
+    async with served() as server, streaming(server) as client:
+        messages: list[Reply] = []
+        number = client.send(messages.append, "GET", "/v1/watch?prefix=locks/")
+        await until(lambda: len(messages) == 1)
         for name in "abc":
             await acquire(client, name)
-        await until(lambda: len(told) == 4)
-        assert {reply.status for reply in told} == {100}
-        assert [reply.value["id"] for reply in told[1:]] == ["test:1", "test:2", "test:3"]
-        assert told[3].value["data"]["events"][0]["path"] == "locks/c"
+        await until(lambda: len(messages) == 4)
+        assert {reply.status for reply in messages} == {100}
+        assert [reply.value["id"] for reply in messages[1:]] == ["test:1", "test:2", "test:3"]
+        assert messages[3].value["data"]["events"][0]["path"] == "locks/c"
         client.put(number, "CANCEL")
-        await until(lambda: len(told) == 5)
-        assert told[4].status == 499
-        await until(lambda: not len(house.gateway.watches))
+        await until(lambda: len(messages) == 5)
+        assert messages[4].status == 499
+        await until(lambda: not len(server.gateway.watches))
         again: list[Reply] = []
         last = {"Last-Event-ID": "test:2"}
         client.send(again.append, "GET", "/v1/watch?prefix=locks/", {}, last)
         await until(lambda: len(again) == 2)
         assert again[1].value["id"] == "test:3"
-        house.gateway.close()
+        server.gateway.close()
         await until(lambda: len(again) == 3)
         assert (again[2].status, again[2].value["type"]) == (503, "not-ready")
 
@@ -246,38 +247,38 @@ async def test_watches_share_the_connection() -> None:
     ids=["bytes", "no request", "shape", "id taken", "too large"],
 )
 @in_loop
-async def test_what_is_no_frame_ends_the_connection_with_a_reason(frame: bytes, code: int) -> None:
-    async with served() as house, streaming(house) as client:
+async def test_an_invalid_frame_closes_the_stream_with_a_reason(frame: bytes, code: int) -> None:
+    async with served() as server, streaming(server) as client:
         await client.socket.send_bytes(frame)
         await client.closed.wait()
         assert client.socket.close_code == code
-        await until(lambda: house.manager._open == 0)
-        assert not house.manager._door._active
+        await until(lambda: server.manager._open == 0)
+        assert not server.manager.app._active
 
 
 @in_loop
-async def test_what_is_no_handshake_is_refused() -> None:
-    async with served() as house:
-        reply = await house.get("/v1/stream")
+async def test_an_invalid_handshake_is_rejected() -> None:
+    async with served() as server:
+        reply = await server.get("/v1/stream")
         assert (reply.status, reply.json()["field"]) == (400, "Upgrade")
-        reply = await house.get("/v1/stream", {"Upgrade": "websocket", "Connection": "upgrade"})
+        reply = await server.get("/v1/stream", {"Upgrade": "websocket", "Connection": "upgrade"})
         assert (reply.status, reply.json()["field"]) == (400, "Upgrade")
-        reply = await house.get("/v1/stream", {"Origin": "http://elsewhere.example"})
+        reply = await server.get("/v1/stream", {"Origin": "http://elsewhere.example"})
         assert reply.status == 403
 
 
 @in_loop
-async def test_who_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_stream, "SLOW", 0.3)
-    monkeypatch.setattr(event_stream, "LINGER", 0.1)
-    async with served() as house, streaming(house) as client:
+async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcoord.server.api.streaming.SLOW_READER_TIMEOUT", 0.3)
+    monkeypatch.setattr("raftcoord.server.api.streaming.LINGER", 0.1)
+    async with served() as server, streaming(server) as client:
         for number in range(200):
             await acquire(client, f"{number:0250d}", meta={"text": "x" * 3_000})
         client._tasks[0].cancel()  # stop reading
-        [transport] = [handler.transport for handler in house.manager.connections]
+        [transport] = [handler.transport for handler in server.manager.connections]
         assert transport is not None
         number, most = 1_000, 0
-        while house.manager._open:
+        while server.manager._open:
             unread = transport.get_write_buffer_size()
             most = max(most, unread)
             if not unread:  # the socket buffers absorbed everything
@@ -285,8 +286,8 @@ async def test_who_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> 
                 await client.socket.send_bytes(msgspec.msgpack.encode(rows))
                 number += 10
             await asyncio.sleep(0.01)
-        assert stream.UNREAD < most < 10_000_000
-        assert not house.manager._door._active
+        assert stream.MAX_UNREAD < most < 10_000_000
+        assert not server.manager.app._active
 
 
 class _Wire:
@@ -309,31 +310,31 @@ class _Wire:
         return None
 
 
-_LONG_WAY = [
+_THROUGH_HANDLERS = [
     ("/v1/elections/e/campaign", {"owner": "x", "ttl": 60}),
     ("/v1/locks:acquire", {"names": ["a", "b"], "owner": "x", "ttl": 60}),
 ]
 
 
 @pytest.mark.parametrize("closing", [False, True], ids=["cancelled", "closed"])
-@pytest.mark.parametrize(("target", "body"), _LONG_WAY, ids=["campaign", "locks"])
+@pytest.mark.parametrize(("target", "body"), _THROUGH_HANDLERS, ids=["campaign", "locks"])
 @in_loop
-async def test_a_grant_whose_answer_was_not_written_is_given_back(
+async def test_a_grant_with_an_unwritten_response_is_released(
     closing: bool, target: str, body: dict[str, Any]
 ) -> None:
     """The handler has finished, and only writing its response remains."""
-    async with served() as house:
+    async with served() as server:
         wire = _Wire(closing)
-        calls = stream.Stream(house.manager._door, cast(asyncio.Transport, wire))
-        calls.take(msgspec.msgpack.encode([[1, "POST", target, body]]))
-        while not calls._told:  # a ready response is written in the next loop iteration
+        connection = stream.Stream(server.manager.app, cast(asyncio.Transport, wire))
+        connection.receive(msgspec.msgpack.encode([[1, "POST", target, body]]))
+        while not connection._ready:  # a ready response is written in the next loop iteration
             await asyncio.sleep(0)
-        assert house.machine.locks.grants.table.rows
+        assert server.machine.locks.grants.table.rows
         if closing:
-            calls.close()
+            connection.close()
         else:
-            calls.take(msgspec.msgpack.encode([[1, "CANCEL"]]))
-        await until(lambda: not house.machine.locks.grants.table.rows)
+            connection.receive(msgspec.msgpack.encode([[1, "CANCEL"]]))
+        await until(lambda: not server.machine.locks.grants.table.rows)
         if not closing:
             (frame,) = wire.written
             assert msgspec.msgpack.decode(frame[2:])[0][:2] == [1, 499]

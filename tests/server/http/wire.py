@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from aiohttp.web import RequestHandler
 
 from raftcoord.commands import AcquireLock, AnyCommand, Envelope, OpenSession, encode
-from tests.server.harness import House, opened
+from tests.server.harness import Harness, opened
 
 _QUIET = 12
 """Loop iterations without a change after which the server counts as idle. The longest code path of
@@ -16,7 +16,7 @@ a request has 5.
 """
 _DATE = re.compile(rb"\r\nDate: [^\r]*GMT\r\n")
 
-Step = bytes | tuple[bytes, ...] | Callable[[House], None]
+Step = bytes | tuple[bytes, ...] | Callable[[Harness], None]
 """Bytes from the client, several chunks that arrive together, or an event in the server."""
 
 
@@ -28,7 +28,7 @@ class Wire(asyncio.Transport):
         paused: whether the server has paused reading.
     """
 
-    def __init__(self, house: House) -> None:
+    def __init__(self, server: Harness) -> None:
         super().__init__()
         self.written = bytearray()
         self.writes = 0
@@ -38,7 +38,7 @@ class Wire(asyncio.Transport):
         asyncio.get_running_loop().set_exception_handler(
             lambda _, context: self.failures.append(context)
         )
-        self.protocol: RequestHandler = house.manager()
+        self.protocol: RequestHandler = server.manager()
         self.protocol.connection_made(self)
 
     def send(self, data: bytes) -> None:
@@ -80,78 +80,83 @@ class Wire(asyncio.Transport):
 class Record(NamedTuple):
     """The observable results of a scenario. `handled` counts the requests on the fast path."""
 
-    answers: bytes
+    responses: bytes
     writes: int
     closed: bool
     entries: list[bytes]
     after: list[bytes]
     digest: int
-    taken: int
+    handled: int
 
-    def seen(self) -> tuple[Any, ...]:
+    def observable(self) -> tuple[Any, ...]:
         """Return the results that must not depend on the path."""
         return self[:-1]
 
 
-async def quiet(house: House, wire: Wire) -> None:
+async def run_until_idle(server: Harness, wire: Wire) -> None:
     """Run the event loop until the server is idle, and assert that no callback failed."""
     still, last = 0, None
     while still < _QUIET:
         await asyncio.sleep(0)
-        now = (len(wire.written), wire.closing, house.node.applied, house.node.proposed)
+        now = (len(wire.written), wire.closing, server.node.applied, server.node.proposed)
         still = still + 1 if now == last else 0
         last = now
     assert not wire.failures, wire.failures
 
 
-def furnished() -> House:
+def seeded_server() -> Harness:
     """Return a server on which "other" holds the lock "held" with token 1, and session 1 is
     open."""
-    house = House()
+    server = Harness()
     commands: list[AnyCommand] = [
         AcquireLock("held", "other", ttl=600_000),
         OpenSession(600_000),
     ]
     for number, command in enumerate(commands, 1):
-        house.node.append(encode(Envelope("other", 1, number, 1, "", command)))
-    house.node.entries.clear()
-    return house
+        server.node.append(encode(Envelope("other", 1, number, 1, "", command)))
+    server.node.entries.clear()
+    return server
 
 
-async def play(steps: Sequence[Step], *, hot: bool, house: House | None = None) -> Record:
+async def run_scenario(
+    steps: Sequence[Step], *, fast_path: bool, server: Harness | None = None
+) -> Record:
     """Run the steps on one connection, letting the server idle after each, then disconnect."""
-    house = house or furnished()
-    manager = opened(house, hot=hot)
-    house.gateway.acquires._behind = lambda: 0  # what is left of a lease is the same each time
-    wire = Wire(house)
+    server = server or seeded_server()
+    manager = opened(server, fast_path=fast_path)
+    server.gateway.acquires._behind = lambda: 0  # makes remaining lease times reproducible
+    wire = Wire(server)
     for step in steps:
         if callable(step):
-            step(house)
+            step(server)
         else:
             for data in (step,) if isinstance(step, bytes) else step:
                 wire.send(data)
-        await quiet(house, wire)
-    closed, entries = wire.closing, list(house.node.entries)
+        await run_until_idle(server, wire)
+    closed, entries = wire.closing, list(server.node.entries)
     wire.close()
-    await quiet(house, wire)
-    after = house.node.entries[len(entries) :]
-    house.gateway.abort()
-    await quiet(house, wire)
-    assert manager._door._active == 0
+    await run_until_idle(server, wire)
+    after = server.node.entries[len(entries) :]
+    server.gateway.abort()
+    await run_until_idle(server, wire)
+    assert manager.app._active == 0
     return Record(
-        answers=_DATE.sub(b"\r\nDate: now\r\n", bytes(wire.written)),
+        responses=_DATE.sub(b"\r\nDate: now\r\n", bytes(wire.written)),
         writes=wire.writes,
         closed=closed,
         entries=entries,
         after=after,
-        digest=house.machine.digest(),
-        taken=0 if manager.hot is None else manager.hot.taken,
+        digest=server.machine.digest(),
+        handled=0 if manager.fast_path is None else manager.fast_path.handled,
     )
 
 
-async def both(steps: Sequence[Step]) -> Record:
+async def compare_paths(steps: Sequence[Step]) -> Record:
     """Run the steps with and without the fast path, and assert that the results are equal."""
-    hot, long = await play(steps, hot=True), await play(steps, hot=False)
-    assert hot.seen() == long.seen()
-    assert long.taken == 0
-    return hot
+    fast, ordinary = (
+        await run_scenario(steps, fast_path=True),
+        await run_scenario(steps, fast_path=False),
+    )
+    assert fast.observable() == ordinary.observable()
+    assert ordinary.handled == 0
+    return fast

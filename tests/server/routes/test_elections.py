@@ -8,30 +8,30 @@ from aiohttp import ClientConnectionResetError
 from aiohttp.http_writer import StreamWriter
 
 from raftcoord.commands import CancelAcquire, decode, refusals
-from tests.server.harness import House, Reply, in_loop, served, until
+from tests.server.harness import Harness, Reply, in_loop, served, until
 from tests.server.routes.test_watch import watching
 
 PATH = "/v1/elections/jobs%2Fnightly"
 
 
-async def campaign(house: House, owner: str, **fields: Any) -> Reply:
-    return await house.post(f"{PATH}/campaign", {"owner": owner, "ttl": 30, **fields})
+async def campaign(server: Harness, owner: str, **fields: Any) -> Reply:
+    return await server.post(f"{PATH}/campaign", {"owner": owner, "ttl": 30, **fields})
 
 
-async def campaigning(house: House, owner: str, **fields: Any) -> asyncio.Task[Reply]:
+async def campaigning(server: Harness, owner: str, **fields: Any) -> asyncio.Task[Reply]:
     """Start a campaign and return once it is queued."""
-    before = sum(wait.queued for wait in house.gateway.acquires._waits.values())
-    task = asyncio.create_task(campaign(house, owner, wait=60, **fields))
+    before = sum(wait.queued for wait in server.gateway.acquires._waits.values())
+    task = asyncio.create_task(campaign(server, owner, wait=60, **fields))
     await until(
-        lambda: sum(wait.queued for wait in house.gateway.acquires._waits.values()) > before
+        lambda: sum(wait.queued for wait in server.gateway.acquires._waits.values()) > before
     )
     return task
 
 
 @in_loop
-async def test_who_is_elected_leads_proclaims_and_resigns() -> None:
-    async with served() as house:
-        elected = await campaign(house, "w1", value={"address": "10.0.0.1"}, meta={"pid": 7})
+async def test_a_leader_is_elected_proclaims_and_resigns() -> None:
+    async with served() as server:
+        elected = await campaign(server, "w1", value={"address": "10.0.0.1"}, meta={"pid": 7})
         assert (elected.status, elected.headers["raftcoord-revision"]) == (200, "1")
         assert elected.json() == {
             "name": "jobs/nightly",
@@ -39,8 +39,8 @@ async def test_who_is_elected_leads_proclaims_and_resigns() -> None:
             "leader": {"owner": "w1"},
             "expires_in": 30.0,
         }
-        house.node.time += 2_000
-        assert (await house.get(PATH)).json() == {
+        server.node.time += 2_000
+        assert (await server.get(PATH)).json() == {
             "name": "jobs/nightly",
             "leader": {
                 "owner": "w1",
@@ -56,42 +56,42 @@ async def test_who_is_elected_leads_proclaims_and_resigns() -> None:
             "queue": 0,
         }
         leader = {"owner": "w1", "token": 1}
-        refreshed = await house.post(f"{PATH}/refresh", {**leader, "ttl": 60})
+        refreshed = await server.post(f"{PATH}/refresh", {**leader, "ttl": 60})
         assert refreshed.json() == {"name": "jobs/nightly", "token": 1, "expires_in": 60.0}
-        proclaimed = await house.post(f"{PATH}/proclaim", {**leader, "value": "done"})
+        proclaimed = await server.post(f"{PATH}/proclaim", {**leader, "value": "done"})
         assert proclaimed.json() == {"name": "jobs/nightly", "token": 1}
-        house.node.time += 1_000
-        resigned = await house.post(f"{PATH}/resign", leader)
+        server.node.time += 1_000
+        resigned = await server.post(f"{PATH}/resign", leader)
         assert resigned.json() == {"name": "jobs/nightly", "token": 1}
-        house.node.time += 5_000
-        after = (await house.get(PATH)).json()
+        server.node.time += 5_000
+        after = (await server.get(PATH)).json()
         assert (after["leader"], after["value"], after["value_ago"]) == (None, "done", 6.0)
         assert after["last"]["owner"] == "w1"
         assert (after["last"]["elected_ago"], after["last"]["ended_ago"]) == (8.0, 5.0)
 
 
 @in_loop
-async def test_refusals_speak_of_the_election() -> None:
-    async with served() as house:
-        await campaign(house, "w1", value=1, meta={"host": "\u0001"})
-        refused = await campaign(house, "w2")
-        problem = refused.json()
-        assert (refused.status, problem["type"], problem["name"]) == (
+async def test_errors_name_the_election() -> None:
+    async with served() as server:
+        await campaign(server, "w1", value=1, meta={"host": "\u0001"})
+        rejected = await campaign(server, "w2")
+        problem = rejected.json()
+        assert (rejected.status, problem["type"], problem["name"]) == (
             409,
             "lock-held",
             "jobs/nightly",
         )
         assert problem["detail"].startswith("election jobs/nightly is held by w1")
         assert problem["holders"][0]["meta"] == {"host": "\u0001"}
-        same = (await campaign(house, "w1")).json()
+        same = (await campaign(server, "w1")).json()
         assert (same["type"], same["grant"]["token"]) == ("already-held", 1)
         for verb, more in (("proclaim", {"value": 2}), ("resign", {}), ("refresh", {})):
-            reply = await house.post(f"{PATH}/{verb}", {"owner": "w2", "token": 1, **more})
+            reply = await server.post(f"{PATH}/{verb}", {"owner": "w2", "token": 1, **more})
             problem = reply.json()
             assert (reply.status, problem["type"]) == (409, "not-holder")
             assert (problem["name"], problem["token"]) == ("jobs/nightly", 1)
             assert "\u0001" not in problem["detail"]
-        assert (await house.get(PATH)).json()["value"] == 1
+        assert (await server.get(PATH)).json()["value"] == 1
 
 
 @in_loop
@@ -99,42 +99,42 @@ async def test_a_refusal_names_the_election_however_it_is_worded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(refusals.SENTENCES, "not-holder", "you do not lead")
-    async with served() as house:
-        refused = (await house.post(f"{PATH}/resign", {"owner": "w", "token": 7})).json()
-        assert (refused["detail"], refused["name"]) == ("you do not lead", "jobs/nightly")
+    async with served() as server:
+        rejected = (await server.post(f"{PATH}/resign", {"owner": "w", "token": 7})).json()
+        assert (rejected["detail"], rejected["name"]) == ("you do not lead", "jobs/nightly")
 
 
 @in_loop
-async def test_who_waits_leads_next_and_who_hung_up_does_not() -> None:
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 10})
-        await house.post(f"{PATH}/campaign", {"owner": "w1", "session": 1, "value": "one"})
-        gone = await house.connect()
+async def test_the_next_connected_candidate_leads() -> None:
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        await server.post(f"{PATH}/campaign", {"owner": "w1", "session": 1, "value": "one"})
+        gone = await server.connect()
         gone.send("POST", f"{PATH}/campaign", {"owner": "w2", "ttl": 30, "wait": 60})
-        await until(lambda: any(wait.queued for wait in house.gateway.acquires._waits.values()))
-        third = await campaigning(house, "w3")
-        assert (await house.get(PATH)).json()["queue"] == 2
+        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        third = await campaigning(server, "w3")
+        assert (await server.get(PATH)).json()["queue"] == 2
         gone.close()
-        await until(lambda: isinstance(decode(house.node.entries[-1]).command, CancelAcquire))
-        await house.delete("/v1/sessions/1")
+        await until(lambda: isinstance(decode(server.node.entries[-1]).command, CancelAcquire))
+        await server.delete("/v1/sessions/1")
         assert (await third).json()["leader"] == {"owner": "w3"}
-        now = (await house.get(PATH)).json()
+        now = (await server.get(PATH)).json()
         assert (now["value"], now["value_token"], now["leader"]["token"]) == ("one", 1, 2)
 
 
 @in_loop
 async def test_elections_are_listed_by_prefix_and_are_no_locks() -> None:
-    async with served() as house:
-        await house.acquire("a", "w")
+    async with served() as server:
+        await server.acquire("a", "w")
         for name in ("a", "b%2F1", "b%2F2", "b%2F3"):
-            await house.post(f"/v1/elections/{name}/campaign", {"owner": "w", "ttl": 30})
-        first = (await house.get("/v1/elections?prefix=b/&limit=2")).json()
+            await server.post(f"/v1/elections/{name}/campaign", {"owner": "w", "ttl": 30})
+        first = (await server.get("/v1/elections?prefix=b/&limit=2")).json()
         assert [item["name"] for item in first["elections"]] == ["b/1", "b/2"]
-        rest = (await house.get("/v1/elections?prefix=b/&limit=2&after=b/2")).json()
+        rest = (await server.get("/v1/elections?prefix=b/&limit=2&after=b/2")).json()
         assert ([item["name"] for item in rest["elections"]], rest["next"]) == (["b/3"], None)
-        assert len((await house.get("/v1/elections")).json()["elections"]) == 4
-        assert [lock["name"] for lock in (await house.get("/v1/locks")).json()["locks"]] == ["a"]
-        unknown = (await house.get("/v1/elections/z")).json()
+        assert len((await server.get("/v1/elections")).json()["elections"]) == 4
+        assert [lock["name"] for lock in (await server.get("/v1/locks")).json()["locks"]] == ["a"]
+        unknown = (await server.get("/v1/elections/z")).json()
         assert (unknown["leader"], unknown["last"], unknown["value"]) == (None, None, None)
 
 
@@ -158,71 +158,71 @@ async def test_elections_are_listed_by_prefix_and_are_no_locks() -> None:
 )
 @in_loop
 async def test_bad_input_is_named(verb: str, body: Any, field: str, limit: float | None) -> None:
-    async with served() as house:
-        reply = await house.post(f"{PATH}/{verb}", body)
+    async with served() as server:
+        reply = await server.post(f"{PATH}/{verb}", body)
         problem = reply.json()
         assert (reply.status, problem["type"], problem["field"]) == (400, "malformed", field)
         assert limit is None or problem["limit"] == limit
         assert problem["allowed"]
-        assert house.node.applied == 0
-        hidden = await house.post(f"/v1/elections/%01a/{verb}", body)
+        assert server.node.applied == 0
+        hidden = await server.post(f"/v1/elections/%01a/{verb}", body)
         assert hidden.json()["field"] == "name"
 
 
 @in_loop
-async def test_watchers_hear_of_every_leader_every_value_and_nobody_in_order() -> None:
-    async with served() as house:
-        watcher = await watching(house, "?prefix=elections/jobs")
-        await campaign(house, "w1", value="one")
-        second = await campaigning(house, "w2")
-        await house.post(f"{PATH}/proclaim", {"owner": "w1", "token": 1, "value": "two"})
-        await house.post(f"{PATH}/resign", {"owner": "w1", "token": 1})
+async def test_watchers_see_leaders_values_and_vacancies_in_order() -> None:
+    async with served() as server:
+        watcher = await watching(server, "?prefix=elections/jobs")
+        await campaign(server, "w1", value="one")
+        second = await campaigning(server, "w2")
+        await server.post(f"{PATH}/proclaim", {"owner": "w1", "token": 1, "value": "two"})
+        await server.post(f"{PATH}/resign", {"owner": "w1", "token": 1})
         await second
-        house.node.advance(30_000)
-        heard: list[dict[str, Any]] = []
-        while len(heard) < 4:
-            told = await watcher.next()
-            heard += told.data["events"]
-        assert {event["path"] for event in heard} == {"elections/jobs/nightly"}
-        assert [(event["kind"], event["data"]["token"]) for event in heard] == [
+        server.node.advance(30_000)
+        events: list[dict[str, Any]] = []
+        while len(events) < 4:
+            message = await watcher.next()
+            events += message.data["events"]
+        assert {event["path"] for event in events} == {"elections/jobs/nightly"}
+        assert [(event["kind"], event["data"]["token"]) for event in events] == [
             ("election.elected", 1),
             ("election.proclaimed", 1),
             ("election.elected", 2),
             ("election.vacant", 2),
         ]
-        assert [event["data"].get("value") for event in heard] == ["one", "two", "two", None]
+        assert [event["data"].get("value") for event in events] == ["one", "two", "two", None]
 
 
 @in_loop
 async def test_an_operator_deposes_a_leader_and_the_next_one_leads() -> None:
-    async with served() as house:
-        await campaign(house, "w1", value="one")
-        second = await campaigning(house, "w2")
-        nobody = await house.delete(f"{PATH}?token=9")
-        assert nobody.json() == {"name": "jobs/nightly", "token": None}
-        deposed = await house.delete(f"{PATH}?token=1")
+    async with served() as server:
+        await campaign(server, "w1", value="one")
+        second = await campaigning(server, "w2")
+        unchanged = await server.delete(f"{PATH}?token=9")
+        assert unchanged.json() == {"name": "jobs/nightly", "token": None}
+        deposed = await server.delete(f"{PATH}?token=1")
         assert deposed.json() == {"name": "jobs/nightly", "token": 1}
         assert (await second).json()["token"] == 2
-        gone = await house.post(f"{PATH}/proclaim", {"owner": "w1", "token": 1, "value": 2})
+        gone = await server.post(f"{PATH}/proclaim", {"owner": "w1", "token": 1, "value": 2})
         assert gone.json()["type"] == "not-holder"
-        await house.delete(PATH)
-        now = (await house.get(PATH)).json()
+        await server.delete(PATH)
+        now = (await server.get(PATH)).json()
         assert (now["leader"], now["last"]["token"], now["value"]) == (None, 2, "one")
 
 
 @in_loop
-async def test_who_was_elected_and_cannot_be_told_leads_no_more(
+async def test_a_term_with_an_unwritten_response_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The connection closes between the grant and its response."""
 
     def closing(writer: StreamWriter, chunk: bytes) -> None:
-        assert house.machine.elections.get("jobs/nightly").leader is not None
+        assert server.machine.elections.get("jobs/nightly").leader is not None
         raise ClientConnectionResetError("Cannot write to closing transport")
 
-    async with served() as house:
+    async with served() as server:
         monkeypatch.setattr(StreamWriter, "_write", closing)
-        connection = await house.connect()
+        connection = await server.connect()
         connection.send("POST", f"{PATH}/campaign", {"owner": "w", "ttl": 60})
-        await until(lambda: house.machine.elections.get("jobs/nightly").last is not None)
+        await until(lambda: server.machine.elections.get("jobs/nightly").last is not None)
         connection.close()

@@ -12,10 +12,10 @@ PATH = "/v1/once/report/2026-11-24T08:00"
 
 
 @in_loop
-async def test_one_of_many_gets_the_slot_and_the_others_are_told_who() -> None:
-    async with served() as house:
+async def test_one_claim_wins_and_the_others_see_the_winner() -> None:
+    async with served() as server:
         replies = await asyncio.gather(
-            *(house.post(PATH, {"owner": f"w{n}", "meta": {"n": n}}) for n in range(8))
+            *(server.post(PATH, {"owner": f"w{n}", "meta": {"n": n}}) for n in range(8))
         )
         won = [reply.json() for reply in replies if reply.status == 200]
         lost = [reply.json() for reply in replies if reply.status == 409]
@@ -30,41 +30,41 @@ async def test_one_of_many_gets_the_slot_and_the_others_are_told_who() -> None:
         for problem in lost:
             assert (problem["type"], problem["owner"]) == ("slot-taken", winner)
             assert problem["meta"] == {"n": int(winner[1:])}
-        again = await house.post(PATH, {"owner": winner, "retention": 5})
+        again = await server.post(PATH, {"owner": winner, "retention": 5})
         assert (again.status, again.json()) == (200, won[0])
 
 
 @pytest.mark.parametrize("fault", ["answer-lost", "lost", "no-leader"])
 @in_loop
-async def test_whatever_happens_on_the_way_the_first_one_has_it(fault: Any) -> None:
-    async with served() as house:
-        house.node.faults.append(fault)
-        assert (await house.post(PATH, {"owner": "w1"})).status == 200
-        assert (await house.post(PATH, {"owner": "w2"})).json()["owner"] == "w1"
+async def test_the_first_claim_wins_despite_faults(fault: Any) -> None:
+    async with served() as server:
+        server.node.faults.append(fault)
+        assert (await server.post(PATH, {"owner": "w1"})).status == 200
+        assert (await server.post(PATH, {"owner": "w2"})).json()["owner"] == "w1"
 
 
 @in_loop
-async def test_those_who_come_late_cost_no_entry() -> None:
-    async with served() as house:
-        await house.post(PATH, {"owner": "w1"})
-        entries = house.node.applied
-        late = await house.post(PATH, {"owner": "w2"})
+async def test_late_claims_cost_no_entry() -> None:
+    async with served() as server:
+        await server.post(PATH, {"owner": "w1"})
+        entries = server.node.applied
+        late = await server.post(PATH, {"owner": "w2"})
         assert (late.status, late.headers["raftcoord-revision"]) == (409, str(entries))
-        assert (await house.post(PATH, {"owner": "w1"})).status == 200
-        assert house.node.applied == entries
-        assert house.node.barriers == 2
+        assert (await server.post(PATH, {"owner": "w1"})).status == 200
+        assert server.node.applied == entries
+        assert server.node.barriers == 2
 
 
 @in_loop
 async def test_a_slot_is_read_listed_and_forgotten() -> None:
-    async with served() as house:
-        assert (await house.get(PATH)).json()["claimant"] is None
-        await house.post(PATH, {"owner": "w1", "retention": 10, "meta": {"host": "h"}})
+    async with served() as server:
+        assert (await server.get(PATH)).json()["claimant"] is None
+        await server.post(PATH, {"owner": "w1", "retention": 10, "meta": {"host": "h"}})
         for slot in ("a", "b"):
-            await house.post(f"/v1/once/report/{slot}", {"owner": "w2"})
-        await house.post("/v1/once/report%2Fb/c", {"owner": "w2"})
-        house.node.time += 4_000
-        assert (await house.get(PATH)).json() == {
+            await server.post(f"/v1/once/report/{slot}", {"owner": "w2"})
+        await server.post("/v1/once/report%2Fb/c", {"owner": "w2"})
+        server.node.time += 4_000
+        assert (await server.get(PATH)).json() == {
             "name": "report",
             "slot": "2026-11-24T08:00",
             "claimant": {
@@ -74,13 +74,13 @@ async def test_a_slot_is_read_listed_and_forgotten() -> None:
                 "meta": {"host": "h"},
             },
         }
-        first = (await house.get("/v1/once/report?limit=2")).json()
+        first = (await server.get("/v1/once/report?limit=2")).json()
         assert [item["slot"] for item in first["slots"]] == ["2026-11-24T08:00", "a"]
-        rest = (await house.get("/v1/once/report?limit=2&after=a")).json()
+        rest = (await server.get("/v1/once/report?limit=2&after=a")).json()
         assert ([item["slot"] for item in rest["slots"]], rest["next"]) == (["b"], None)
-        house.node.advance(6_000)
-        assert (await house.get(PATH)).json()["claimant"] is None
-        assert (await house.post(PATH, {"owner": "w2"})).json()["owner"] == "w2"
+        server.node.advance(6_000)
+        assert (await server.get(PATH)).json()["claimant"] is None
+        assert (await server.post(PATH, {"owner": "w2"})).json()["owner"] == "w2"
 
 
 @in_loop
@@ -88,15 +88,15 @@ async def test_slots_are_bounded_and_none_is_forgotten_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bounds, "SLOTS", 2)
-    async with served() as house:
+    async with served() as server:
         for slot in ("a", "b"):
-            await house.post(f"/v1/once/n/{slot}", {"owner": "w", "retention": 5})
-        full = await house.post("/v1/once/n/c", {"owner": "w"})
+            await server.post(f"/v1/once/n/{slot}", {"owner": "w", "retention": 5})
+        full = await server.post("/v1/once/n/c", {"owner": "w"})
         problem = full.json()
         assert (full.status, problem["field"], problem["limit"]) == (429, "slots", 2)
-        assert (await house.post("/v1/once/n/a", {"owner": "w"})).status == 200
-        house.node.advance(5_000)
-        assert (await house.post("/v1/once/n/c", {"owner": "w"})).status == 200
+        assert (await server.post("/v1/once/n/a", {"owner": "w"})).status == 200
+        server.node.advance(5_000)
+        assert (await server.post("/v1/once/n/c", {"owner": "w"})).status == 200
 
 
 @pytest.mark.parametrize(
@@ -114,9 +114,9 @@ async def test_slots_are_bounded_and_none_is_forgotten_early(
 )
 @in_loop
 async def test_bad_input_is_named(path: str, body: Any, field: str, limit: float | None) -> None:
-    async with served() as house:
-        reply = await house.post(path, body)
+    async with served() as server:
+        reply = await server.post(path, body)
         problem = reply.json()
         assert (reply.status, problem["type"], problem["field"]) == (400, "malformed", field)
         assert limit is None or problem["limit"] == limit
-        assert house.node.applied == 0
+        assert server.node.applied == 0

@@ -9,65 +9,65 @@ from tests.server.harness import in_loop, raise_level, served
 
 @in_loop
 async def test_a_session_is_opened_seen_kept_and_closed() -> None:
-    async with served() as house:
-        opened = await house.post("/v1/sessions", {"ttl": 10, "meta": {"host": "a"}})
+    async with served() as server:
+        opened = await server.post("/v1/sessions", {"ttl": 10, "meta": {"host": "a"}})
         assert (opened.status, opened.json()) == (200, {"id": 1, "ttl": 10.0})
         assert opened.headers["raftcoord-revision"] == "1"
 
-        seen = await house.get("/v1/sessions/1")
+        seen = await server.get("/v1/sessions/1")
         view = seen.json()
         assert 9 < view.pop("expires_in") <= 10
         assert view == {"id": 1, "ttl": 10.0, "meta": {"host": "a"}}
 
-        house.node.time += 4_000
-        kept = await house.post("/v1/sessions/1/keepalive")
+        server.node.time += 4_000
+        kept = await server.post("/v1/sessions/1/keepalive")
         assert (kept.status, kept.json()) == (200, {"expires_in": 10.0})
         assert kept.headers["raftcoord-revision"] == "2"
 
-        closed = await house.delete("/v1/sessions/1")
+        closed = await server.delete("/v1/sessions/1")
         assert (closed.status, closed.json()) == (200, {"id": 1})
         for gone in (
-            await house.get("/v1/sessions/1"),
-            await house.post("/v1/sessions/1/keepalive"),
-            await house.delete("/v1/sessions/1"),
+            await server.get("/v1/sessions/1"),
+            await server.post("/v1/sessions/1/keepalive"),
+            await server.delete("/v1/sessions/1"),
         ):
             assert (gone.status, gone.json()["type"]) == (404, "unknown-session")
 
 
 @in_loop
 async def test_a_session_that_was_not_kept_alive_is_gone() -> None:
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 2})
-        house.node.advance(2_000)
-        assert (await house.get("/v1/sessions/1")).status == 404
-        taken = await house.acquire("a", "w", session=1)
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 2})
+        server.node.advance(2_000)
+        assert (await server.get("/v1/sessions/1")).status == 404
+        taken = await server.acquire("a", "w", session=1)
         assert (taken.status, taken.json()["type"]) == (409, "session-gone")
 
 
 @in_loop
 async def test_sessions_are_listed_by_pages() -> None:
-    async with served() as house:
+    async with served() as server:
         for _ in range(5):
-            await house.post("/v1/sessions", {"ttl": 10})
-        first = (await house.get("/v1/sessions?limit=2")).json()
+            await server.post("/v1/sessions", {"ttl": 10})
+        first = (await server.get("/v1/sessions?limit=2")).json()
         assert ([item["id"] for item in first["sessions"]], first["next"]) == ([1, 2], 2)
-        second = (await house.get("/v1/sessions?limit=2&after=2")).json()
+        second = (await server.get("/v1/sessions?limit=2&after=2")).json()
         assert ([item["id"] for item in second["sessions"]], second["next"]) == ([3, 4], 4)
-        last = (await house.get("/v1/sessions?limit=2&after=4")).json()
+        last = (await server.get("/v1/sessions?limit=2&after=4")).json()
         assert ([item["id"] for item in last["sessions"]], last["next"]) == ([5], None)
 
 
 @in_loop
 async def test_keepalives_that_come_together_are_one_entry() -> None:
-    async with served() as house:
+    async with served() as server:
         for _ in range(3):
-            await house.post("/v1/sessions", {"ttl": 10})
-        before = house.node.applied
+            await server.post("/v1/sessions", {"ttl": 10})
+        before = server.node.applied
         replies = await asyncio.gather(
-            *(house.post(f"/v1/sessions/{number}/keepalive") for number in (3, 1, 99, 2, 1))
+            *(server.post(f"/v1/sessions/{number}/keepalive") for number in (3, 1, 99, 2, 1))
         )
-        assert house.node.applied == before + 1
-        command = decode(house.node.entries[-1]).command
+        assert server.node.applied == before + 1
+        command = decode(server.node.entries[-1]).command
         assert isinstance(command, KeepAlive)
         assert sorted(command.ids) == [1, 1, 2, 3, 99]
         assert [reply.status for reply in replies] == [200, 200, 404, 200, 200]
@@ -79,18 +79,18 @@ async def test_a_keepalive_without_a_leader_is_refused_like_a_command(
     monkeypatch,
 ) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.2)
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 10})
-        house.node.has_leader = False
-        reply = await house.post("/v1/sessions/1/keepalive")
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        server.node.has_leader = False
+        reply = await server.post("/v1/sessions/1/keepalive")
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
 
 
 @in_loop
 async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> None:
     """Every keepalive lists them, because a response can be lost, and they survive a snapshot."""
-    async with locked_down() as (house, admin):
-        raise_level(house)
+    async with locked_down() as (server, admin):
+        raise_level(server)
         await admin("POST", "/v1/sessions", {"ttl": 10})
         lock = (await admin.acquire("a", session=1)).json()["token"]
         body = {"owner": "w", "session": 1}
@@ -99,7 +99,7 @@ async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> Non
         assert kept.json() == {"expires_in": 10.0, "revoked": []}
         assert (await admin("DELETE", "/v1/locks/a")).json()["tokens"] == [lock]
         assert (await admin("DELETE", "/v1/elections/e")).json()["token"] == term
-        house.machine.restore(list(house.machine.pack()))
+        server.machine.restore(list(server.machine.pack()))
         for _ in range(2):
             kept = await admin("POST", "/v1/sessions/1/keepalive")
             assert kept.json()["revoked"] == [
@@ -109,14 +109,14 @@ async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> Non
         for target in ("locks/a/refresh", "elections/e/refresh"):
             token = lock if "locks" in target else term
             body = {"owner": "me" if "locks" in target else "w", "session": 1, "token": token}
-            refused = (await admin("POST", f"/v1/{target}", body)).json()
-            assert (refused["type"], refused["reason"]) == ("not-holder", "forced")
-            assert refused["detail"].endswith("was released by force by root")
+            rejected = (await admin("POST", f"/v1/{target}", body)).json()
+            assert (rejected["type"], rejected["reason"]) == ("not-holder", "forced")
+            assert rejected["detail"].endswith("was released by force by root")
 
 
 @in_loop
-async def test_a_cluster_that_is_being_upgraded_does_not_say_what_was_revoked() -> None:
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 10})
-        kept = await house.post("/v1/sessions/1/keepalive")
+async def test_revoked_grants_are_omitted_during_an_upgrade() -> None:
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        kept = await server.post("/v1/sessions/1/keepalive")
         assert kept.json() == {"expires_in": 10.0}

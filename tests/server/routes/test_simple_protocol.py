@@ -10,14 +10,14 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.server.api.test_bad_input import assert_problem
-from tests.server.harness import House, Reply, in_loop, served
+from tests.server.harness import Harness, Reply, in_loop, served
 
 Step = tuple[str, int, dict[str, Any]]
 
 NONE: dict[str, Any] = {}
 
 STORIES: dict[str, list[Step]] = {
-    "a lock is taken, refused to everybody, and released with its value": [
+    "a lock is acquired, rejects all further acquires, and is released with its value": [
         ("GET key=k&expire=60&value=v", 200, {"state": "locked", "resource": "/v1/locks/k"}),
         ("GET key=k&expire=60&value=u", 409, {"type": "lock-held", "resource": "/v1/locks/k"}),
         ("GET key=k&expire=60&value=v", 409, {"type": "lock-held"}),
@@ -98,40 +98,40 @@ STORIES: dict[str, list[Step]] = {
 }
 
 
-async def lock(house: House, query: str) -> Reply:
-    return await house.get(f"/lock?{query}")
+async def lock(server: Harness, query: str) -> Reply:
+    return await server.get(f"/lock?{query}")
 
 
-async def transaction(house: House, step: str, form: bool) -> Reply:
+async def transaction(server: Harness, step: str, form: bool) -> Reply:
     names = ("key", "expire", "value", "prepared")
     fields: dict[str, Any] = dict(zip(names, step.split(" "), strict=False))
     if form:
         media = "application/x-www-form-urlencoded"
-        return await house.request(
+        return await server.request(
             "POST", "/transaction", urlencode(fields).encode(), {"Content-Type": media}
         )
     fields["expire"] = int(fields["expire"])
-    return await house.post("/transaction", fields)
+    return await server.post("/transaction", fields)
 
 
 @pytest.mark.parametrize("form", [False, True], ids=["json", "form"])
 @pytest.mark.parametrize("story", STORIES)
 @in_loop
-async def test_a_story(story: str, form: bool) -> None:
-    async with served() as house:
+async def test_scenario(story: str, form: bool) -> None:
+    async with served() as server:
         for step, status, within in STORIES[story]:
             kind, _, rest = step.partition(" ")
             if kind == "after":
-                house.node.advance(round(float(rest) * 1000))
+                server.node.advance(round(float(rest) * 1000))
                 continue
-            reply = await (lock(house, rest) if kind == "GET" else transaction(house, rest, form))
+            reply = await (lock(server, rest) if kind == "GET" else transaction(server, rest, form))
             assert reply.status == status, (step, reply.body)
             body = reply.json()
             assert {key: body.get(key) for key in within} == within, step
             assert body["resource"].startswith(("/v1/locks", "/v1/transactions"))
             assert reply.headers["cache-control"] == "no-store"
             assert reply.headers["content-type"] in ("application/json", "application/problem+json")
-            assert reply.headers["raftcoord-revision"] == str(house.node.applied)
+            assert reply.headers["raftcoord-revision"] == str(server.node.applied)
 
 
 @pytest.mark.parametrize(
@@ -162,13 +162,13 @@ async def test_a_story(story: str, form: bool) -> None:
 )
 @in_loop
 async def test_bad_input_of_a_lock(query: str, field: str) -> None:
-    async with served() as house:
-        reply = await lock(house, query)
+    async with served() as server:
+        reply = await lock(server, query)
         problem = assert_problem(reply, 400, "malformed")
         assert problem["field"] == field
         assert problem["resource"].startswith("/v1/locks")
         assert reply.headers["cache-control"] == "no-store"
-        assert house.node.applied == 0
+        assert server.node.applied == 0
 
 
 @pytest.mark.parametrize(
@@ -195,13 +195,13 @@ async def test_bad_input_of_a_lock(query: str, field: str) -> None:
 )
 @in_loop
 async def test_bad_input_of_a_transaction(body: Any, field: str) -> None:
-    async with served() as house:
-        reply = await house.post("/transaction", body)
+    async with served() as server:
+        reply = await server.post("/transaction", body)
         problem = assert_problem(reply, 400, "malformed")
         assert problem["field"] == field
         assert problem["resource"] == "/v1/transactions"
         assert reply.headers["cache-control"] == "no-store"
-        assert house.node.applied == 0
+        assert server.node.applied == 0
 
 
 @pytest.mark.parametrize(
@@ -218,53 +218,53 @@ async def test_bad_input_of_a_transaction(body: Any, field: str) -> None:
 )
 @in_loop
 async def test_bad_forms(form: bytes, field: str) -> None:
-    async with served() as house:
+    async with served() as server:
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        reply = await house.request("POST", "/transaction", form, headers)
+        reply = await server.request("POST", "/transaction", form, headers)
         assert assert_problem(reply, 400, "malformed")["field"] == field
 
 
 @in_loop
-async def test_numbers_and_texts_stand_for_each_other() -> None:
-    async with served() as house:
+async def test_numbers_and_strings_are_interchangeable() -> None:
+    async with served() as server:
         for body, state in (
             ({"key": 7, "expire": "60", "value": 42}, "prepared"),
             ({"key": "7", "expire": "0", "value": "42"}, "committed"),
             ({"key": "7", "expire": 60.5, "value": "43"}, "prepared"),
             ({"key": "7", "expire": 0.0, "value": 0}, "aborted"),
         ):
-            reply = await house.post("/transaction", body)
+            reply = await server.post("/transaction", body)
             assert (reply.status, reply.json()["state"]) == (200, state)
 
 
 @in_loop
 async def test_json_that_says_it_is_a_form_is_read_as_json() -> None:
-    async with served() as house:
+    async with served() as server:
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         body = b' {"key":"k","expire":60,"value":"v"}'
-        reply = await house.request("POST", "/transaction", body, headers)
+        reply = await server.request("POST", "/transaction", body, headers)
         assert (reply.status, reply.json()["state"]) == (200, "prepared")
 
 
 @in_loop
-async def test_the_lock_is_the_one_of_v1() -> None:
-    async with served() as house:
-        await house.get("/lock?key=a/b&expire=60&value=v")
-        lock = (await house.get("/v1/locks/a%2Fb")).json()
+async def test_simple_locks_and_v1_locks_are_the_same() -> None:
+    async with served() as server:
+        await server.get("/lock?key=a/b&expire=60&value=v")
+        lock = (await server.get("/v1/locks/a%2Fb")).json()
         assert (len(lock["holders"]), lock["holders"][0]["token"]) == (1, 1)
-        assert (await house.acquire("a%2Fb", "w")).status == 409
-        await house.get("/lock?key=a/b&expire=0&value=v")
-        assert (await house.acquire("a%2Fb", "w")).status == 200
-        assert (await house.get("/lock?key=a/b&expire=60&value=v")).status == 409
-        assert (await house.get("/lock?key=a/b&expire=0&value=w")).status == 409
+        assert (await server.acquire("a%2Fb", "w")).status == 409
+        await server.get("/lock?key=a/b&expire=0&value=v")
+        assert (await server.acquire("a%2Fb", "w")).status == 200
+        assert (await server.get("/lock?key=a/b&expire=60&value=v")).status == 409
+        assert (await server.get("/lock?key=a/b&expire=0&value=w")).status == 409
 
 
 @in_loop
-async def test_a_cluster_that_cannot_says_so_here_too(monkeypatch) -> None:
-    async with served() as house:
-        house.node.faults.extend(["overloaded", "storage-full"])
+async def test_cluster_errors_are_reported(monkeypatch) -> None:
+    async with served() as server:
+        server.node.faults.extend(["overloaded", "storage-full"])
         for slug in ("overloaded", "storage-full"):
-            reply = await house.get("/lock?key=k&expire=60&value=v")
+            reply = await server.get("/lock?key=k&expire=60&value=v")
             assert (reply.status, reply.json()["type"]) == (503, slug)
             assert reply.headers["cache-control"] == "no-store"
             assert reply.json()["resource"] == "/v1/locks/k"
@@ -272,6 +272,6 @@ async def test_a_cluster_that_cannot_says_so_here_too(monkeypatch) -> None:
 
 @in_loop
 async def test_it_can_be_switched_off() -> None:
-    async with served(simple_protocol=False) as house:
-        assert (await house.get("/lock?key=k&expire=60&value=v")).status == 404
-        assert (await house.post("/transaction", {})).status == 404
+    async with served(simple_protocol=False) as server:
+        assert (await server.get("/lock?key=k&expire=60&value=v")).status == 404
+        assert (await server.post("/transaction", {})).status == 404

@@ -10,14 +10,12 @@ from raftcoord.commands import AcquireLock, bounds
 from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
-from raftcoord.server.api import streaming as event_stream
-from raftcoord.server.gateway import read_batcher as reading
-from raftcoord.server.gateway import watches
+from raftcoord.server.gateway import read_batcher, watches
 from raftcoord.server.routes import watch
-from tests.server.harness import PATIENCE, Connection, House, in_loop, served, until
+from tests.server.harness import TIMEOUT, Connection, Harness, in_loop, served, until
 
 
-class Told(NamedTuple):
+class Message(NamedTuple):
     kind: str
     id: str
     data: Any
@@ -30,31 +28,31 @@ class Watcher:
         self.connection = connection
         self.last = ""
 
-    async def next(self) -> Told:
-        async with asyncio.timeout(PATIENCE):
+    async def next(self) -> Message:
+        async with asyncio.timeout(TIMEOUT):
             text = (await self.connection.reader.readuntil(b"\n\n")).decode()
         fields = dict(line.split(": ", 1) for line in text.splitlines() if line)
         self.last = fields.get("id", self.last)
         data = json.loads(fields["data"]) if "data" in fields else None
-        return Told(fields.get("event", ""), self.last, data)
+        return Message(fields.get("event", ""), self.last, data)
 
     async def paths(self, count: int) -> list[tuple[int, str, str]]:
         """Return the revision, kind and path of the next `count` events."""
         found: list[tuple[int, str, str]] = []
         while len(found) < count:
-            told = await self.next()
-            if told.data is not None:
-                revision = told.data["revision"]
-                assert told.id == f"test:{revision}"
-                found += [(revision, item["kind"], item["path"]) for item in told.data["events"]]
+            message = await self.next()
+            if message.data is not None:
+                revision = message.data["revision"]
+                assert message.id == f"test:{revision}"
+                found += [(revision, item["kind"], item["path"]) for item in message.data["events"]]
         assert len(found) == count
         return found
 
 
-async def watching(house: House, query: str = "", last: str | None = None) -> Watcher:
-    connection = await house.connect()
+async def watching(server: Harness, query: str = "", last: str | None = None) -> Watcher:
+    connection = await server.connect()
     connection.send("GET", f"/v1/watch{query}", None, {"Last-Event-ID": last} if last else None)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         head = (await connection.reader.readuntil(b"\r\n\r\n")).decode()
     assert head.startswith("HTTP/1.1 200 ")
     assert "Content-Type: text/event-stream\r\n" in head
@@ -65,48 +63,51 @@ async def watching(house: House, query: str = "", last: str | None = None) -> Wa
     return watcher
 
 
-async def cycle(house: House, name: str) -> None:
-    token = (await house.acquire(name, "w")).json()["token"]
-    await house.post(f"/v1/locks/{name}/release", {"owner": "w", "token": token})
+async def cycle(server: Harness, name: str) -> None:
+    token = (await server.acquire(name, "w")).json()["token"]
+    await server.post(f"/v1/locks/{name}/release", {"owner": "w", "token": token})
 
 
 @in_loop
 async def test_changes_come_in_order_with_their_revision() -> None:
-    async with served() as house:
-        await cycle(house, "before")
-        watcher = await watching(house)
-        await cycle(house, "a")
+    async with served() as server:
+        await cycle(server, "before")
+        watcher = await watching(server)
+        await cycle(server, "a")
         assert await watcher.paths(2) == [
             (3, "lock.granted", "locks/a"),
             (4, "lock.released", "locks/a"),
         ]
-        past = await watching(house, "?since=1")
+        past = await watching(server, "?since=1")
         assert (await past.paths(3))[0] == (2, "lock.released", "locks/before")
 
 
 @in_loop
 async def test_events_of_one_revision_are_one_message() -> None:
-    async with served() as house:
-        token = (await house.acquire("a", "w1")).json()["token"]
-        waiting = asyncio.create_task(house.acquire("a", "w2", wait=10))
-        await until(lambda: house.machine.locks.get("a").queue == 1)
-        watcher = await watching(house)
-        await house.post("/v1/locks/a/release", {"owner": "w1", "token": token})
-        told = await watcher.next()
-        assert [event["kind"] for event in told.data["events"]] == ["lock.released", "lock.granted"]
-        assert told.data["events"][1]["data"] == {"token": token + 1, "owner": "w2"}
+    async with served() as server:
+        token = (await server.acquire("a", "w1")).json()["token"]
+        waiting = asyncio.create_task(server.acquire("a", "w2", wait=10))
+        await until(lambda: server.machine.locks.get("a").queue == 1)
+        watcher = await watching(server)
+        await server.post("/v1/locks/a/release", {"owner": "w1", "token": token})
+        message = await watcher.next()
+        assert [event["kind"] for event in message.data["events"]] == [
+            "lock.released",
+            "lock.granted",
+        ]
+        assert message.data["events"][1]["data"] == {"token": token + 1, "owner": "w2"}
         await waiting
 
 
 @in_loop
-async def test_a_prefix_leaves_the_others_out() -> None:
-    async with served() as house:
-        some = await watching(house, "?prefix=locks/a")
-        all_locks = await watching(house, "?prefix=locks/")
-        rings = await watching(house, "?prefix=rings/r")
-        await cycle(house, "b")
-        await cycle(house, "ab")
-        await house.put("/v1/rings/r", {})
+async def test_a_prefix_filters_events() -> None:
+    async with served() as server:
+        some = await watching(server, "?prefix=locks/a")
+        all_locks = await watching(server, "?prefix=locks/")
+        rings = await watching(server, "?prefix=rings/r")
+        await cycle(server, "b")
+        await cycle(server, "ab")
+        await server.put("/v1/rings/r", {})
         assert await some.paths(2) == [
             (3, "lock.granted", "locks/ab"),
             (4, "lock.released", "locks/ab"),
@@ -116,15 +117,15 @@ async def test_a_prefix_leaves_the_others_out() -> None:
 
 
 @in_loop
-async def test_a_watch_goes_on_behind_its_last_event() -> None:
-    async with served() as house:
-        watcher = await watching(house)
-        await cycle(house, "a")
+async def test_a_watch_resumes_after_its_last_event() -> None:
+    async with served() as server:
+        watcher = await watching(server)
+        await cycle(server, "a")
         await watcher.paths(1)
         watcher.connection.close()
-        await cycle(house, "b")
+        await cycle(server, "b")
         # A browser reconnects to the same URL, which still has since=0.
-        again = await watching(house, "?since=0", last=watcher.last)
+        again = await watching(server, "?since=0", last=watcher.last)
         assert await again.paths(3) == [
             (2, "lock.released", "locks/a"),
             (3, "lock.granted", "locks/b"),
@@ -133,152 +134,154 @@ async def test_a_watch_goes_on_behind_its_last_event() -> None:
 
 
 @in_loop
-async def test_quiet_watches_hear_how_far_they_are(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_watches_receive_their_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "HEARTBEAT", 0.05)
-    async with served() as house:
-        watcher = await watching(house, "?prefix=rings/")
-        await cycle(house, "a")
-        while (told := await watcher.next()).id != "test:2":
-            assert told.data is None
-        await house.put("/v1/rings/r", {})
+    async with served() as server:
+        watcher = await watching(server, "?prefix=rings/")
+        await cycle(server, "a")
+        while (message := await watcher.next()).id != "test:2":
+            assert message.data is None
+        await server.put("/v1/rings/r", {})
         assert await watcher.paths(1) == [(3, "ring.changed", "rings/r")]
 
 
 @in_loop
-async def test_a_node_that_is_cut_off_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_partitioned_node_ends_its_watches(monkeypatch: pytest.MonkeyPatch) -> None:
     """Silence must mean that nothing changed, never that the node is partitioned."""
     monkeypatch.setattr(watch, "HEARTBEAT", 0.05)
-    monkeypatch.setattr(reading, "READ_TIMEOUT", 0.2)
-    async with served() as house:
-        watcher = await watching(house)
+    monkeypatch.setattr(read_batcher, "READ_TIMEOUT", 0.2)
+    async with served() as server:
+        watcher = await watching(server)
         assert (await watcher.next()).kind == ""
-        house.node.has_leader = False
-        async with asyncio.timeout(PATIENCE):
-            while (told := await watcher.next()).kind != "end":
-                assert told.data is None
-        assert told.data["type"] == "no-leader"
+        server.node.has_leader = False
+        async with asyncio.timeout(TIMEOUT):
+            while (message := await watcher.next()).kind != "end":
+                assert message.data is None
+        assert message.data["type"] == "no-leader"
         assert await watcher.connection.reader.read() == b""
-        reply = await house.get("/v1/watch?since=0", {"Last-Event-ID": watcher.last})
+        reply = await server.get("/v1/watch?since=0", {"Last-Event-ID": watcher.last})
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
 
 
 @in_loop
-async def test_what_is_forgotten_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_forgotten_revision_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "FEED", 64)
-    async with served() as house:
+    async with served() as server:
         for _ in range(100):
-            await cycle(house, "a")
-        reply = await house.get("/v1/watch?since=3")
+            await cycle(server, "a")
+        reply = await server.get("/v1/watch?since=3")
         assert reply.status == 410
         assert reply.json()["type"] == "revision-forgotten"
-        assert reply.json()["oldest"] == house.machine.feed.forgotten > 3
-        assert (await house.get("/v1/watch", {"Last-Event-ID": "other:190"})).status == 410
-        watcher = await watching(house, f"?since={house.machine.feed.forgotten}")
-        assert (await watcher.paths(1))[0][0] == house.machine.feed.forgotten + 1
-        assert not len(house.gateway.watches) > 1
+        assert reply.json()["oldest"] == server.machine.feed.forgotten > 3
+        assert (await server.get("/v1/watch", {"Last-Event-ID": "other:190"})).status == 410
+        watcher = await watching(server, f"?since={server.machine.feed.forgotten}")
+        assert (await watcher.paths(1))[0][0] == server.machine.feed.forgotten + 1
+        assert not len(server.gateway.watches) > 1
 
 
 @in_loop
 async def test_a_node_that_is_behind_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "SUBMIT_TIMEOUT", 0.2)
-    async with served() as house:
-        late = asyncio.create_task(watching(house, "?since=2"))
-        await until(lambda: bool(house.gateway.reading._reaching))
-        await cycle(house, "a")
+    async with served() as server:
+        late = asyncio.create_task(watching(server, "?since=2"))
+        await until(lambda: bool(server.gateway.reading._reaching))
+        await cycle(server, "a")
         watcher = await late
-        await cycle(house, "b")
+        await cycle(server, "b")
         assert (await watcher.paths(1))[0] == (3, "lock.granted", "locks/b")
-        reply = await house.get("/v1/watch?since=99")
+        reply = await server.get("/v1/watch?since=99")
         assert (reply.status, reply.json()["type"]) == (504, "revision-not-reached")
 
 
 @pytest.mark.parametrize("behind", [False, True], ids=["kept", "forgotten"])
 @in_loop
-async def test_a_snapshot_under_a_watch(behind: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_watch_survives_a_snapshot_install(
+    behind: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The watcher gets the snapshot's events, or the full state if they start too late."""
     monkeypatch.setattr(bounds, "FEED", 64)
-    async with served() as house:
-        await house.acquire("mine", "w")
-        watcher = await watching(house, "?prefix=locks/")
-        ahead = House()
+    async with served() as server:
+        await server.acquire("mine", "w")
+        watcher = await watching(server, "?prefix=locks/")
+        ahead = Harness()
         ahead.gateway.open(ahead.node, "n2", 1)
-        for payload in house.node.entries:
+        for payload in server.node.entries:
             ahead.node.append(payload)
         for number in range(200 if behind else 2):
             await ahead.gateway.acquire(AcquireLock(f"l{number}", "w", ttl=60_000))
-        house.machine.restore(list(ahead.machine.pack()))
-        house.node.applied = ahead.node.applied
-        house.gateway.resync()
+        server.machine.restore(list(ahead.machine.pack()))
+        server.node.applied = ahead.node.applied
+        server.gateway.resync()
         if behind:
-            told = await watcher.next()
-            assert (told.kind, told.id) == ("resync", "test:201")
-            assert told.data["revision"] == 201
-            assert told.data["complete"]
-            assert len(told.data["state"]["locks"]) == 201
-            assert list(told.data["state"]) == ["locks"]
+            message = await watcher.next()
+            assert (message.kind, message.id) == ("resync", "test:201")
+            assert message.data["revision"] == 201
+            assert message.data["complete"]
+            assert len(message.data["state"]["locks"]) == 201
+            assert list(message.data["state"]) == ["locks"]
         else:
             assert [path for _, _, path in await watcher.paths(2)] == ["locks/l0", "locks/l1"]
-        await house.acquire("next", "w")
+        await server.acquire("next", "w")
         assert (await watcher.paths(1))[0][2] == "locks/next"
 
 
 @in_loop
-async def test_the_state_told_anew_leaves_nothing_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_resync_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
     """A resync includes claimed slots, and a full page of other locks hides no matching lock."""
-    monkeypatch.setattr(watch, "PAGE", 3)
-    async with served() as house:
+    monkeypatch.setattr(watch, "MAX_PAGE_SIZE", 3)
+    async with served() as server:
         for name in ("a", "b", "c", "d", "mine%2F1"):
-            await house.acquire(name, "w")
-        await house.post("/v1/once/report/monday", {"owner": "w7"})
-        await house.post("/v1/once/other/monday", {"owner": "w8"})
-        told = await watch.present(house.front, "once/report")
-        assert told["complete"]
-        (slot,) = told["state"]["once"]
+            await server.acquire(name, "w")
+        await server.post("/v1/once/report/monday", {"owner": "w7"})
+        await server.post("/v1/once/other/monday", {"owner": "w8"})
+        state = await watch.current_state(server.front, "once/report")
+        assert state["complete"]
+        (slot,) = state["state"]["once"]
         assert (slot["name"], slot["slot"]) == ("report", "monday")
         assert slot["claimant"]["owner"] == "w7"
-        told = await watch.present(house.front, "locks/mine/")
-        assert told["complete"]
-        assert [lock["name"] for lock in told["state"]["locks"]] == ["mine/1"]
-        assert not (await watch.present(house.front, ""))["complete"]
+        state = await watch.current_state(server.front, "locks/mine/")
+        assert state["complete"]
+        assert [lock["name"] for lock in state["state"]["locks"]] == ["mine/1"]
+        assert not (await watch.current_state(server.front, ""))["complete"]
 
 
 @in_loop
-async def test_who_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_stream, "SLOW", 0.3)
-    monkeypatch.setattr(event_stream, "LINGER", 0.1)
-    async with served() as house:
-        watcher = await watching(house)
+async def test_a_slow_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftcoord.server.api.streaming.SLOW_READER_TIMEOUT", 0.3)
+    monkeypatch.setattr("raftcoord.server.api.streaming.LINGER", 0.1)
+    async with served() as server:
+        watcher = await watching(server)
         sent = 0
-        async with asyncio.timeout(PATIENCE * 3):
-            while len(house.gateway.watches):
+        async with asyncio.timeout(TIMEOUT * 3):
+            while len(server.gateway.watches):
                 for _ in range(100):
                     name = f"{sent:0200d}"
-                    await house.gateway.acquire(AcquireLock(name, "w" * 200, ttl=60_000))
+                    await server.gateway.acquire(AcquireLock(name, "w" * 200, ttl=60_000))
                     sent += 1
         assert sent > 100
-        await until(lambda: house.manager._open == 0)
+        await until(lambda: server.manager._open == 0)
         watcher.connection.close()
 
 
 @in_loop
-async def test_only_so_many_watch(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with served() as house:
-        house.gateway.watches = watches.Watches(house.machine, limit=2)
-        first, _ = await watching(house), await watching(house, "?prefix=a")
-        reply = await house.get("/v1/watch")
+async def test_the_number_of_watches_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with served() as server:
+        server.gateway.watches = watches.Watches(server.machine, limit=2)
+        first, _ = await watching(server), await watching(server, "?prefix=a")
+        reply = await server.get("/v1/watch")
         assert (reply.status, reply.json()["type"]) == (503, "overloaded")
         first.connection.close()
-        await until(lambda: len(house.gateway.watches) == 1)
-        await watching(house)
+        await until(lambda: len(server.gateway.watches) == 1)
+        await watching(server)
 
 
 @in_loop
-async def test_a_node_that_stops_says_so() -> None:
-    async with served() as house:
-        watcher = await watching(house)
-        house.gateway.close()
-        told = await watcher.next()
-        assert (told.kind, told.data["type"]) == ("end", "not-ready")
+async def test_a_stopping_node_ends_its_watches() -> None:
+    async with served() as server:
+        watcher = await watching(server)
+        server.gateway.close()
+        message = await watcher.next()
+        assert (message.kind, message.data["type"]) == ("end", "not-ready")
         assert await watcher.connection.reader.read() == b""
 
 
@@ -294,8 +297,8 @@ async def test_a_node_that_stops_says_so() -> None:
 )
 @in_loop
 async def test_bad_input(query: str, field: str) -> None:
-    async with served() as house:
-        reply = await house.get(f"/v1/watch{query}")
+    async with served() as server:
+        reply = await server.get(f"/v1/watch{query}")
         assert (reply.status, reply.json()["type"], reply.json()["field"]) == (
             400,
             "malformed",
@@ -304,25 +307,25 @@ async def test_bad_input(query: str, field: str) -> None:
 
 
 @in_loop
-async def test_watches_that_wait_cost_nothing_where_nothing_is_for_them() -> None:
+async def test_idle_watches_share_an_index_and_leak_nothing() -> None:
     machine = Machine()
-    all_of_them = watches.Watches(machine)
-    places = [all_of_them.open(f"locks/{number:03}", 0) for number in range(500)]
-    tasks = [asyncio.create_task(place.next(PATIENCE)) for place in places]
-    await until(lambda: len(all_of_them._waiting) == 500)
-    assert len(all_of_them._lengths) == 1
+    registry = watches.Watches(machine)
+    subscriptions = [registry.open(f"locks/{number:03}", 0) for number in range(500)]
+    tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
+    await until(lambda: len(registry._waiting) == 500)
+    assert len(registry._lengths) == 1
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert not all_of_them._waiting
-    for place in places:
-        place.close()
-    assert not len(all_of_them)
-    assert not all_of_them._lengths
+    assert not registry._waiting
+    for subscription in subscriptions:
+        subscription.close()
+    assert not len(registry)
+    assert not registry._lengths
 
 
 @in_loop
-async def test_many_that_come_back_from_far_behind_stop_nobody() -> None:
+async def test_lagging_watchers_do_not_block_the_event_loop() -> None:
     """One event loop iteration serves only a few watchers, however many are catching up."""
     machine = Machine()
     for revision in range(1, 2_001):
@@ -337,11 +340,11 @@ async def test_many_that_come_back_from_far_behind_stop_nobody() -> None:
         return groups
 
     machine.feed.after = counted  # type: ignore[method-assign]
-    all_of_them = watches.Watches(machine)
-    places = [all_of_them.open(f"locks/{number}", 0) for number in range(200)]
-    tasks = [asyncio.create_task(place.next(PATIENCE)) for place in places]
+    registry = watches.Watches(machine)
+    subscriptions = [registry.open(f"locks/{number}", 0) for number in range(200)]
+    tasks = [asyncio.create_task(subscription.next(TIMEOUT)) for subscription in subscriptions]
     most = 0
-    while len(all_of_them._waiting) < 200:
+    while len(registry._waiting) < 200:
         before = looked
         await asyncio.sleep(0)
         most = max(most, looked - before)
