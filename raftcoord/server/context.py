@@ -1,4 +1,4 @@
-"""What every handler gets, and the ways most of them go."""
+"""The context that every handler receives, and the helpers for its writes and reads."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ from raftcoord.machine.machine import Machine
 from raftcoord.server.api import fields
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.api.problems import problem
-from raftcoord.server.api.request import Request, whole_number
+from raftcoord.server.api.request import Request, parse_int
 from raftcoord.server.api.response import Response
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.gateway.gateway import Gateway
@@ -25,15 +25,15 @@ from raftcoord.server.operations.quotas import Quotas
 from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 from raftcoord.server.operations.traces import Traces
 
-PAGE = 1_000
-DEFAULT_PAGE = 100
+MAX_PAGE_SIZE = 1_000
+DEFAULT_PAGE_SIZE = 100
 MAX_REVISION = (1 << 63) - 1
-KEY = "Idempotency-Key"
+IDEMPOTENCY_KEY = "Idempotency-Key"
 REPLAYED = b"Idempotency-Replayed: true\r\n"
-READ = ("consistency", "min_revision")
-"""What may be said of every read in its query."""
-PAGES = ("prefix", "limit", "after", *READ)
-"""And of a list by name."""
+READ_PARAMS = ("consistency", "min_revision")
+"""Query parameters of every read."""
+LIST_PARAMS = ("prefix", "limit", "after", *READ_PARAMS)
+"""Query parameters of `list_by_name`."""
 
 NO_URLS = AllowList(())
 
@@ -42,19 +42,20 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True)
 class AppContext:
-    """The house behind the door.
+    """The components of a node that handlers use.
 
-    callbacks: the URLs that may be told of decisions.
-    snapshot: gives a snapshot that holds a revision; None where nothing is on a disk.
-    members: changes them; None where there is only this one.
-    requests: counts them.
-    auth: knows who asks.
-    quotas: how often one caller may ask; None where that is not limited.
-    audit: tells who changed what; None where nobody wants to know.
-    slow: seconds from which on a request is worth a line in the log; 0: never.
-    held_up: what took long at this node since a time of `requests.now`.
-    traces: makes spans; None where none are wanted.
-    worries: sentences for what is wrong at this node, besides what consensus knows.
+    Attributes:
+        callbacks: URLs that may be notified of transaction decisions.
+        snapshot: opens a snapshot that includes a given revision; None for an in-memory node.
+        members: changes the cluster membership; None for an in-memory node.
+        requests: request counts and latencies.
+        auth: access control.
+        quotas: per-caller rate limits; None if disabled.
+        audit: the audit log; None if disabled.
+        slow: requests that take longer than this many seconds are logged; 0 disables it.
+        stalls_since: returns the causes of delays at this node since a time of `requests.now`.
+        traces: creates tracing spans; None if disabled.
+        extra_problems: returns descriptions of this node's problems outside consensus.
     """
 
     gateway: Gateway
@@ -67,203 +68,216 @@ class AppContext:
     quotas: Quotas | None = None
     audit: Audit | None = None
     slow: float = 0.0
-    held_up: Callable[[float], dict[str, float]] = lambda began: {}
+    stalls_since: Callable[[float], dict[str, float]] = lambda began: {}
     traces: Traces | None = None
-    worries: Callable[[], list[str]] = list
+    extra_problems: Callable[[], list[str]] = list
 
     @property
     def machine(self) -> Machine:
-        """The state; its tables are reached anew each time, a snapshot replaces them."""
+        """The state machine. Do not keep references to its tables: a snapshot replaces them."""
         return self.gateway.machine
 
 
-class Found(NamedTuple):
-    """What a read gave. headers: for its answer."""
+class ReadResult(NamedTuple):
+    """The value of a read, with the revision and headers for its response."""
 
     value: Any
     revision: int
     headers: bytes
 
 
-async def submit(front: AppContext, call: Request, command: AnyCommand) -> CommandResult:
-    """Put a call's command into the log, under the key that the call has for it. All writes of
-    the routes go this way; an acquire is answered after its wait.
+async def submit(context: AppContext, request: Request, command: AnyCommand) -> CommandResult:
+    """Authorize a command and submit it under the request's idempotency key.
+
+    Handlers submit every write through this function. An acquire returns when its wait has ended.
 
     Raises:
-        As `Gateway.submit`.
+        The errors of `authorize` and `Gateway.submit`.
     """
-    key = idempotency_key(call)
-    await authorize(front, call, command)
-    ended = await _send(front, call, command, key)
-    if isinstance(ended.reply, Unauthenticated) and call.caller == NOBODY:
-        # This node had not heard yet that callers are asked who they are. It has now.
-        front.auth.identify(front.machine.access, call)
-        await authorize(front, call, command)
-        ended = await _send(front, call, command, key)
-    call.judged = True
-    check_refusal(front, call, command, call.caller, ended)
-    return ended
+    key = idempotency_key(request)
+    await authorize(context, request, command)
+    result = await _send(context, request, command, key)
+    if isinstance(result.reply, Unauthenticated) and request.caller == NOBODY:
+        # This node has only now learned that access control is enabled.
+        context.auth.identify(context.machine.access, request)
+        await authorize(context, request, command)
+        result = await _send(context, request, command, key)
+    request.submitted = True
+    authorize_rejection(context, request, command, request.caller, result)
+    return result
 
 
 async def _send(
-    front: AppContext, call: Request, command: AnyCommand, key: str | None
+    context: AppContext, request: Request, command: AnyCommand, key: str | None
 ) -> CommandResult:
-    gateway, caller = front.gateway, call.caller
+    gateway, caller = context.gateway, request.caller
     if isinstance(command, Acquire):
         return await gateway.acquire(
-            command, key=key, caller=caller, mark=call.mark, begun=call.acquires
+            command, key=key, caller=caller, mark=request.mark, begun=request.set_wait
         )
-    return await gateway.submit(command, key=key, caller=caller, mark=call.mark, begun=call.submits)
+    return await gateway.submit(
+        command, key=key, caller=caller, mark=request.mark, begun=request.set_submission
+    )
 
 
-def check_refusal(
-    front: AppContext,
-    asked: PendingRequest,
+def authorize_rejection(
+    context: AppContext,
+    request: PendingRequest,
     command: AnyCommand,
     caller: Caller,
-    ended: CommandResult,
+    result: CommandResult,
 ) -> None:
-    """An acquire that was refused hears of others, perhaps after a long wait, and without an entry:
-    see that its caller still may.
+    """Check that the caller may still see the rejection of its acquire.
+
+    A rejection names the holders, and it can come after a long wait or without a log entry.
 
     Raises:
-        Unauthenticated, Forbidden: he is not to hear it.
+        Unauthenticated, Forbidden: the rejection must not be sent.
     """
-    if isinstance(ended.reply, RaftcoordError) and isinstance(command, Acquire):
+    if isinstance(result.reply, RaftcoordError) and isinstance(command, Acquire):
         try:
-            front.machine.access.check(command, *caller)
+            context.machine.access.check(command, *caller)
         except (Unauthenticated, Forbidden) as error:
-            if front.audit is not None and ended.reply != error:
-                front.audit.withheld(asked, command, caller, error)
+            if context.audit is not None and result.reply != error:
+                context.audit.withheld(request, command, caller, error)
             raise
 
 
-async def authorize(front: AppContext, call: Request, command: AnyCommand) -> None:
-    """Refuse a command that the machine would refuse for want of a right, without an entry.
+async def authorize(context: AppContext, request: Request, command: AnyCommand) -> None:
+    """Reject a command that the caller has no permission for, without spending a log entry.
 
     Raises:
-        Unauthenticated, Forbidden; as `Gateway.read`.
+        Unauthenticated, Forbidden; the errors of `Gateway.read`.
     """
 
     def check() -> None:
-        front.machine.access.check(command, *call.caller)
+        context.machine.access.check(command, *request.caller)
 
-    if front.machine.access.begun:
+    if context.machine.access.begun:
         try:
             check()
         except (Unauthenticated, Forbidden):
-            await front.gateway.read(check)
+            await context.gateway.read(check)
 
 
-def still_may(front: AppContext, call: Request, command: AnyCommand) -> None:
-    """See that the caller may hear what became of a command without an entry of its own, by the
-    state here, which may have heard of more since `authorize`.
+def reauthorize(context: AppContext, request: Request, command: AnyCommand) -> None:
+    """Check that the caller may see the result of a command that has no log entry of its own.
+
+    The local state may have applied a revocation since `authorize`.
 
     Raises:
-        Unauthenticated, Forbidden: he may not.
+        Unauthenticated, Forbidden: the result must not be sent.
     """
-    access = front.machine.access
+    access = context.machine.access
     if access.begun:
-        if call.caller == NOBODY:
-            front.auth.identify(access, call)
-        access.check(command, *call.caller)
+        if request.caller == NOBODY:
+            context.auth.identify(access, request)
+        access.check(command, *request.caller)
 
 
-def idempotency_key(call: Request) -> str | None:
-    """The caller's own key for its request. Raises Malformed."""
-    keys = call.request.headers.getall(KEY, None)
+def idempotency_key(request: Request) -> str | None:
+    """Return the request's idempotency key, or None. Raises Malformed."""
+    keys = request.http.headers.getall(IDEMPOTENCY_KEY, None)
     if keys is None:
         return None
     if len(keys) > 1:
-        raise Malformed(f"{KEY} is given twice", field=KEY, allowed="one value")
-    return fields.name(KEY, keys[0])
+        raise Malformed(
+            f"{IDEMPOTENCY_KEY} is given twice", field=IDEMPOTENCY_KEY, allowed="one value"
+        )
+    return fields.name(IDEMPOTENCY_KEY, keys[0])
 
 
-def settled(ended: CommandResult, shape: Callable[[Any], Any], headers: bytes = b"") -> Response:
-    """The answer for a reply of the machine; an error of it is a problem."""
-    headers += replayed(ended)
-    if isinstance(ended.reply, RaftcoordError):
-        return problem(ended.reply, ended.revision, headers=headers)
-    return Response(shape(ended.reply), ended.revision, headers=headers)
+def to_response(
+    result: CommandResult, render: Callable[[Any], Any], headers: bytes = b""
+) -> Response:
+    """Build the response to a command: `render` applied to its reply, or a problem."""
+    headers += replay_header(result)
+    if isinstance(result.reply, RaftcoordError):
+        return problem(result.reply, result.revision, headers=headers)
+    return Response(render(result.reply), result.revision, headers=headers)
 
 
-def replayed(ended: CommandResult) -> bytes:
-    """The header that marks the answer to an earlier request under the same key."""
-    return REPLAYED if ended.replayed else b""
+def replay_header(result: CommandResult) -> bytes:
+    """Return the header that marks a replayed response; empty if it is not replayed."""
+    return REPLAYED if result.replayed else b""
 
 
-async def read(front: AppContext, asked: dict[str, str], query: Callable[[], Any]) -> Found:
-    """Read the machine as the query's fields say.
+async def read(context: AppContext, params: dict[str, str], query: Callable[[], Any]) -> ReadResult:
+    """Run a query on the state machine with the consistency that the parameters request.
 
     Raises:
-        Malformed: a field. What the gateway and the query raise.
+        Malformed: a parameter is invalid. Errors of the gateway and the query pass through.
     """
-    consistency = asked.get("consistency", "linearizable")
+    consistency = params.get("consistency", "linearizable")
     if consistency not in ("linearizable", "stale"):
         raise Malformed(
             f"consistency is {consistency[:40]!r}; allowed: linearizable, stale",
             field="consistency",
             allowed="linearizable, stale",
         )
-    wanted = whole_number(asked, "min_revision", 0, 0, MAX_REVISION) or 0
+    min_revision = parse_int(params, "min_revision", 0, 0, MAX_REVISION) or 0
     stale = consistency == "stale"
-    value, revision = await front.gateway.read(query, stale=stale, min_revision=wanted)
-    return Found(value, revision, _age(front) if stale else b"")
+    value, revision = await context.gateway.read(query, stale=stale, min_revision=min_revision)
+    return ReadResult(value, revision, _age(context) if stale else b"")
 
 
-def _age(front: AppContext) -> bytes:
-    age = front.gateway.reading.age()
+def _age(context: AppContext) -> bytes:
+    age = context.gateway.reading.age()
     return b"Raftcoord-Age: unknown\r\n" if age is None else b"Raftcoord-Age: %.3f\r\n" % age
 
 
-def page_size(asked: dict[str, str]) -> int:
-    """How many entries of a list are wanted."""
-    return whole_number(asked, "limit", DEFAULT_PAGE, 1, PAGE) or DEFAULT_PAGE
+def page_size(params: dict[str, str]) -> int:
+    """Return the requested page size."""
+    return parse_int(params, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE) or DEFAULT_PAGE_SIZE
 
 
 def page(rows: list[_T], size: int, key: Callable[[_T], Any]) -> tuple[list[_T], Any]:
-    """A list that was asked for one row more than a page: the page, and where to go on."""
+    """Return a page and the cursor of the next page, given up to `size` + 1 rows."""
     if len(rows) <= size:
         return rows, None
     return rows[:size], key(rows[size - 1])
 
 
 async def list_by_name(
-    front: AppContext,
-    call: Request,
-    what: str,
+    context: AppContext,
+    request: Request,
+    collection: str,
     rows: Callable[[str, str | None, int], list[Any]],
     view: Callable[[AppContext, Any], Any],
 ) -> Response:
-    """A list that is read by prefix and page by page, as `?prefix&limit&after` say.
+    """Respond with one page of a collection, selected by `prefix`, `limit` and `after`.
 
     Args:
-        what: the field it stands in. rows: of a prefix, behind a name, at most so many; by the
-            machine's tables as they are when it is called.
+        collection: name of the response field that holds the entries.
+        rows: takes prefix, after and limit. It must look up the machine's tables on each call.
+        view: converts a row into an entry.
     """
-    asked = call.query(*PAGES)
-    size = page_size(asked)
-    prefix = fields.text("prefix", asked["prefix"]) if asked.get("prefix") else ""
-    after = fields.name("after", asked["after"]) if "after" in asked else None
+    params = request.query(*LIST_PARAMS)
+    size = page_size(params)
+    prefix = fields.text("prefix", params["prefix"]) if params.get("prefix") else ""
+    after = fields.name("after", params["after"]) if "after" in params else None
 
     def query() -> dict[str, Any]:
-        some, following = page(rows(prefix, after, size + 1), size, lambda item: item.name)
-        return {what: [view(front, item) for item in some], "next": following}
+        entries, cursor = page(rows(prefix, after, size + 1), size, lambda item: item.name)
+        return {collection: [view(context, item) for item in entries], "next": cursor}
 
-    found = await read(front, asked, query)
-    return Response(found.value, found.revision, headers=found.headers)
+    result = await read(context, params, query)
+    return Response(result.value, result.revision, headers=result.headers)
 
 
 def seconds(milliseconds: int) -> float:
-    """A duration on the wire."""
+    """Convert milliseconds to seconds, the unit of the API."""
     return milliseconds / 1000
 
 
-def ago(front: AppContext, milliseconds: int) -> float:
-    """Seconds since what the state shows to be so long ago."""
-    return (milliseconds + front.gateway.behind()) / 1000
+def seconds_ago(context: AppContext, milliseconds: int) -> float:
+    """Convert an age at the state's cluster time into seconds as of now."""
+    return (milliseconds + context.gateway.behind()) / 1000
 
 
-def left(front: AppContext, milliseconds: int) -> float:
-    """Seconds left now of a duration that the state shows; never quite 0, it is not over."""
-    return max(milliseconds - front.gateway.behind(), 1) / 1000
+def seconds_left(context: AppContext, milliseconds: int) -> float:
+    """Convert a remaining time at the state's cluster time into seconds as of now.
+
+    The result is at least 1 ms, because the expiry has not been applied yet.
+    """
+    return max(milliseconds - context.gateway.behind(), 1) / 1000

@@ -1,4 +1,4 @@
-"""Holds every answer that a test gets to what /openapi.json says of it."""
+"""Validation of every response that a test receives against its schema in /openapi.json."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftcoord.errors import ERRORS, RaftcoordError
-from raftcoord.server.api import schemas
+from raftcoord.server.api.problems import Problem
 from raftcoord.server.api.router import Router
 from raftcoord.server.app import ALL
 
 if TYPE_CHECKING:
-    from tests.server.house import Reply
+    from tests.server.harness import Reply
 
 _ROUTER = Router(ALL)
 _ROUTES = {route.handler: route for route in ALL}
 
 
 def check(method: str, target: str, reply: Reply) -> None:
-    """Fail where the answer has another shape than it should."""
+    """Fail if the response does not match its schema."""
     if not reply.body or reply.headers["content-type"].startswith(("text/", "image/")):
         return
     packed = reply.headers["content-type"] == "application/msgpack"
@@ -28,17 +28,17 @@ def check(method: str, target: str, reply: Reply) -> None:
     if reply.status >= 400:
         assert value["type"] in ERRORS
         assert value["status"] == reply.status
-        _like(schemas.Problem, {key: value.get(key) for key in schemas.Problem.__annotations__})
+        _assert_matches(Problem, {key: value.get(key) for key in Problem.__annotations__})
         return
     try:
         handler, _ = _ROUTER.resolve(method, target.partition("?")[0])
-    except RaftcoordError:  # an absolute URL, or a path that is only read so
+    except RaftcoordError:  # the target is not a plain path, for example an absolute URL
         return
-    if _ROUTES[handler].answer is not None:
-        _like(_ROUTES[handler].answer, value)
+    if _ROUTES[handler].response is not None:
+        _assert_matches(_ROUTES[handler].response, value)
 
 
-def _like(shape: Any, value: Any) -> None:
-    read = msgspec.convert(value, shape, strict=True)
+def _assert_matches(schema: Any, value: Any) -> None:
+    read = msgspec.convert(value, schema, strict=True)
     known = json.loads(msgspec.json.encode(read))
-    assert known == value, "it has fields of which the description says nothing"
+    assert known == value, "the response has fields that its schema lacks"

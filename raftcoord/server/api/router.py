@@ -1,6 +1,6 @@
-"""Which handler answers a path: a tree of path segments.
+"""Routing: finds the handler for a path in a tree of path segments.
 
-A segment in braces takes any text. Names are sent with their `/` as %2F, so a path is split
+A segment in braces matches any text. Clients send a `/` within a name as %2F, so a path is split
 before it is decoded (RFC 3986 §2.4).
 """
 
@@ -16,97 +16,104 @@ from raftcoord.server.api.response import Response
 Handler = Callable[[Any, Request], Awaitable[Response]]
 
 _CACHED_LENGTH = 256
-"""Characters of a segment whose decoding is remembered: it takes a tenth of a short request."""
+"""Length of the longest segment whose decoding is cached. Decoding takes a tenth of the time of a
+short request.
+"""
 
 
 class Route(NamedTuple):
-    """One thing that can be asked.
+    """One operation of the API.
 
-    Args:
-        path: like "/v1/locks/{name}/acquire".
-        answer: its shape; None where it is none (a stream, a file).
-        body: the shape of what it brings; query: the fields of its query. For /openapi.json: the
-            handler reads them.
-        head: whether a GET may be asked as a HEAD.
-        conditional: whether its handler checks If-Match and If-None-Match; else a change with one
-            of them is rejected.
+    Attributes:
+        path: a pattern such as "/v1/locks/{name}/acquire".
+        handler: its docstring describes the operation in /openapi.json.
+        response: type of the response body; None for a stream or file.
+        body: decoder of the request body, for /openapi.json; the handler applies it.
+        query: the query parameters, for /openapi.json; the handler parses them.
+        head: whether a GET route also serves HEAD.
+        conditional: whether the handler checks If-Match and If-None-Match. If not, a write with
+            either header is rejected.
+        id_prefix: first part of the OpenAPI operation id, if it is not the name of the handler's
+            module. Generated clients depend on these ids.
     """
 
     method: str
     path: str
     handler: Handler
-    answer: Any = None
+    response: Any = None
     body: Body[Any] | None = None
     query: tuple[str, ...] = ()
     head: bool = True
     conditional: bool = False
+    id_prefix: str = ""
 
 
-class _Branch:
-    """What may follow a segment: given words, or any text."""
+class _Node:
+    """Node of the routing tree. Its children are either literal segments or one wildcard."""
 
-    __slots__ = ("any", "methods", "words")
+    __slots__ = ("literals", "methods", "wildcard")
 
     def __init__(self) -> None:
-        self.words: dict[str, _Branch] = {}
-        self.any: _Branch | None = None
+        self.literals: dict[str, _Node] = {}
+        self.wildcard: _Node | None = None
         self.methods: dict[str, Handler] = {}
 
 
 class Router:
-    """All routes of a door."""
+    """The routing table of a node."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._root = _Branch()
+        self._root = _Node()
         for route in routes:
             self._add(route)
 
     def _add(self, route: Route) -> None:
-        branch = self._root
+        node = self._root
         for segment in route.path.split("/")[1:]:
             if segment.startswith("{"):
-                assert not branch.words, f"{route.path}: a word and any text in one place"
-                branch.any = branch.any or _Branch()
-                branch = branch.any
+                assert not node.literals, f"{route.path}: a word and any text in one place"
+                node.wildcard = node.wildcard or _Node()
+                node = node.wildcard
             else:
-                assert branch.any is None, f"{route.path}: a word and any text in one place"
-                branch = branch.words.setdefault(segment, _Branch())
-        assert route.method not in branch.methods, f"{route.method} {route.path} twice"
-        branch.methods[route.method] = route.handler
+                assert node.wildcard is None, f"{route.path}: a word and any text in one place"
+                node = node.literals.setdefault(segment, _Node())
+        assert route.method not in node.methods, f"{route.method} {route.path} twice"
+        node.methods[route.method] = route.handler
         if route.method == "GET" and route.head:
-            branch.methods["HEAD"] = route.handler
+            node.methods["HEAD"] = route.handler
 
     def resolve(self, method: str, path: str) -> tuple[Handler, list[str]]:
-        """The handler, and the texts in the places of the braces.
+        """Return the handler and the decoded path parameters.
 
         Args:
-            path: as it was sent, without the query.
+            path: the path as sent, without the query.
 
         Raises:
-            NotFound: there is no such route. MethodNotAllowed: the route has other methods.
-            Malformed: the path is not UTF-8 in percent encoding.
+            NotFound: no route has this path.
+            MethodNotAllowed: the path does not support this method.
+            Malformed: the path is not percent-encoded UTF-8.
         """
         segments = path.split("/")
         if "%" in path:
             segments = [decode(segment) for segment in segments]
-        branch = self._root
+        node = self._root
         names = []
         for segment in segments[1:]:
-            if branch.any is not None:
+            if node.wildcard is not None:
                 names.append(segment)
-                branch = branch.any
+                node = node.wildcard
                 continue
-            following = branch.words.get(segment)
-            if following is None:
+            child = node.literals.get(segment)
+            if child is None:
                 raise _not_found(path)
-            branch = following
-        handler = branch.methods.get(method)
+            node = child
+        handler = node.methods.get(method)
         if handler is None:
-            if not branch.methods:
+            if not node.methods:
                 raise _not_found(path)
-            allowed = sorted(branch.methods)
+            allowed = sorted(node.methods)
             raise MethodNotAllowed(
-                f"{path} has no {method}; allowed: {', '.join(allowed)}",
+                f"{path} does not support {method}; allowed: {', '.join(allowed)}",
                 method=method,
                 allowed=allowed,
             )
@@ -114,7 +121,7 @@ class Router:
 
 
 def decode(segment: str) -> str:
-    """The text of a segment of a path. Raises Malformed where it is not UTF-8."""
+    """Percent-decode a path segment. Raises Malformed if it is not UTF-8."""
     if "%" not in segment:
         return segment
     return _unquote(segment) if len(segment) > _CACHED_LENGTH else _unquote_cached(segment)
@@ -134,4 +141,4 @@ _unquote_cached = lru_cache(maxsize=4_096)(_unquote)
 
 def _not_found(path: str) -> NotFound:
     shown = path if len(path) <= 200 else f"{path[:200]}…"
-    return NotFound(f"there is nothing at {shown!r}; a / within a name is sent as %2F", path=shown)
+    return NotFound(f"no route matches {shown!r}; send a / within a name as %2F", path=shown)

@@ -1,0 +1,192 @@
+"""An in-process server, and an HTTP client that sends exactly what a test specifies."""
+
+import asyncio
+import functools
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any, NamedTuple
+
+import msgspec
+
+from raftcoord.commands import LEVELS, Batch, Envelope, decode
+from raftcoord.server.callbacks.urls import AllowList
+from raftcoord.server.http.server import HttpServer
+from raftcoord.server.operations.leader_duties import features
+from raftcoord.server.process import _bind
+from raftcoord.testing.house import InMemory
+from tests.server import contract
+
+TIMEOUT = 60.0
+"""Seconds that a test waits for an expected event."""
+
+
+class Reply(NamedTuple):
+    """An HTTP response. Header names are in lower case."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    def msgpack(self) -> Any:
+        return msgspec.msgpack.decode(self.body)
+
+
+class Connection:
+    """A client connection to the server."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+
+    async def request(
+        self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
+    ) -> Reply:
+        """Send a request and read its response. A body other than bytes is sent as JSON."""
+        self.send(method, target, body, headers)
+        return await self.read_response(method)
+
+    def send(
+        self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
+    ) -> None:
+        lines = {"Host": "127.0.0.1"}
+        data = b""
+        if body is not None:
+            data = body if isinstance(body, bytes) else json.dumps(body).encode()
+            if not isinstance(body, bytes):
+                lines["Content-Type"] = "application/json"
+            lines["Content-Length"] = str(len(data))
+        lines.update(headers or {})
+        head = [f"{method} {target} HTTP/1.1", *(f"{key}: {text}" for key, text in lines.items())]
+        self.writer.write("\r\n".join(head).encode() + b"\r\n\r\n" + data)
+
+    async def read_response(self, method: str = "GET") -> Reply:
+        async with asyncio.timeout(TIMEOUT):
+            head = await self.reader.readuntil(b"\r\n\r\n")
+            status, *lines = head.decode("latin-1").split("\r\n")
+            pairs = [line.split(":", 1) for line in lines if line]
+            headers = {name.lower(): value.strip() for name, value in pairs}
+            size = int(headers.get("content-length", 0))
+            bodyless = method == "HEAD" or " 304 " in status
+            body = b"" if bodyless else await self.reader.readexactly(size)
+        return Reply(int(status.split(" ")[1]), headers, body)
+
+    def close(self) -> None:
+        self.writer.transport.abort()
+
+
+class Harness(InMemory):
+    """An in-memory server with methods that send requests to it."""
+
+    def allow(self, *urls: str) -> None:
+        """Set the permitted callback URLs."""
+        object.__setattr__(self.front, "callbacks", AllowList(urls))
+
+    async def connect(self) -> Connection:
+        return Connection(*await asyncio.open_connection("127.0.0.1", self.port))
+
+    async def request(
+        self, method: str, target: str, body: Any = None, headers: dict[str, str] | None = None
+    ) -> Reply:
+        """Send one request on a new connection and validate the response against its schema."""
+        connection = await self.connect()
+        try:
+            reply = await connection.request(method, target, body, headers)
+        finally:
+            connection.close()
+        contract.check(method, target, reply)
+        return reply
+
+    async def get(self, target: str, headers: dict[str, str] | None = None) -> Reply:
+        return await self.request("GET", target, None, headers)
+
+    async def post(self, target: str, body: Any = None) -> Reply:
+        return await self.request("POST", target, body)
+
+    async def put(self, target: str, body: Any = None) -> Reply:
+        return await self.request("PUT", target, body)
+
+    async def delete(self, target: str) -> Reply:
+        return await self.request("DELETE", target)
+
+    async def acquire(self, name: str, owner: str, **fields: Any) -> Reply:
+        body = {"owner": owner, "ttl": 30, **fields}
+        return await self.post(f"/v1/locks/{name}/acquire", body)
+
+
+def sent(entries: list[bytes]) -> list[Envelope]:
+    """Return the commands in these entries, each as if it were an entry of its own."""
+    found = []
+    for envelope in map(decode, entries):
+        command = envelope.command
+        if isinstance(command, Batch):
+            found += [envelope.single(part) for part in command.parts]
+        else:
+            found.append(envelope)
+    return found
+
+
+def raise_level(server: Harness) -> None:
+    """Raise the cluster to the highest feature level, as after a completed upgrade."""
+    server.node.append(features(LEVELS).raising(LEVELS.highest))
+
+
+FAST_PATH = True
+"""Whether the fast path is enabled by default."""
+
+
+def opened(
+    server: Harness,
+    *,
+    simple_protocol: bool = True,
+    connections: int = 1_000,
+    fast_path: bool | None = None,
+) -> HttpServer:
+    """Start the server without listening on a port. `fast_path` defaults to `FAST_PATH`."""
+    return server.open(
+        simple_protocol=simple_protocol,
+        connections=connections,
+        fast_path=FAST_PATH if fast_path is None else fast_path,
+    )
+
+
+@asynccontextmanager
+async def served(
+    *,
+    simple_protocol: bool = True,
+    connections: int = 1_000,
+    server: Harness | None = None,
+    host: str = "127.0.0.1",
+    **gateway: int,
+) -> AsyncIterator[Harness]:
+    """Run a server on a free port of the address `host`."""
+    server = server or Harness(**gateway)
+    manager = opened(server, simple_protocol=simple_protocol, connections=connections)
+    acceptor = await asyncio.get_running_loop().create_server(manager, sock=_bind(host, 0))
+    server.port = acceptor.sockets[0].getsockname()[1]
+    try:
+        yield server
+    finally:
+        acceptor.close()
+        await manager.shutdown(0.1)
+        server.gateway.abort()
+
+
+def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Wrap an asynchronous test so that pytest can run it."""
+
+    @functools.wraps(test)
+    def run(*args: Any, **kwargs: Any) -> None:
+        asyncio.run(test(*args, **kwargs))  # type: ignore[arg-type]
+
+    return run
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Run the event loop until the condition holds."""
+    async with asyncio.timeout(TIMEOUT):
+        while not condition():
+            await asyncio.sleep(0.001)
