@@ -1,4 +1,15 @@
-"""The command line. Each command is a thin skin over what it calls."""
+"""The `raftcoord` command line: thin wrappers around the client and the server.
+
+- `node`: `serve`.
+- `locks`, `child_process`: `lock`, including `lock run`.
+- `transactions`: `tx`.
+- `views`: `status`, `election`, `ring`, `session` and `watch`.
+- `members`: `cluster`.
+- `snapshots`, `recovery`: `snapshot` and `recover`.
+- `access`: `access`.
+- `certs`, `authority`: `certs`.
+- `common`: shared options, output and error handling.
+"""
 
 import click
 
@@ -20,8 +31,8 @@ from raftcoord.cli.views import election, ring, session, status, tx, watch
 def main() -> None:
     """A coordination server: locks, a consistent hash ring and two-phase commit.
 
-    Exit status: 0 done; 1 the state does not allow it; 64 wrong usage; 69 no node answers;
-    75 nobody knows whether it was done, or a lock was not free in time.
+    Exit status: 0 success; 1 conflict with the current state; 64 usage error; 69 no node responds;
+    75 unknown outcome, or timeout while waiting for a lock.
     """
 
 

@@ -1,4 +1,4 @@
-"""`raftcoord access`: who may do what."""
+"""`raftcoord access`: manage access control."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from raftcoord.server.config.config import load
 
 @click.group()
 def access() -> None:
-    """Who may do what: identities, their roles, and the credentials that they show."""
+    """Manage identities, roles and credentials."""
 
 
 @access.command()
 @click.argument("identity", default="admin")
 @asks
 def begin(client: Client, identity: str) -> None:
-    """Ask everybody for a credential from now on, and print the first: IDENTITY may do all."""
+    """Enable access control and print the first credential.
+
+    IDENTITY gets all permissions. From now on every client must authenticate.
+    """
     try:
         found = client._core.ask("POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
@@ -41,7 +44,7 @@ def begin(client: Client, identity: str) -> None:
 @AS_JSON
 @asks
 def list_identities(client: Client, as_json: bool) -> None:
-    """Identities by name."""
+    """List identities by name."""
     columns = {"identity": of("name"), "roles": of("roles"), "credentials": of("credentials")}
     show(pages(client, "identities"), as_json, columns)
 
@@ -50,7 +53,7 @@ def list_identities(client: Client, as_json: bool) -> None:
 @AS_JSON
 @asks
 def list_roles(client: Client, as_json: bool) -> None:
-    """Roles by name, and what they allow."""
+    """List roles and their rules."""
 
     def allowed(role: dict[str, Any]) -> list[str]:
         return [" ".join(filter(None, map(rule.get, _RULE))) for rule in role["rules"]]
@@ -67,10 +70,11 @@ _RULE = ("verb", "kind", "prefix")
 @click.option("--delete", is_flag=True, help="Delete it.")
 @asks
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
-    """Let the role NAME do this, and nothing else.
+    """Create the role NAME or replace its rules.
 
-    Verbs are read, write and admin, each with those before it; kinds are locks, elections, once,
-    rings, transactions, sessions, cluster, and * for all, access too. The prefix is of names.
+    The verbs are read, write and admin; each includes the previous ones. The kinds are locks,
+    elections, once, rings, transactions, sessions, cluster, and * for everything including access
+    control. The prefix restricts a rule to resource names that start with it.
     """
     _check(delete, rules)
     _change(client, "roles", name, None if delete else {"rules": [_rule(text) for text in rules]})
@@ -82,7 +86,7 @@ def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> Non
 @click.option("--delete", is_flag=True, help="Delete it, with its credentials.")
 @asks
 def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) -> None:
-    """Give the identity NAME these roles, and no others."""
+    """Create the identity NAME or replace its roles."""
     _check(delete, roles)
     _change(client, "identities", name, None if delete else {"roles": roles})
 
@@ -91,7 +95,7 @@ def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) ->
 @click.argument("identity")
 @asks
 def credential(client: Client, identity: str) -> None:
-    """Make one more credential for IDENTITY, and print it, this once."""
+    """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
     click.echo(client._core.ask("POST", path, {}, once=True).value["credential"])
 
@@ -100,7 +104,7 @@ def credential(client: Client, identity: str) -> None:
 @click.argument("credential")
 @asks
 def revoke(client: Client, credential: str) -> None:
-    """Let CREDENTIAL stand for nobody. What is before its point is enough."""
+    """Revoke CREDENTIAL. The part before the dot is enough."""
     _change(client, "credentials", credential.partition(".")[0], None)
 
 
@@ -108,7 +112,10 @@ def revoke(client: Client, credential: str) -> None:
 @click.option("--config", metavar="FILE", required=True, help="The configuration of a node.")
 @PLAINTEXT
 def operator(config: str) -> None:
-    """Print the credential of the operator, who knows the members' secret and may do everything."""
+    """Print the operator credential.
+
+    It is derived from the members' shared secret and has all permissions.
+    """
     try:
         click.echo(operators(load(config, os.environ, OFFLINE).peers.secret))
     except RaftcoordError as error:

@@ -1,4 +1,4 @@
-"""A small certificate authority for development; it needs the package `cryptography`."""
+"""Minimal certificate authority for development. Requires the `cryptography` package."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftcoord.server.api.client_certificates import SCHEME
 
 
 def dns_names(certificate: bytes) -> list[str]:
-    """Those in a certificate in PEM; none where it is something else."""
+    """Return the DNS names of a PEM certificate, or an empty list for other data."""
     try:
         extensions = x509.load_pem_x509_certificate(certificate).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -27,7 +27,7 @@ def dns_names(certificate: bytes) -> list[str]:
 
 
 class Authority:
-    """Signs certificates. certificate, key: its own."""
+    """Certificate authority (CA), given by its own certificate and private key."""
 
     def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self.certificate = certificate
@@ -35,9 +35,9 @@ class Authority:
 
     @classmethod
     def make(cls, begin: datetime, end: datetime) -> Authority:
-        """A new one."""
+        """Create a self-signed CA that is valid from `begin` to `end`."""
         key = ec.generate_private_key(ec.SECP256R1())
-        # Two authorities of one name would be taken for each other until a signature is checked.
+        # Two CAs with the same name could be told apart only by checking a signature.
         name = _name(f"raftcoord development {secrets.token_hex(4)}")
         usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
         builder = (
@@ -49,7 +49,7 @@ class Authority:
 
     @classmethod
     def read(cls, certificate: bytes, key: bytes) -> Authority:
-        """The one in these PEM files. Raises ValueError where they are none."""
+        """Load a CA from PEM data. Raises ValueError if the data is invalid."""
         found = serialization.load_pem_private_key(key, password=None)
         if not isinstance(found, ec.EllipticCurvePrivateKey):
             raise ValueError("the key is of another kind")
@@ -58,12 +58,17 @@ class Authority:
     def issue(
         self, node: str, hosts: Iterable[str], begin: datetime, end: datetime
     ) -> tuple[bytes, bytes]:
-        """A node's certificate and its key, in PEM. hosts: names and addresses it is reached by."""
+        """Return a PEM certificate and key for a node.
+
+        Args:
+            node: the node's id.
+            hosts: host names and IP addresses at which the node is reachable.
+        """
         names = [x509.DNSName(node), *map(_general_name, hosts)]
         return self._issue(node, names, _BOTH_SIDES, begin, end)
 
     def issue_client(self, identity: str, begin: datetime, end: datetime) -> tuple[bytes, bytes]:
-        """The same for a caller, who is this identity by it."""
+        """Return a PEM certificate and key that authenticate a client as `identity`."""
         names = [x509.UniformResourceIdentifier(f"{SCHEME}{quote(identity, safe='')}")]
         return self._issue(identity, names, _BOTH_SIDES[1:], begin, end)
 
@@ -92,7 +97,7 @@ class Authority:
         return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
 
     def files(self) -> tuple[bytes, bytes]:
-        """Its certificate and its key, in PEM."""
+        """Return the CA's own certificate and key as PEM."""
         return self.certificate.public_bytes(serialization.Encoding.PEM), _pem(self._key)
 
 
@@ -110,7 +115,7 @@ def _begun(
     begin: datetime,
     end: datetime,
 ) -> x509.CertificateBuilder:
-    """What all certificates have."""
+    """Return a builder with the fields that all certificates share."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

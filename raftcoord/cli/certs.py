@@ -1,4 +1,4 @@
-"""`raftcoord certs`: certificates for development, and for trying TLS out."""
+"""`raftcoord certs`: create certificates for development and for trying out TLS."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from raftcoord.cli.authority import Authority
 
 HERE: Final = ("localhost", "127.0.0.1", "::1")
-"""Names in every node's certificate."""
+"""Names included in every node certificate."""
 LIFE: Final = 3650
-"""Days for which the authority signs."""
+"""Validity of the CA certificate in days."""
 EARLY: Final = timedelta(hours=1)
-"""What is made is valid since then: other machines' clocks may be behind."""
+"""Certificates are backdated by this much, because other machines' clocks may be behind."""
 
 
 Names = tuple[str, ...]
@@ -29,7 +29,7 @@ Names = tuple[str, ...]
 
 @click.group()
 def certs() -> None:
-    """Make certificates for development."""
+    """Create certificates for development."""
 
 
 @certs.command()
@@ -45,10 +45,10 @@ def certs() -> None:
     help="How long the certificates are valid.",
 )
 def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> None:
-    """Make an authority in FOLDER (ca.pem, ca.key), and a certificate for each node and client
-    (n1.pem, n1.key).
+    """Create a CA and certificates in FOLDER.
 
-    An authority that is there signs further certificates. No file is ever overwritten.
+    Writes ca.pem and ca.key, and a pair such as n1.pem and n1.key for each node and client. An
+    existing CA in FOLDER is reused. No file is ever overwritten.
     """
     try:
         _check(nodes, clients, hosts)
@@ -60,7 +60,7 @@ def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) ->
     names = ", ".join((*nodes, *clients))
     click.echo(f"{folder} has certificates for {names}, signed by {folder / 'ca.pem'}")
     if more:
-        # Nodes whose certificates are elsewhere are not known here.
+        # Certificates outside this folder cannot be checked for conflicting names.
         click.echo(f"! no other node may have the id {' or '.join(more)}: these could go by it")
 
 
@@ -71,7 +71,7 @@ def _check(nodes: Names, clients: Names, hosts: Names) -> None:
         if (problem := name_problem(client)) or client in ("ca", *nodes):
             raise ConfigInvalid(f"--client: {problem or f'{client!r} is taken'}", field="client")
     for node in nodes:
-        # In every certificate there is such a name: any node could claim to be this one.
+        # Every node certificate contains LOCAL_HOSTS, so any node could claim such an id.
         if (problem := name_problem(node)) or node in (*HERE, "ca"):
             raise ConfigInvalid(f"--node: {problem or f'{node!r} is taken'}", field="node")
     for host in hosts:
@@ -80,7 +80,7 @@ def _check(nodes: Names, clients: Names, hosts: Names) -> None:
 
 
 def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> list[str]:
-    """Make them; the names that the nodes' certificates have beside their ids."""
+    """Write the certificates and return the extra DNS names that the node certificates contain."""
     try:
         from raftcoord.cli.authority import Authority, dns_names
     except ImportError as error:
@@ -95,7 +95,7 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
     now = datetime.now(UTC)
     authority = _authority(Authority, folder, now)
     end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
-    # Another node's id is a name of that one alone, also where it is its host's.
+    # A node's id may appear only in its own certificate, even if it is also a host name.
     names = dict.fromkeys((*HERE, *(host for host in hosts if host not in (*nodes, *others))))
     more: list[str] = []
     for node in dict.fromkeys(nodes):
@@ -108,15 +108,18 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
 
 
 def _others(folder: Path, nodes: Names) -> list[str]:
-    """The nodes that have a certificate in the folder. Raises ConfigInvalid where one of them could
-    go by the id of a new one."""
+    """Return the ids of the nodes that already have a certificate in the folder.
+
+    Raises:
+        ConfigInvalid: an existing certificate is also valid for one of the new nodes.
+    """
     from raftcoord.cli.authority import dns_names
 
     others = []
     for file in sorted(folder.glob("*.pem")):
         names, other = dns_names(file.read_bytes()), file.stem
         if other not in names:
-            continue  # a client's, or the authority's
+            continue  # a client or CA certificate
         for node in nodes:
             if node in names:
                 raise ConfigInvalid(
@@ -135,7 +138,7 @@ def _keep(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
 
 
 def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
-    """The one in the folder; a new one where there is none."""
+    """Load the folder's CA, creating it if there is none."""
     certificate, key = folder / "ca.pem", folder / "ca.key"
     if certificate.exists() or key.exists():
         try:
@@ -150,6 +153,6 @@ def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
 
 
 def _write(file: Path, data: bytes, mode: int) -> None:
-    """A new file. Raises FileExistsError."""
+    """Write a new file. Raises FileExistsError rather than overwriting."""
     with open(file, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as out:
         out.write(data)

@@ -1,4 +1,4 @@
-"""What all commands share: which nodes they ask, how they print, how they fail."""
+"""Options, output formatting and error handling shared by all commands."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ _FILE = click.Path(dir_okay=False)
 
 
 def duration(low: float = 0.0, high: float | None = None) -> Callable[[Any], float]:
-    """Return the type of an option that is a duration; bounds as in `arguments.seconds`."""
+    """Return a click type for a duration, with bounds as in `arguments.seconds`."""
 
-    def seconds(value: Any) -> float:  # `--help` shows its name
+    def seconds(value: Any) -> float:  # `--help` shows this function's name
         try:
             return arguments.seconds("it", value, low=low, high=high)
         except Malformed as error:
@@ -42,7 +42,7 @@ def duration(low: float = 0.0, high: float | None = None) -> Callable[[Any], flo
 
 
 def _said(variable: str) -> Any:
-    """An option that says it for this process, and for those that it starts."""
+    """Return an option callback that exports the value to this process and its children."""
 
     def keep(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
         if value is not None:
@@ -51,12 +51,12 @@ def _said(variable: str) -> Any:
     return keep
 
 
-def CA(command: Callable[..., Any]) -> Callable[..., Any]:  # it stands beside NODES
-    """The options for https:// nodes."""
+def CA(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options for https:// nodes: --ca, --cert and --key."""
     for option in (
         click.option(
             "--key",
-            "own_key",  # `ring get` has an argument of that name
+            "own_key",  # `ring get` has an argument named "key"
             type=_FILE,
             callback=_said(addresses.KEY),
             expose_value=False,
@@ -121,10 +121,10 @@ def open_standard_streams() -> None:
 
 
 class Commands(click.Group):
-    """The whole command line. Wrong usage ends as all wrong input does, Ctrl-C as in a shell."""
+    """Root command group. Exits with 64 on usage errors and, like a shell, 130 on Ctrl-C."""
 
     def main(self, *args: Any, **extra: Any) -> Any:
-        """See `click.Command`."""
+        """Run the command line and map exceptions to exit codes."""
         open_standard_streams()
         if not extra.get("standalone_mode", True):
             return super().main(*args, **extra)
@@ -141,20 +141,20 @@ class Commands(click.Group):
         except BrokenPipeError:  # the reader has closed the pipe, as `head` does
             sys.stdout = None
             sys.exit(0)
-        except OSError as error:  # a full disk behind `>`
-            sys.stdout = None  # else its buffer is written again, and fails again, at the exit
+        except OSError as error:  # for example, output is redirected to a full disk
+            sys.stdout = None  # otherwise flushing the buffer fails again at exit
             click.echo(f"raftcoord: {error}", err=True)
             sys.exit(IO_FAILED)
 
 
 def fail(error: RaftcoordError) -> NoReturn:
-    """Say what went wrong in one sentence, and end with its exit status."""
+    """Print the error in one line and exit with its exit code."""
     click.echo(f"raftcoord: {error.detail}", err=True)
     sys.exit(error.exit_code)
 
 
 def require_new_name(name: str, clusters: Sequence[str]) -> None:
-    """Raises ConfigInvalid where a cluster is to begin under the name of one that was there."""
+    """Raise ConfigInvalid if a new cluster would reuse the name of an earlier one."""
     if name in clusters:
         raise ConfigInvalid(
             f"there was a cluster {name}, whose members and clients may still be there: give the"
@@ -164,11 +164,13 @@ def require_new_name(name: str, clusters: Sequence[str]) -> None:
 
 
 def refuse_as_root(path: str) -> None:
-    """Raises ConfigInvalid where what is there is another user's, who could not read what root
-    makes beside it."""
+    """Raise ConfigInvalid if this process runs as root and another user owns `path`.
+
+    The owner would be unable to read the files that root creates there.
+    """
     if os.geteuid() != 0 or not os.path.exists(path) or not (owner := os.stat(path).st_uid):
         return
-    import pwd  # Windows has none
+    import pwd  # not available on Windows
 
     try:
         name = pwd.getpwuid(owner).pw_name
@@ -182,7 +184,7 @@ def refuse_as_root(path: str) -> None:
 
 
 def asks(command: Callable[..., None]) -> Callable[..., None]:
-    """A command that asks a cluster: it is given a client, and its errors are told."""
+    """Decorate a command: add the connection options, pass a client, and report errors."""
 
     @NODES
     @CA
@@ -194,24 +196,25 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
         except RaftcoordError as error:
             fail(error)
         except UnicodeEncodeError as error:
-            if error.encoding != "utf-8":  # of the terminal
+            if error.encoding != "utf-8":  # the terminal's encoding failed, not an argument
                 raise
-            text = f"{arguments.shown(error.object)} is not valid UTF-8"  # but perhaps Latin-1
+            text = f"{arguments.shown(error.object)} is not valid UTF-8"  # perhaps Latin-1
             fail(Malformed(text, field="argument", allowed="UTF-8"))
 
     return run
 
 
 def get(client: Client, path: str) -> Any:
-    """What a route of the API answers."""
+    """Send a GET request and return the decoded body."""
     return client._core.ask("GET", path).value
 
 
 def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object]]) -> None:
-    """Print records.
+    """Print records as a table or as JSON.
 
     Args:
-        value: one, or a list of them. columns: title → what stands there, of a record.
+        value: a record or a list of records.
+        columns: maps each column title to a function that extracts the cell from a record.
     """
     if as_json:
         click.echo(json.dumps(value, ensure_ascii=False))
@@ -222,13 +225,13 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
         table.add_column(title, overflow="fold")
     for record in records:
         table.add_row(*[_text(of(record)) for of in columns.values()])
-    # A pipe has no width: nothing is folded there.
+    # Do not wrap lines when writing to a pipe.
     console = Console(width=None if sys.stdout.isatty() else 10_000, highlight=False)
     console.print(table)
 
 
 def of(*fields: str) -> Callable[[Any], Any]:
-    """What stands behind these fields of a record, one in the other."""
+    """Return a function that reads a nested field of a record, or None if it is missing."""
 
     def look(record: Any) -> Any:
         for field in fields:
@@ -251,7 +254,7 @@ def _text(value: object) -> str:
 
 
 def pages(client: Client, name: str, **query: str | None) -> list[Any]:
-    """All entries of a list of the API, page by page."""
+    """Fetch all pages of an API list and return their entries."""
     entries: list[Any] = []
     asked: dict[str, Any] = {word: value for word, value in query.items() if value}
     while True:

@@ -1,4 +1,4 @@
-"""`raftcoord recover`: a new cluster from the last member of one whose majority is lost."""
+"""`raftcoord recover`: create a new cluster from one member after the majority is lost."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raftcoord.server.config.config import PREFIX, Config, load
 from raftcoord.server.process import CANNOT_START, node_settings
 
 KNOCKING = 2.0
-"""Seconds for a member to take a call."""
+"""Seconds to wait for another member to accept a connection."""
 _TOLD = """\
 - Nobody holds a lock, a session or a place in a queue there; who did may believe so for his ttl.
 - What was acknowledged and had not come to {node} is lost.
@@ -44,11 +44,12 @@ _TOLD = """\
 def recover(
     forced: bool, config: str | None, yes: bool, anyway: bool, since: tuple[str, ...]
 ) -> None:
-    """Go on with one member where the majority is lost for ever.
+    """Continue with one member after permanently losing the majority.
 
-    While a majority can be brought back, do that: nothing is lost then. Otherwise stop all members,
-    take the one whose log ends with the highest term and entry, and give it another cluster.name.
-    Its own data becomes the beginning of that cluster; the others join with `serve --join`.
+    If a majority can be brought back, do that instead: it loses no data. Otherwise stop all
+    members, choose the one with the highest last term and log index, and give it a new
+    cluster.name. Its data becomes the initial state of the new cluster; the other nodes join with
+    `serve --join`.
     """
     try:
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
@@ -79,7 +80,7 @@ def recover(
 
 
 def _check(remains: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
-    """Raises ConfigInvalid where this is not to be done."""
+    """Raise ConfigInvalid if recovery from this member is impossible or, without `force`, risky."""
     if not remains.members.members:
         raise ConfigInvalid(
             f"{settings.id} had only begun to join {remains.cluster}, and has nothing of it: take"
@@ -103,7 +104,7 @@ def _check(remains: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
 
 
 def _answering(remains: StoppedNodeData, me: str) -> list[tuple[str, str]]:
-    """The other members where somebody takes a call, and at which address."""
+    """Return (id, address) for each address of another member that accepts connections."""
     places = others(remains.members, me).items()
     calls = [(name, address) for name, addresses in places for address in addresses]
     with ThreadPoolExecutor(max_workers=max(1, len(calls))) as workers:
@@ -121,7 +122,7 @@ def _answers(address: str) -> bool:
 
 
 def _ask(remains: StoppedNodeData, settings: Config, *, yes: bool) -> None:
-    """Say what becomes of what, and go on only where that is wanted."""
+    """Print the consequences of the recovery and require confirmation."""
     members = ", ".join(remains.members.members)
     click.echo(
         f"{settings.data} is {settings.id}'s, of {remains.cluster} ({members}); its log ends with"
@@ -144,12 +145,13 @@ def _ask(remains: StoppedNodeData, settings: Config, *, yes: bool) -> None:
 
 
 def fork_cluster(remains: StoppedNodeData, since: Sequence[str] = ()) -> int:
-    """Make the new cluster's first data; the old cluster's revision that it begins with.
+    """Write the new cluster's initial data and return the old cluster's last included revision.
 
     Args:
-        since: clusters that began with this state before, and are given up.
+        since: abandoned clusters that were created from this state earlier.
 
-    Raises DataDamaged, CannotApply, OSError.
+    Raises:
+        DataDamaged, CannotApply, OSError: the data cannot be read, applied or written.
     """
     certain, whole = Successor(), Successor()
     remains.restore(certain)

@@ -1,4 +1,4 @@
-"""`raftcoord lock`: look at locks, take them away, and hold one while a command runs."""
+"""`raftcoord lock`: inspect locks, force-release them, or run a command under one."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import RaftcoordError
 
 NOT_FREE = 75
-"""Exit status where a lock was not free in time (sysexits: EX_TEMPFAIL)."""
+"""Exit status if the lock was not acquired in time (sysexits: EX_TEMPFAIL)."""
 
 
 @click.group()
 def lock() -> None:
-    """Locks: who has them, and commands that run while you do."""
+    """Inspect and release locks, or run a command under one."""
 
 
 @lock.command("ls")
@@ -27,7 +27,7 @@ def lock() -> None:
 @AS_JSON
 @asks
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
-    """Locks that are held or waited for, by name."""
+    """List locks that have holders or waiters."""
     show(pages(client, "locks", prefix=prefix), as_json, _COLUMNS)
 
 
@@ -36,7 +36,7 @@ def list_locks(client: Client, prefix: str, as_json: bool) -> None:
 @AS_JSON
 @asks
 def get_lock(client: Client, name: str, as_json: bool) -> None:
-    """Who has a lock, and how many wait."""
+    """Show the holders of a lock and the number of waiters."""
     found = get(client, f"/v1/locks/{quote(name, safe='')}")
     if as_json or not found["holders"]:
         show(found, as_json, _COLUMNS)
@@ -50,7 +50,10 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
 @AS_JSON
 @asks
 def release(client: Client, name: str, token: int | None, as_json: bool) -> None:
-    """Take a lock away from whoever has it; his token tells if he does not notice at once."""
+    """Release a lock by force.
+
+    The holder may not notice immediately, but its fencing token shows that it lost the lock.
+    """
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"
     found = client._core.ask("DELETE", target).value
@@ -61,10 +64,10 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
 
 
 class _Running(click.Command):
-    """Its options end where the command begins, also without `--`."""
+    """Command that stops parsing options at the child command, even without `--`."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
-        """See `click.Command`."""
+        """Insert `--` before the child command, then parse as usual."""
         valued = {
             word for each in self.params if _has_value(each) for word in (*each.opts, "--nodes")
         }
@@ -76,7 +79,7 @@ class _Running(click.Command):
                 next(rest, None)
             elif not word.startswith("-"):
                 names += 1
-                if names == 2:  # the lock's name was the first
+                if names == 2:  # the first positional argument is the lock name
                     args = [*args[:at], "--", *args[at:]]
                     break
         return super().parse_args(context, args)
@@ -111,14 +114,15 @@ def run(
     for_ever: bool,
     at_least: float | None,
 ) -> None:
-    """Run a COMMAND while nobody else does: raftcoord lock run nightly -- ./report.sh
+    """Run COMMAND while holding a lock: raftcoord lock run nightly -- ./report.sh
 
-    It finds the lock's name in RAFTCOORD_LOCK and its fencing token in RAFTCOORD_TOKEN. When the
-    lock is about to be lost it gets SIGTERM, and SIGKILL before anybody else can have it.
-    What it leaves running in its process group is ended with it, but not what `setsid` started.
+    The command gets the lock name in RAFTCOORD_LOCK and the fencing token in RAFTCOORD_TOKEN. If
+    the lock is about to be lost, the command receives SIGTERM, then SIGKILL before another client
+    can acquire the lock. Processes left in its process group are killed with it; processes started
+    with `setsid` are not.
 
-    Exit status: the command's own; 75 where the lock was not free in time, 76 where it was lost,
-    126 or 127 where the command cannot be run, 128 + n where signal n ended it.
+    Exit status: that of the command; 75 if the lock was not acquired in time, 76 if it was lost,
+    126 or 127 if the command cannot be run, 128 + n if signal n terminated it.
     """
     if not command:
         raise click.UsageError("there is no command; put it behind --, as in: lock run NAME -- ls")

@@ -1,4 +1,4 @@
-"""The members of a cluster: who they are, what is wrong, and what operators may do about it."""
+"""`raftcoord cluster`: show members and problems, remove members, transfer leadership."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _PATH = "/v1/cluster"
 
 @click.group()
 def cluster() -> None:
-    """The members: who leads, who lags, who is to go."""
+    """Show and remove members, or transfer leadership."""
 
 
 @cluster.command("show")
@@ -31,7 +31,7 @@ def cluster() -> None:
 def show_cluster(client: Client, as_json: bool) -> None:
     """Show all members as the leader sees them, and every problem that any of them reports.
 
-    Asks all --nodes and the members that they name. Exit status 1 if there is a problem.
+    Queries all --nodes and the members that they list. Exit status 1 if there is a problem.
     """
     views = _views(client) or [get(client, _PATH)]
     found = max(views, key=_knowledge)
@@ -57,7 +57,7 @@ def show_cluster(client: Client, as_json: bool) -> None:
 
 
 def _views(client: Client) -> list[dict[str, Any]]:
-    """Return /v1/cluster of each node that answers, by id; all of one cluster."""
+    """Return /v1/cluster of each reachable node, sorted by id. Other clusters are ignored."""
     core = client._core
     scheme = core.urls[0].partition("://")[0]
     views: dict[str, dict[str, Any]] = {}
@@ -78,7 +78,7 @@ def _views(client: Client) -> list[dict[str, Any]]:
 
 
 def _view(client: Client, url: str) -> dict[str, Any] | None:
-    """Return the cluster as the node at `url` sees it, None if that does not answer."""
+    """Return the cluster as the node at `url` sees it, or None if the request fails."""
     core = client._core
     with (
         suppress(RaftcoordError),
@@ -90,12 +90,12 @@ def _view(client: Client, url: str) -> dict[str, Any] | None:
 
 
 def _knowledge(view: dict[str, Any]) -> tuple[bool, bool, int]:
-    """Return a key that is highest for the view of the present leader."""
+    """Return a sort key that is highest for the current leader's view."""
     return view["leader"] == view["node"], view["leader"] is not None, view["term"]
 
 
 def _unheard(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
-    """Yield a problem for each member that did not answer; used if no leader is known."""
+    """Yield a problem for each member that did not respond; used if no leader is known."""
     for member in found["members"]:
         if member["id"] not in answered:
             yield f"{member['id']} does not answer at {member['http']}, and may know a leader"
@@ -105,7 +105,10 @@ def _unheard(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
 @click.argument("member")
 @asks
 def remove(client: Client, member: str) -> None:
-    """Take a member out for good; stop it before. Refused where the others could not go on."""
+    """Remove a member permanently.
+
+    Stop the member first. Fails if the remaining members would have no quorum.
+    """
     client._core.ask("DELETE", f"{_PATH}/members/{quote(member, safe='')}", once=True)
 
 
@@ -114,7 +117,7 @@ def remove(client: Client, member: str) -> None:
 @AS_JSON
 @asks
 def transfer(client: Client, member: str | None, as_json: bool) -> None:
-    """Let another member lead, MEMBER or whoever is furthest. Writes wait for a moment."""
+    """Transfer leadership to MEMBER or to the most up-to-date voter. Writes pause briefly."""
     body = {} if member is None else {"to": member}
     found = client._core.ask("POST", f"{_PATH}/transfer", body, once=member is None).value
     show(found, as_json, {"leader": of("leader"), "term": of("term")})

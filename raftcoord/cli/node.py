@@ -1,4 +1,4 @@
-"""`raftcoord serve`: a node in the foreground."""
+"""`raftcoord serve`: run a node in the foreground."""
 
 import os
 import sys
@@ -21,7 +21,7 @@ _SHORT = {"http.port": "--port", "node.data": "--data", "node.allow_plaintext": 
 
 
 def _with_keys(command: _Command) -> _Command:
-    """An option for every key of the configuration; the keys check the values themselves."""
+    """Add an option for every configuration key. Values are validated later, by `load`."""
     for name, key in reversed(KEYS.items()):
         parameter = name.replace(".", "__")
         names = [parameter, key.flag, *([_SHORT[name]] if name in _SHORT else [])]
@@ -58,7 +58,7 @@ def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) ->
     except RaftcoordError as error:
         click.echo(f"raftcoord: {error.detail}", err=True)
         sys.exit(error.exit_code)
-    # The cluster of one is made where it is not there yet.
+    # --dev creates its single-node cluster if it does not exist yet.
     start: Start = "init" if init or dev else "join" if join else "normal"
     sys.exit(run(settings, start))
 

@@ -38,7 +38,7 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
     The command has ended when this returns or raises, so the caller may release the lock.
     """
     environment = {**os.environ, "RAFTCOORD_LOCK": grant.name, "RAFTCOORD_TOKEN": str(grant.token)}
-    # Both are there before the command is: no moment of its life is without them.
+    # Set up both before starting the command, so that it never runs unprotected.
     with _guarded() as guard, _passing_on() as pass_on:
         try:
             process = subprocess.Popen(command, env=environment, process_group=0)
@@ -64,7 +64,7 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
 
 
 def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal: _Terminal) -> bool:
-    """Wait for its end; whether it was ended because the lock is lost."""
+    """Wait for the command to exit. Return whether it was terminated because of a lost lock."""
     kill_at = 0.0
     while True:
         left = grant.remaining() - LAST
@@ -74,9 +74,9 @@ def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal:
             terminal.look()
         else:
             return kill_at > 0
-        # Released by force: its session lives on.
+        # After a forced release the lock is lost but its session is still alive.
         is_taken = grant.lost.is_set() and grant._held.lease.over is None
-        # Renewals come at a third of the TTL: two of them have failed.
+        # Renewals are sent every third of the TTL, so with one third left two have failed.
         if not kill_at and (is_taken or left < ttl / 3):
             kill_at = now() + (PATIENCE if is_taken else max(left, 0.0))
             _signal(process, signal.SIGTERM)
@@ -93,7 +93,10 @@ def _signal(process: subprocess.Popen[bytes], number: int) -> None:
 
 @contextmanager
 def _guarded() -> Iterator[_Told]:
-    """Where this process is killed, the command that is told is too: others get the lock soon."""
+    """Start a watchdog that kills the command if this process dies and stops renewing the lock.
+
+    Yields a function that registers the command.
+    """
     guard = subprocess.Popen(
         ["/bin/sh", "-c", _GUARD],
         stdin=subprocess.PIPE,
@@ -105,7 +108,7 @@ def _guarded() -> Iterator[_Told]:
 
     def tell(process: subprocess.Popen[bytes]) -> None:
         assert guard.stdin is not None
-        with suppress(OSError):  # somebody ended it, and the command goes on without
+        with suppress(OSError):  # the watchdog was killed; continue without it
             guard.stdin.write(b"%d\n" % process.pid)
 
     try:
@@ -117,7 +120,7 @@ def _guarded() -> Iterator[_Told]:
 
 @contextmanager
 def _passing_on() -> Iterator[_Told]:
-    """Forward signals to the command; those that arrive before it has started, when it has.
+    """Forward signals to the command, buffering any that arrive before it has started.
 
     Ignored signals stay ignored, here and in the command: `nohup` and shells that start a job in
     the background rely on that.
@@ -150,8 +153,12 @@ def _passing_on() -> Iterator[_Told]:
 
 
 class _Terminal:
-    """Lets the command have the terminal while this process has it: only one group may read from
-    it. What stops the command (Ctrl-Z) stops this process too, so that the shell has its turn."""
+    """Job control for the command.
+
+    Only the foreground process group may read from the terminal, so this process passes the
+    foreground on to the command. If the command is suspended (Ctrl-Z), this process suspends itself
+    too, which returns control to the shell.
+    """
 
     def __init__(self, process: subprocess.Popen[bytes], grant: Grant) -> None:
         self._process = process
@@ -170,19 +177,22 @@ class _Terminal:
         signal.signal(signal.SIGTTOU, self._ignored)
 
     def look(self) -> None:
-        """Stop where the command was stopped, and go on with it."""
+        """Suspend this process if the command was suspended, and resume both together."""
         if self._go_on_reading():
             self._take()
             os.kill(0, signal.SIGSTOP)
-            # Somebody told us to go on. Nothing was renewed meanwhile.
+            # Resumed by SIGCONT. The lease was not renewed in the meantime.
             if self._grant.remaining() > LAST:
                 self._give(self._process.pid)
                 _signal(self._process, signal.SIGCONT)
 
     def _go_on_reading(self, flags: int = 0) -> bool:
-        """Whether the command is stopped; not for having asked for the terminal before that was
-        its own: then it goes on."""
-        # Without waitid(2), as in Python 3.12 on macOS, who looks at a child takes its end away.
+        """Return whether the command is suspended.
+
+        A command that stopped only because it used the terminal before it was in the foreground is
+        resumed instead.
+        """
+        # Without waitid(2), as in Python 3.12 on macOS, polling would consume the exit status.
         with suppress(ChildProcessError):
             if not hasattr(os, "waitid"):
                 return False
@@ -200,7 +210,7 @@ class _Terminal:
         return 0
 
     def _give(self, group: int) -> None:
-        # A job in the background has no say in who has the terminal.
+        # A background job must not change the foreground process group.
         if self._is_there and self._front() == self._own:
             with suppress(OSError):
                 os.tcsetpgrp(_STDIN, group)

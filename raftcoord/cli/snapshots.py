@@ -1,4 +1,4 @@
-"""`raftcoord snapshot`: backups, and new clusters made from them."""
+"""`raftcoord snapshot`: save, inspect and restore backups."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ from raftcoord.server.process import node_settings
 CONNECTING: Final = 3.0
 BACKUP: Final = "application/octet-stream"
 SILENT: Final = 60.0
-"""Seconds without a byte: a node packs its state before it sends the first."""
+"""Seconds to wait for data: a node serializes its state before it sends the first byte."""
 _FILE = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
 
 @click.group()
 def snapshot() -> None:
-    """Back everything up, and make a new cluster from a backup."""
+    """Save a backup, or create a new cluster from one."""
 
 
 @snapshot.command()
@@ -58,9 +58,10 @@ def snapshot() -> None:
 @CA
 @AS_JSON
 def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
-    """Write a backup to FILE: all that was acknowledged before. Any node can give it.
+    """Save a backup to FILE.
 
-    FILE is there whole and verified, or as it was before.
+    The backup contains all previously acknowledged writes; any node can provide it. FILE is
+    replaced atomically after the backup has been verified.
     """
     aside = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
@@ -80,7 +81,7 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
 @_FILE
 @AS_JSON
 def show_(file: Path, as_json: bool) -> None:
-    """Verify the backup in FILE, and say what is in it."""
+    """Verify the backup in FILE and summarize its contents."""
     machine = Machine()
     try:
         found = _read(file, machine.restore)
@@ -105,11 +106,11 @@ def show_(file: Path, as_json: bool) -> None:
 @PLAINTEXT
 @SINCE
 def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, ...]) -> None:
-    """Make a member's first data from the backup in FILE.
+    """Create a member's initial data from the backup in FILE.
 
-    Do it once for every member of the new cluster, each with its own configuration, and start them
-    as usual. Nobody holds a lock or a session there. Tokens, versions, ids and revisions are far
-    above all that the old cluster gave out.
+    Run this once for every member of the new cluster, each with its own configuration, then start
+    the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
+    and revisions are far above any that the old cluster issued.
     """
     try:
         settings = _settings(config, dev)
@@ -157,7 +158,7 @@ def _settings(config: str | None, dev: str | None) -> Config:
 
 
 def _birth(settings: Config, found: Backup, since: Sequence[str]) -> int:
-    """The same for all members of the new cluster."""
+    """Return an identifier that every member of the new cluster derives identically."""
     whole = "\0".join((settings.cluster, str(found.size), str(found.crc), *since)).encode()
     return int.from_bytes(blake2b(whole, digest_size=6).digest()) or 1
 
@@ -174,9 +175,11 @@ def _show(file: Path, found: Backup, revision: int, counts: dict[str, int], as_j
 
 
 def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int]:
-    """Return the backup of the first node that sends it whole, and its revision.
+    """Return the first complete backup that a node sends, and its revision.
 
-    Raises RaftcoordError, OSError.
+    Raises:
+        RaftcoordError: no node sent a valid backup.
+        OSError: the file cannot be written.
     """
     revisions: list[int] = []
     tls = trust(ca, urls)
@@ -213,7 +216,7 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
 
 
 def _private(file: Path) -> BinaryIO:
-    """A new file that only its owner reads, as the nodes keep their data."""
+    """Create a file that only its owner can read, like the nodes' data files."""
     return open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600))
 
 

@@ -1,4 +1,4 @@
-"""What there is in a cluster, and what operators may do about it."""
+"""`raftcoord status`, `election`, `ring`, `session` and `watch`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftcoord.errors import CallerError, RaftcoordError
 @CA
 @AS_JSON
 def status(nodes: str, ca: str | None, as_json: bool) -> None:
-    """Each node: its role, the leader it knows, how far it is, and what is wrong."""
+    """Show each node's role, leader, revision and problems."""
     found, code = [], 69
     problems: dict[str, None] = {}
     try:
@@ -35,10 +35,10 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
             try:
                 found.append(get(client, "/v1/status"))
                 code = 0
-                with suppress(RaftcoordError):  # not everybody may read it
+                with suppress(RaftcoordError):  # the caller may lack the permission
                     problems |= dict.fromkeys(get(client, "/v1/cluster")["problems"])
             except RaftcoordError as error:
-                refused = isinstance(error, CallerError)  # no node that is down
+                refused = isinstance(error, CallerError)  # the node itself is up
                 role = "refuses" if refused else "does not answer"
                 found.append({"node": url, "role": role, "problem": error.detail})
                 if refused and code:
@@ -68,7 +68,7 @@ def _problem(record: dict[str, Any]) -> str | None:
 
 @click.group()
 def election() -> None:
-    """Elections: who leads."""
+    """Inspect elections."""
 
 
 _ELECTION = {
@@ -85,7 +85,7 @@ _ELECTION = {
 @AS_JSON
 @asks
 def list_elections(client: Client, prefix: str, as_json: bool) -> None:
-    """Elections by name."""
+    """List elections by name."""
     show(pages(client, "elections", prefix=prefix), as_json, _ELECTION)
 
 
@@ -94,20 +94,20 @@ def list_elections(client: Client, prefix: str, as_json: bool) -> None:
 @AS_JSON
 @asks
 def get_election(client: Client, name: str, as_json: bool) -> None:
-    """Who leads, and the value."""
+    """Show the leader and value of an election."""
     show(get(client, f"/v1/elections/{quote(name, safe='')}"), as_json, _ELECTION)
 
 
 @click.group()
 def ring() -> None:
-    """Rings: who is responsible for which key."""
+    """Inspect hash rings and look up keys."""
 
 
 @ring.command("ls")
 @AS_JSON
 @asks
 def list_rings(client: Client, as_json: bool) -> None:
-    """All rings."""
+    """List all rings."""
     columns = {"name": of("name"), "version": of("version"), "hash": of("hash")}
     show(pages(client, "rings"), as_json, columns)
 
@@ -117,7 +117,7 @@ def list_rings(client: Client, as_json: bool) -> None:
 @AS_JSON
 @asks
 def members(client: Client, name: str, as_json: bool) -> None:
-    """Who is on a ring."""
+    """List the members of a ring."""
     found = get(client, f"/v1/rings/{quote(name, safe='')}")["members"]
     fields = ("id", "weight", "state", "zone", "address", "session")
     show(found, as_json, {field: of(field) for field in fields})
@@ -130,7 +130,7 @@ def members(client: Client, name: str, as_json: bool) -> None:
 @AS_JSON
 @asks
 def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool) -> None:
-    """The members for a key, its own first."""
+    """Show the members responsible for a key, primary first."""
     more = "" if count is None else f"&n={count}"
     target = f"/v1/rings/{quote(name, safe='')}/lookup?key={quote(key, safe='')}{more}"
     columns = {"members": of("members"), "version": of("version"), "state": of("state")}
@@ -144,7 +144,7 @@ def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool
 @AS_JSON
 @asks
 def plan(client: Client, name: str, before: int, after: int | None, as_json: bool) -> None:
-    """What moves from version BEFORE to AFTER, or to the present one."""
+    """Show the ranges that move between versions BEFORE and AFTER (default: current)."""
     to = "" if after is None else f"&to={after}"
     found = get(client, f"/v1/rings/{quote(name, safe='')}/plan?from={before}{to}&limit=1000")
     columns = {"from": of("from"), "to": of("to"), "share": lambda r: f"{r['share']:.3%}"}
@@ -153,7 +153,7 @@ def plan(client: Client, name: str, before: int, after: int | None, as_json: boo
 
 @click.group()
 def tx() -> None:
-    """Transactions: what is decided, and what is stuck."""
+    """Inspect and resolve transactions."""
 
 
 _TRANSACTION = {
@@ -175,7 +175,10 @@ _TRANSACTION = {
 @AS_JSON
 @asks
 def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
-    """Transactions by number. Committed ones are waited for until all have carried it out."""
+    """List transactions by id.
+
+    A committed transaction is finished once all participants have acknowledged it.
+    """
     show(pages(client, "transactions", state=state), as_json, _TRANSACTION)
 
 
@@ -184,7 +187,7 @@ def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
 @AS_JSON
 @asks
 def show_transaction(client: Client, number: int, as_json: bool) -> None:
-    """One transaction."""
+    """Show one transaction."""
     show(get(client, f"/v1/transactions/{number}"), as_json, _TRANSACTION)
 
 
@@ -194,7 +197,10 @@ def show_transaction(client: Client, number: int, as_json: bool) -> None:
 @AS_JSON
 @asks
 def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
-    """Decide it, tell its participants now, or give a committed one up for good."""
+    """Commit or roll back a transaction, retry its callbacks, or forget a committed one.
+
+    Forgetting cannot be undone.
+    """
     target = f"/v1/transactions/{number}/{what}"
     found = client._core.ask("POST", target, key=client._core.agents.word()).value
     columns = {"id": of("id"), "state": of("state"), "decision": of("decision")}
@@ -203,14 +209,14 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
 
 @click.group()
 def session() -> None:
-    """Sessions: who is alive."""
+    """List and end sessions."""
 
 
 @session.command("ls")
 @AS_JSON
 @asks
 def list_sessions(client: Client, as_json: bool) -> None:
-    """Sessions by number."""
+    """List sessions by id."""
     columns = {
         "id": of("id"),
         "ttl (s)": of("ttl"),
@@ -224,7 +230,7 @@ def list_sessions(client: Client, as_json: bool) -> None:
 @click.argument("number", type=int)
 @asks
 def end(client: Client, number: int) -> None:
-    """End a session, and with it all that it holds."""
+    """End a session and release everything it holds."""
     client._core.ask("DELETE", f"/v1/sessions/{number}", key=client._core.agents.word())
 
 
@@ -234,7 +240,7 @@ def end(client: Client, number: int) -> None:
 @AS_JSON
 @asks
 def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
-    """Every change under a path, as it happens: raftcoord watch locks/orders"""
+    """Stream the changes under a path: raftcoord watch locks/orders"""
     for change in client.watch(prefix, since=since):
         if as_json:
             click.echo(json.dumps(change._asdict(), ensure_ascii=False))

@@ -1,4 +1,4 @@
-"""IP addresses and host names in one spelling each, so that they can be compared."""
+"""Normalization of IP addresses and host names, so that they can be compared."""
 
 import ipaddress
 from functools import lru_cache
@@ -6,11 +6,11 @@ from functools import lru_cache
 
 @lru_cache(maxsize=4_096)
 def normal(host: str) -> str:
-    """Return a host name or IP address as every other spelling of it is returned.
+    """Return the canonical form of a host name or IP address.
 
-    Names lose their final dot and upper case. A server on `::` sees IPv4 clients as
-    `::ffff:10.0.0.1` (RFC 4291 §2.5.5.2); they are returned as IPv4, and link-local addresses
-    without their zone.
+    Names are lowercased and lose their trailing dot. A server on `::` sees IPv4 clients as
+    `::ffff:10.0.0.1` (RFC 4291 §2.5.5.2); such addresses are returned as IPv4. Link-local addresses
+    lose their zone.
     """
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
@@ -22,7 +22,7 @@ def normal(host: str) -> str:
 
 
 def host_of(authority: str) -> str:
-    """Return the host of `host`, `host:port` or `[host]:port`, as `normal` does."""
+    """Return the normalized host of `host`, `host:port` or `[host]:port`."""
     if authority.startswith("["):
         return normal(authority[1:].partition("]")[0])
     host, colon, rest = authority.partition(":")

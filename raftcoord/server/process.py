@@ -1,4 +1,4 @@
-"""A node as a process: edges, machine, node, gateway and door, wired, started and stopped."""
+"""Assembly, startup and shutdown of a node: state machine, consensus, gateway and HTTP server."""
 
 import asyncio
 import errno
@@ -50,24 +50,24 @@ _log = logging.getLogger("raftcoord.process")
 Start = Literal["normal", "init", "join"]
 
 RETRY, AGAIN = 1.0, 60.0
-"""Seconds between two looks at a certificate that is not valid yet, and between two log lines."""
+"""Seconds between checks of a certificate that is not valid yet, and between warnings about it."""
 STOP_PATIENCE = 2.0
-"""Seconds for what is in flight when the process is told to stop."""
+"""Seconds to wait for in-flight requests at shutdown."""
 HAND_OVER = 1.0
-"""Seconds for another node to lead, where this one does when it is told to stop."""
+"""Seconds to wait for the leadership transfer at shutdown."""
 DEFERRAL = 0.02
 """Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
-"""Descriptors that connections leave to the journal, the snapshots and the peers."""
+"""File descriptors reserved for the journal, snapshots and peer connections."""
 MOST_FILES = 65_536
 CANNOT_START = 74
-"""Exit code where the operating system refuses something (sysexits: EX_IOERR)."""
+"""Exit code for operating-system errors (sysexits: EX_IOERR)."""
 NOT_PERMITTED = 77
-"""The same if the node lacks a permission (EX_NOPERM): it will lack it at the next start, too."""
+"""Exit code for a missing permission (EX_NOPERM), which a restart will not fix."""
 
 
 def run(config: Config, start: Start) -> int:
-    """Run a node until it is told to stop; the exit code."""
+    """Run a node until SIGTERM or SIGINT and return the exit code."""
     configure(config.log.level, config.log.format, config.id)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
@@ -83,7 +83,7 @@ def run(config: Config, start: Start) -> int:
 
 
 def _room(config: Config, error: OSError) -> str:
-    """How much a node needs that has nothing yet: the journal's first file, and one ahead."""
+    """Return a hint for a full disk: a new node needs one journal file and one preallocated."""
     if error.errno not in (errno.ENOSPC, errno.EDQUOT):
         return ""
     needed = 2 * config.raft.segment_bytes / (1 << 20)
@@ -103,7 +103,7 @@ def _way_out(config: Config, error: RaftcoordError) -> str:
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's, where it is installed."""
+    """Return uvloop's factory if it is installed."""
     try:
         import uvloop
     except ImportError:
@@ -114,7 +114,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 def node_settings(
     config: Config, start: Start, levels: Levels = LEVELS, traces: Traces | None = None
 ) -> NodeSettings:
-    """What consensus is told."""
+    """Translate the configuration into consensus settings."""
     timeout, heartbeat = config.raft.election_timeout, config.raft.heartbeat
     return NodeSettings(
         id=config.id,
@@ -152,7 +152,7 @@ async def _serve(config: Config, start: Start) -> None:
     # Shells ignore SIGINT for the background jobs of a script: Ctrl-C there is not for the node.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         loop.add_signal_handler(signal.SIGINT, stop.set)
-    # The port first: who cannot be reached should not touch the data.
+    # Bind first: a node that cannot get its port should not touch the data.
     with _bind(config.http.host, config.http.port) as listener:
         process = await _make(config, start, stop)
         if process is None:
@@ -181,7 +181,7 @@ def loading() -> Iterator[None]:
 
 
 async def _make(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":
-    """Make the node's parts once its certificate is valid; None if it is told to stop before.
+    """Create the node once its certificate is valid; return None if it is stopped first.
 
     Some machines boot with a clock that is years behind, until the network sets it.
     """
@@ -202,10 +202,14 @@ async def _make(config: Config, start: Start, stop: asyncio.Event) -> "Process |
 
 
 class Process:
-    """All parts of one node. outside: where callbacks go; the real world, if it is None.
-    levels: the feature levels that it knows.
+    """All components of one node.
 
-    Raises ConfigInvalid where its certificate is of no use, or spans are wanted and cannot be made.
+    Args:
+        sender: delivers callbacks; None for real HTTP.
+        levels: feature levels that this build supports.
+
+    Raises:
+        ConfigInvalid: the certificate is unusable, or tracing is configured but unavailable.
     """
 
     def __init__(
@@ -293,14 +297,14 @@ class Process:
         self.telling.leader_changed()
 
     async def start(self, listener: socket.socket) -> None:
-        """Open the data, take part, and answer callers who come to `listener`.
+        """Load the data, start consensus, and serve clients on `listener`.
 
         Raises:
-            NodeError: as `consensus.node.Node.start`.
+            NodeError: as in `consensus.node.Node.start`.
         """
         await self.node.start()
-        # From here on callers are taken: while the data was read they were refused at once, and
-        # went to another node instead of waiting here.
+        # Listen only now. While the data is loading, connections are refused, so that clients try
+        # another node instead of waiting here.
         _listen(listener)
         name, boot = _gateway_name(self.node), self.node.boot
         if self.audit is not None:
@@ -326,10 +330,9 @@ class Process:
         _log.info("%s: answers at %s://%s:%d", self.config.id, url, _bracketed(host), port)
 
     async def stop(self) -> None:
-        """Let another lead, take nothing new, finish what is in flight, and leave; each within a
-        bound."""
-        # Writers pause for less than when the others find out that it is gone: 60 to 70 ms and not
-        # 70 to 120, on a busy machine of two cores.
+        """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""
+        # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
+        # detect the loss (measured on a busy two-core machine).
         with suppress(RaftcoordError, TimeoutError):
             async with asyncio.timeout(HAND_OVER):
                 await self.members.transfer(None)
@@ -355,8 +358,11 @@ def _quotas(limits: LimitsConfig, now: Callable[[], float]) -> Quotas | None:
 
 
 def _gateway_name(node: Node) -> str:
-    """The name in this node's request ids. A data folder that was made to join has its own: the
-    starts of an earlier folder were counted there, and are not to be mixed with this one's."""
+    """Return this node's name in request ids.
+
+    A data folder created by joining gets a unique name, because its start counter would collide
+    with that of the node's previous folder.
+    """
     name = node.settings.id
     return name if not node.incarnation else f"{name}#{node.incarnation:x}"
 
@@ -364,7 +370,7 @@ def _gateway_name(node: Node) -> str:
 def _bind(host: str, port: int) -> socket.socket:
     try:
         found = {one[0] for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
-        # Clients that know `localhost` as both expect IPv4.
+        # Prefer IPv4: clients that resolve `localhost` to both families expect it.
         family = socket.AF_INET if socket.AF_INET in found else socket.AF_INET6
         listener = socket.socket(family, socket.SOCK_STREAM)
     except OSError as error:  # the name is unknown, or IPv6 is switched off
@@ -399,15 +405,15 @@ def _port_problem(host: str, port: int, error: OSError) -> CannotListen:
 
 
 def _host_names(config: Config) -> set[str]:
-    """The names callers may use: this node's, and the members' as the cluster knows them."""
+    """Return the allowed Host names: this node's and those of the configured members."""
     addresses = [http for _, http in config.members.values()]
     members = {address.rpartition(":")[0].strip("[]") for address in addresses}
     return {config.http.host, *config.http.hosts, *members}
 
 
 def _connection_limit() -> int:
-    """Raise the limit of open files as far as this process may, and leave some for the node."""
-    import resource  # Windows has none
+    """Raise the open-file limit as far as allowed; return the share for client connections."""
+    import resource  # not available on Windows
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = MOST_FILES if hard == resource.RLIM_INFINITY else min(hard, MOST_FILES)

@@ -1,1 +1,1 @@
-"""Tests of the command line, in front of a front door in the test."""
+"""Tests of the command line, mostly against an in-memory server."""

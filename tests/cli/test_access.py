@@ -1,4 +1,4 @@
-"""`raftcoord access`, and what else the command line does where a cluster asks who comes."""
+"""`raftcoord access`, and other commands with access control enabled."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftcoord.testing import MemoryCluster
 
 @pytest.fixture
 def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Of a cluster that asks; the environment has the admin's credential."""
+    """Yield the address of a cluster with access control, and export the admin's credential."""
     with MemoryCluster() as cluster:
         monkeypatch.setenv("RAFTCOORD_NODES", cluster.address)
         begun = run("access", "begin")
@@ -23,7 +23,7 @@ def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def run(*words: str, code: int = 0) -> str:
-    """What it prints; errors too."""
+    """Run a command and return its output, including errors."""
     done = CliRunner().invoke(main, words)
     assert done.exit_code == code, (done.output, done.exception)
     return done.output
@@ -57,6 +57,6 @@ def test_a_backup_is_asked_for_with_the_credential(address: str, tmp_path: Path)
 
 def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:
     for variable in ("RAFTCOORD_CERT", "RAFTCOORD_KEY"):
-        monkeypatch.setenv(variable, "")  # the option keeps it there, for what `lock run` runs
+        monkeypatch.setenv(variable, "")  # restore afterwards: the option exports the variable
     words = ("lock", "ls", "--nodes", "https://127.0.0.1:1", "--cert", "none.pem", "--key", "none")
     assert "the certificate none.pem cannot be used: No such file" in run(*words, code=64)

@@ -1,4 +1,4 @@
-"""Exit status of commands behind a proxy that loses answers."""
+"""Exit status of commands behind a proxy that loses responses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ UNAVAILABLE, UNKNOWN = 69, 75
 
 @pytest.fixture
 def here() -> Iterator[Site]:
-    """A node whose lock `a` is held, with an open transaction and a role."""
+    """Yield a node with a held lock `a`, an open transaction and a role."""
     with site() as opened, opened.client() as client:
         client.lock("a", ttl=60).acquire()
         client._core.ask("POST", "/v1/transactions", {"participants": ["db"], "timeout": 60})
@@ -30,13 +30,12 @@ def here() -> Iterator[Site]:
 
 @pytest.fixture
 def proxy(here: Site) -> Iterator[FaultyProxy]:
-    """A proxy before it."""
     with FaultyProxy(here.address) as opened:
         yield opened
 
 
 def number(here: Site, table: Callable[[InMemory], dict[int, object]]) -> str:
-    """The only key of a table."""
+    """Return the only key of a table."""
     (found,) = here.do(lambda house: list(table(house)))
     return str(found)
 

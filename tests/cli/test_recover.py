@@ -1,4 +1,4 @@
-"""`raftcoord recover`: what it refuses, and why."""
+"""`raftcoord recover` and its safety checks."""
 
 import os
 import socket
@@ -38,7 +38,7 @@ MAKE = "import sys; from tests.cli.test_recover import make; make(sys.argv[1])"
 
 
 def make(config: str) -> None:
-    """Data of the first of three members. In a process of its own: it keeps the folder's lock."""
+    """Create the data of n1. Run this in a subprocess, because it keeps the folder locked."""
     settings = node_settings(load(config, {}, {}), "normal")
     machine = Machine()
     machine.applied = 5
@@ -84,7 +84,7 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
 def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
     tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, said: str
 ) -> None:
-    """Its configuration alone is refused by `serve`; these commands open no port."""
+    """`serve` would reject this configuration, but these commands open no port."""
     config = tmp_path / "n1.toml"
     (tmp_path / "secret").write_text("0123456789abcdef0123456789abcdef")
     text = CONFIG.format(ports=range(8081, 8087))

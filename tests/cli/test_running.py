@@ -1,4 +1,4 @@
-"""`raftcoord lock run`: a command runs while the lock is held, and not a moment longer."""
+"""`raftcoord lock run`: the command runs only while the lock is held."""
 
 from __future__ import annotations
 
@@ -38,18 +38,17 @@ print('runs', flush=True)
 for _ in range(1200):
     time.sleep(0.05)
 """
-"""Not one long sleep: a signal that comes right before a system call is heard behind it."""
+"""Sleeps in short steps: a signal just before a system call is handled only after the call."""
 
 
 @pytest.fixture
 def here() -> Iterator[Site]:
-    """A front door."""
     with site() as opened:
         yield opened
 
 
 def begun(here: Site, *words: str) -> subprocess.Popen[str]:
-    """`lock run a`, with these words behind it."""
+    """Start `lock run a` with further arguments."""
     return subprocess.Popen(
         [sys.executable, "-m", "raftcoord", "lock", "run", "a", "--nodes", here.address, *words],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
@@ -93,14 +92,14 @@ main(["lock", "run", "a", "--nodes", sys.argv[1], "--", "sleep", "60"])
 
 
 def test_a_signal_that_comes_as_the_command_begins_is_passed_on(here: Site) -> None:
-    """Else the lock is given back, and the command runs on."""
+    """Otherwise the lock would be released while the command keeps running."""
     command = [sys.executable, "-c", STOPPED_AT_ONCE, here.address]
     done = subprocess.run(command, cwd=ROOT, timeout=PATIENCE, check=False)
     assert done.returncode == 128 + signal.SIGTERM
 
 
 def test_ignored_signals_stay_ignored(here: Site) -> None:
-    """As behind `nohup`, and in a job that a shell script starts in the background."""
+    """`nohup` and background jobs of shell scripts rely on this."""
     words = ["lock", "run", "a", "--nodes", here.address, "--", "sh", "-c", "echo runs; read line"]
     process = subprocess.Popen(
         ["sh", "-c", 'trap "" HUP INT QUIT; exec "$@"', "", *MAIN, *words],
@@ -114,7 +113,7 @@ def test_ignored_signals_stay_ignored(here: Site) -> None:
         assert process.stdout.readline() == "runs\n"
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
             process.send_signal(number)
-        process.communicate("", timeout=PATIENCE)  # the command ends with its input
+        process.communicate("", timeout=PATIENCE)  # the command exits at end of input
     assert process.returncode == 1, "the status of `read` at the end of its input"
 
 
@@ -151,7 +150,7 @@ def test_a_failure_ends_the_command_before_the_lock_is_released(here: Site) -> N
 
 
 def test_a_lost_lock_ends_the_command_even_where_it_does_not_want_to(here: Site) -> None:
-    """In time, unless something else keeps this machine busy just then."""
+    """Repeats a few times, because a busy machine can miss the deadline."""
     lived = [0.0]
     while not 1 < lived[-1] < 4:
         assert len(lived) < 6, lived
@@ -243,7 +242,7 @@ def test_a_job_in_the_background_leaves_the_terminal_alone(here: Site, shell: Sh
 
 def test_a_job_can_be_stopped_and_goes_on(here: Site, shell: Shell) -> None:
     shell.type(f"{RUN} a --ttl 600 -- sh -c 'read x; echo begun-$x; read x; echo read-$x'\n")
-    shell.type("2\n")  # who has read has the terminal
+    shell.type("2\n")  # a successful read shows that the command has the terminal
     shell.shows("begun-2")
     shell.type("\x1a")
     shell.shows("Stopped")
@@ -262,12 +261,12 @@ def test_who_is_killed_takes_the_command_along(here: Site) -> None:
     with begun(here, "--", "sh", "-c", loop) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "runs\n"
-        process.send_signal(signal.SIGUSR1)  # is passed on when all is ready
+        process.send_signal(signal.SIGUSR1)  # forwarded only after setup is complete
         command = int(process.stdout.readline())
         begun_at = birth(command)
         assert begun_at is not None
         process.kill()
-    # Whoever waits for orphans here may take his time.
+    # The process that reaps orphans may be slow.
     wait_for(lambda: birth(command) != begun_at, "it is gone")
 
 

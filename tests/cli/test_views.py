@@ -1,4 +1,4 @@
-"""What the commands show, and what they do to it."""
+"""Commands that inspect and change a cluster's state."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from tests.client.site import Site, site
 
 
 class Screen:
-    """Runs commands against one front door."""
+    """Runner of commands against one server."""
 
     def __init__(self, here: Site) -> None:
         self.here = here
 
     def run(self, *words: str, code: int = 0) -> str:
-        """What it prints; errors too."""
+        """Run a command and return its output, including errors."""
         done = CliRunner().invoke(main, [*words, "--nodes", self.here.address])
         assert done.exit_code == code, (done.output, done.exception)
         return done.output
 
     def json(self, *words: str) -> Any:
-        """What it says to programs."""
+        """Run a command with --json and return the parsed output."""
         return json.loads(self.run(*words, "--json"))
 
 
 @pytest.fixture
 def screen() -> Iterator[Screen]:
-    """Somebody holds a lock, another one waits; there are a ring, a leader and a transaction."""
+    """Yield a runner for a server with a held lock, an election, a ring and a transaction."""
     with site() as here, Client(here.address) as client:
         client.lock("orders/42", meta={"for": "ship"}).acquire()
         client.election("mailer").lead(value=7).acquire()

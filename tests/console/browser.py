@@ -1,4 +1,4 @@
-"""A real browser."""
+"""Chromium, driven by Playwright."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ QUIET = (
     *("--disable-component-update", "--disable-sync", "--disable-dev-shm-usage"),
 )
 PATIENCE = 30_000
-"""Milliseconds for what must be seen, on a machine that does much else."""
+"""Milliseconds to wait for an expected element, allowing for a busy machine."""
 
 
 def _found() -> str | None:
@@ -27,7 +27,7 @@ def _found() -> str | None:
 
 @contextmanager
 def browser() -> Iterator[Browser]:
-    """A browser without a window; Chromium refuses its sandbox to root."""
+    """Yield a headless browser. Chromium's sandbox does not work as root."""
     sandbox = [] if os.geteuid() else ["--no-sandbox"]
     path = debian.program(_found, "Chromium", "chromium")
     with sync_playwright() as playwright:
@@ -39,9 +39,11 @@ def browser() -> Iterator[Browser]:
 
 
 class Window:
-    """One window, and all that went wrong in it.
+    """Browser window that records errors and requests.
 
-    complaints: errors of scripts, and what the page's policy did not let pass. asked: all requests.
+    Attributes:
+        errors: script errors and content security policy violations.
+        requests: all requests sent.
     """
 
     def __init__(self, made: Browser, **options: Any) -> None:
@@ -56,6 +58,6 @@ class Window:
         self.page.on("request", self.asked.append)
 
     def _said(self, message: Any) -> None:
-        # That an answer was an error is said as well: some are meant to be.
+        # The browser also logs error responses, some of which are expected.
         if message.type in ("error", "warning") and "Failed to load resource" not in message.text:
             self.complaints.append(message.text)

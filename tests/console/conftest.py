@@ -1,4 +1,4 @@
-"""What the tests of the console share: one browser for each file, a window for each test."""
+"""Fixtures: one browser per module and new windows for each test."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def chromium() -> Iterator[Browser]:
 
 @pytest.fixture
 def window(chromium: Browser) -> Iterator[Callable[..., Window]]:
-    """Opens windows; at the end none of them may have complained."""
+    """Yield a window factory; fail the test if any window recorded an error."""
     windows: list[Window] = []
 
     def opened(**options: Any) -> Window:

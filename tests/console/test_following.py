@@ -17,7 +17,7 @@ expect.set_options(timeout=PATIENCE)
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three real nodes; one that is killed stays away."""
+    """Yield three real nodes that are not restarted when killed."""
     made = LocalCluster(tmp_path, fake=False)
     try:
         made.folder.mkdir()
@@ -39,21 +39,21 @@ def test_pages_follow_when_the_leader_is_killed(
         page.goto(urls[node])
         expect(page.get_by_role("heading", name="All is well")).to_be_visible()
         expect(page.locator(".node.leader")).to_contain_text(first)
-    # Only the leader's page can hand over.
+    # Only the leader's page can transfer leadership.
     expect(at_leader.get_by_role("button", name=f"Let it lead: {leader}")).to_be_disabled()
     beside.get_by_role("button", name=f"Let it lead: {leader}").click()
     beside.get_by_role("dialog").get_by_role("button", name="Let it lead").click()
     for page in (beside, at_leader):
         expect(page.locator(".node.leader")).to_contain_text(leader)
 
-    # While somebody is asked something, a page does not go elsewhere.
+    # A page does not fail over while a dialog is open.
     at_leader.get_by_role("button", name=f"Hand over: {leader}").click()
     cluster.run("kill", leader)
-    # A page of another node shows who leads now, and who is gone.
+    # Another node's page shows the new leader and the unreachable node.
     expect(beside.locator(".node.leader")).not_to_contain_text(leader)
     expect(beside.locator(".node.gone")).to_contain_text(leader)
     expect(beside.get_by_role("heading", name="Something is wrong")).to_be_visible()
-    # The leader's own says that it is gone, and goes on at a node that answers.
+    # The old leader's page reports the outage, then fails over to a reachable node.
     expect(at_leader.get_by_text(f"{leader} has not answered for")).to_be_visible()
     assert at_leader.url.startswith(urls[leader])
     at_leader.get_by_role("button", name="Leave it as it is").click()
@@ -62,7 +62,7 @@ def test_pages_follow_when_the_leader_is_killed(
     expect(at_leader.locator(".node.leader")).not_to_contain_text(leader)
     expect(at_leader).to_have_url(re.compile(r"/#/$"))
 
-    # A node that is left alone does not speak for the others.
+    # An isolated node warns that its state may be stale.
     last = next(node for node in urls if node not in (leader, first))
     cluster.run("kill", last)
     expect(beside.get_by_role("heading", name="Cut off from the majority")).to_be_visible()

@@ -1,4 +1,4 @@
-"""The console in a real browser, before a cluster in memory."""
+"""The console in a real browser, against an in-memory cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ expect.set_options(timeout=PATIENCE)
 
 
 class Caller:
-    """Asks the cluster beside the browser."""
+    """API client that is independent of the browser."""
 
     def __init__(self, cluster: MemoryCluster, credential: str | None = None) -> None:
         self.address = cluster.address
@@ -48,14 +48,14 @@ class Caller:
 
 
 def visit(window: Window, cluster: MemoryCluster, section: str = "") -> Page:
-    """A section of the page, once the node has answered."""
+    """Open a section of the console and wait for the node's response."""
     window.page.goto(f"http://{cluster.address}/#/{section}")
     expect(window.page).to_have_title(re.compile(" · test$"))
     return window.page
 
 
 def populate(ask: Caller) -> None:
-    """Something of everything, under names that would like to be more than text."""
+    """Create one resource of each kind, with names that look like markup."""
     ask.acquire(HOSTILE, owner=HOSTILE)
     campaign = {"owner": HOSTILE, "ttl": 600, "value": [HOSTILE], "meta": {HOSTILE: HOSTILE}}
     ask("POST", "elections", "x" * 250, "campaign", body=campaign)
@@ -130,7 +130,7 @@ def test_language_and_colours_are_the_browser_s_until_they_are_changed(
 
 
 def sign_in(page: Page, credential: str) -> None:
-    """Give it, and return when the page was loaded anew with it."""
+    """Enter a credential and wait for the page to reload."""
     page.get_by_label("Credential").fill(credential)
     with page.expect_event("load"):
         page.keyboard.press("Enter")
@@ -174,14 +174,14 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
         page.get_by_role("button", name="Sign out").click()
     sign_in(page, begun["credential"])
     page.get_by_role("link", name="Elections", exact=True).click()
-    expect(page.get_by_text("Bearer $RAFTCOORD_CREDENTIAL")).to_be_visible()  # to try it
+    expect(page.get_by_text("Bearer $RAFTCOORD_CREDENTIAL")).to_be_visible()  # in the curl example
     assert page.get_by_text(begun["credential"]).count() == 0
 
 
 def test_events_are_followed_again_behind_an_answer_that_is_none(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
-    """As a proxy gives it while a node starts, or a node that is killed within its answer."""
+    """Such responses come from a proxy while a node starts, or from a node killed mid-response."""
     opened = window()
     answers = iter(("<html>Bad Gateway</html>", ""))
 

@@ -1,4 +1,4 @@
-"""Every text of the console is there in both languages, and is used."""
+"""Every console text exists in both languages and is used."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SCRIPTS = {
 
 
 def texts(language: str) -> dict[str, str]:
-    """The file is JSON behind two words; a key may stand there once."""
+    """Parse a language file, which is JSON after `export default`, rejecting duplicate keys."""
     source = FILES[f"{language}.js"].data.decode()
     found = json.loads(source.removeprefix("export default").strip().removesuffix(";"))
     assert len(re.findall(r'^  "', source, re.M)) == len(found)
@@ -33,7 +33,7 @@ def texts(language: str) -> dict[str, str]:
 
 
 def places(text: str) -> set[str]:
-    """What is put into a text."""
+    """Return the placeholder names in a text."""
     return {place.partition("|")[0] for place in re.findall(r"{([^}]+)}", text)}
 
 
@@ -50,7 +50,7 @@ def test_no_text_is_missing_and_none_is_left_over() -> None:
     source = "\n".join(SCRIPTS.values())
     asked = set(re.findall(r'\b(?:t|say|has)\(\s*"([^"]+)"', source))
     assert asked <= known.keys()
-    # Others are chosen by a word: `state.${state}`, and names of sections and actions.
+    # Other keys are computed: `state.${state}`, and names of sections and actions.
     begun = tuple(re.findall(r"`([\w-]+\.)\$\{", source))
     ended = tuple(re.findall(r"\$\{what\}(-\w+)`", source))
     for key in known.keys() - asked:
@@ -64,7 +64,7 @@ def test_every_event_that_is_told_has_its_sentence(language: str) -> None:
 
 
 def test_every_sentence_about_the_cluster_s_health_is_known() -> None:
-    """The node says them in English; `health.js` finds them by these patterns."""
+    """The node reports problems in English; `health.js` recognizes them by pattern."""
     patterns = dict(re.findall(r'\[\s*"([\w-]+)",\s*/\^(.+)\$/', SCRIPTS["health.js"]))
     assert {f"wrong.{key}" for key in patterns} == {
         key for key in texts("zh") if key.startswith("wrong.")
@@ -78,7 +78,7 @@ def test_every_sentence_about_the_cluster_s_health_is_known() -> None:
 
 
 def every_problem() -> list[str]:
-    """Of nodes that have all there is to have."""
+    """Return at least one message of each kind."""
     well = LocalNode(Machine()).status()
     peers = {
         "n2": PeerStatus(False, True, "a:1", "a:2", lag=5_000, full=True, level=well.known - 1),

@@ -1,4 +1,4 @@
-"""The audit log: who changed what, and who was refused."""
+"""The audit log of changes and denied requests."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ from tests.server.test_access_late import behind
 
 
 class Told:
-    """What was written, once all of it is."""
+    """Audit log in a file that the test can read back."""
 
     def __init__(self, path: Path, *, reads: bool = False) -> None:
         self.path = path
@@ -43,7 +43,7 @@ class Told:
         self.audit.gateway, self.audit.boot = "n1", 1
 
     def lines(self) -> list[dict[str, Any]]:
-        """No more can come after this."""
+        """Close the log and return its parsed lines."""
         self.audit.file.close()
         return [json.loads(line) for line in self.path.read_text().splitlines()]
 
@@ -131,7 +131,7 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
         await house.post("/transaction", {**deal, "value": "V-refused"})
         for credential in ("no-credential-at-all", f"{shown[1]}half-a-secret", "half-a-secret.x"):
             await Asker(house, credential)("GET", "/v1/locks")
-        await ann("DELETE", f"/v1/credentials/{shown[1]}")  # refused, with all of it in the path
+        await ann("DELETE", f"/v1/credentials/{shown[1]}")  # denied, with the secret in the path
         await admin("DELETE", f"/v1/credentials/{shown[1]}")
         await ann("GET", "/v1/locks")
         await admin("GET", "/v1/identities?prefix=a")
@@ -145,7 +145,7 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
 
 @in_loop
 async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
-    """On all routes there are; and reads have none."""
+    """Covers every route, and checks that permitted reads are not recorded."""
     async with audited(tmp_path / "audit") as (house, admin, told):
         nobody = await identity(admin, "nobody")
         refused = []
@@ -219,7 +219,7 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
 
 @in_loop
 async def test_a_line_is_found_by_what_the_answer_calls_its_request(tmp_path: Path) -> None:
-    """Whether the caller named it or not; of writes, waits, reads and refusals."""
+    """Covers writes, waits, reads and denials, with and without a client-supplied id."""
     async with audited(tmp_path / "audit", reads=True) as (house, admin, told):
         acquire, body = "/v1/locks/a/acquire", {"owner": "w", "ttl": 9, "wait": 60}
         answers = []
@@ -235,7 +235,7 @@ async def test_a_line_is_found_by_what_the_answer_calls_its_request(tmp_path: Pa
             answers.append(await admin("GET", "/v1/locks/a", **name))
             answers.append(await Asker(house, None)("POST", acquire, body, **name))
     named = [answer.headers["x-request-id"] for answer in answers]
-    lines = told.lines()  # what is open to everybody has none
+    lines = told.lines()  # public routes are not recorded
     assert sorted(line["request"] for line in lines) == sorted([*named, named[2], "mine"])
     waited = [line for line in lines if line["what"] == "lock.waited"]
     assert [line["request"] for line in waited] == [named[2], "mine"]
@@ -261,7 +261,7 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     pipe = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     file = AuditFile(str(path))
     line = b'"%b"' % (b"x" * 997)
-    for _ in range(2_000):  # a pipe takes 64 KiB
+    for _ in range(2_000):  # a pipe buffers 64 KiB
         file.add(line)
     assert file.dropped > 1_800
     assert sum(map(len, file._lines)) <= 10_000

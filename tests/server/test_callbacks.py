@@ -1,4 +1,4 @@
-"""The leader tells participants what was decided, until they say that they heard it."""
+"""The leader sends decisions to participants until they acknowledge them."""
 
 import asyncio
 import re
@@ -160,7 +160,7 @@ async def test_a_leader_that_begins_tells_what_was_decided_before() -> None:
 
 @in_skipped_time
 async def test_a_message_is_the_same_from_a_cluster_that_was_made_from_a_backup() -> None:
-    """Who has carried it out knows it by cluster, transaction and participant."""
+    """Participants deduplicate by cluster, transaction and participant."""
     old = Duty()
     old.outside.answers["http://r/a"] = 503
     number = await old.decided(a="http://r/a")
@@ -287,7 +287,7 @@ def test_only_public_addresses_are_called_and_those_of_allowed_networks() -> Non
 
 @asynccontextmanager
 async def receiving(answer: bytes) -> AsyncIterator[tuple[int, list[bytes]]]:
-    """A receiver on a port of this machine, and the requests that it got."""
+    """Yield the port of a local receiver and the request heads that it gets."""
     heard = []
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -318,7 +318,7 @@ async def silent() -> AsyncIterator[int]:
 
 
 async def post(outside: HttpSender, url: str) -> int | str:
-    """The status, or why there is none."""
+    """Return the response status or the delivery error."""
     try:
         return await outside.post(url, {}, b"{}")
     except NotDelivered as error:
@@ -363,7 +363,7 @@ async def test_the_example_of_the_documentation_knows_who_speaks() -> None:
     page = (Path(__file__).parents[2] / "docs" / "callbacks.md").read_text()
     (example,) = re.findall(r"```python\n(.*?)```", page, re.S)
     names: dict[str, Any] = {}
-    exec(example, names)  # our own page
+    exec(example, names)  # trusted: part of this repository
     names["time"] = Namespace(time=lambda: NOON + 290)
     is_from_raftcoord = names["is_from_raftcoord"]
     duty = Duty()

@@ -1,4 +1,4 @@
-"""A node's certificate: what is wrong with it is said at the start, and a new one needs none."""
+"""Validation of a node's certificate at startup, and reloading without a restart."""
 
 import asyncio
 import http.client
@@ -103,7 +103,7 @@ http = "127.0.0.1:{port}"
 
 
 class Caller:
-    """A connection to the node, and the certificate it was shown there."""
+    """HTTPS connection to the node, with the certificate that the node presented."""
 
     def __init__(self, port: int, office: Office) -> None:
         context = ssl.create_default_context(cafile=office.ca)
@@ -114,12 +114,12 @@ class Caller:
         self.shown = self.http.sock.getpeercert(binary_form=True)  # type: ignore[union-attr]
 
     def read(self, path: str) -> Any:
-        """What is there."""
+        """Return the JSON body at `path`."""
         self.http.request("GET", path)
         return json.load(self.http.getresponse())
 
     def ask(self) -> int:
-        """The status of an answer."""
+        """Send a read and return the response status."""
         self.http.request("GET", "/v1/locks/a")
         response = self.http.getresponse()
         response.read()
@@ -128,7 +128,7 @@ class Caller:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[[], tuple[Serving, int]]]:
-    """Starts a cluster of one with the certificate that is there; its port."""
+    """Yield a function that starts a single node with TLS and returns it and its port."""
     running: list[Serving] = []
 
     def make() -> tuple[Serving, int]:
@@ -152,7 +152,7 @@ def until(reached: Callable[[], bool], what: str) -> None:
 
 
 class Greeter(asyncio.Protocol):
-    """Says hello to whoever agreed on TLS. room: for so many."""
+    """Fake HTTP server with capacity for two connections; sends "hello" after the handshake."""
 
     room = 2
 
@@ -174,7 +174,7 @@ def test_strangers_who_say_nothing_take_no_more_files_than_callers_may(office: O
         assert await strangers[2][0].read() == b""
         strangers[0][1].close()
         trusted = ssl.create_default_context(cafile=office.ca)
-        while True:  # until it is noticed that the first one went away
+        while True:  # until the listener notices the closed connection
             with suppress(ConnectionError):
                 reader, writer = await asyncio.open_connection(*address, ssl=trusted)
                 break
@@ -199,7 +199,7 @@ def test_an_expired_certificate_ends_the_start_with_one_sentence(
 def test_a_node_waits_until_its_certificate_is_valid(
     office: Office, start: Callable[[], tuple[Serving, int]]
 ) -> None:
-    """As after a boot with a clock that is behind: nobody would start the node again."""
+    """After a boot with a clock that is behind, nothing would restart the node."""
     office.wrong("early")
     node, port = start()
     until(lambda: "n1 waits: tls.cert_file" in node.log.read_text(), "it says why it waits")
@@ -254,7 +254,7 @@ def test_a_new_certificate_is_taken_while_requests_go_on(
     old = Caller(port, office)
 
     def asked() -> Caller:
-        """Both the old connection and a new one are answered at any time."""
+        """Check that the old connection and a new one both work, and return the new one."""
         assert old.ask() == 200
         new = Caller(port, office)
         assert new.ask() == 200

@@ -1,4 +1,4 @@
-"""The command line: what cannot be started is one sentence and an exit code."""
+"""`raftcoord serve`: options, and one-line errors for invalid configurations."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from raftcoord.server.config.config import Config
 
 @pytest.fixture
 def ran(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Config, str]]:
-    """What would have been started."""
+    """Record the configurations that `serve` would run."""
     started: list[tuple[Config, str]] = []
 
     def run(config: Config, start: str) -> int:
@@ -59,7 +59,7 @@ def test_a_cluster_of_one_is_made_where_it_is_not_there(ran: list[tuple[Config, 
 def test_a_cluster_of_one_is_configured_as_others(
     ran: list[tuple[Config, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A container, for instance, has to listen beyond itself."""
+    """In a container, for example, the node must listen on more than loopback."""
     monkeypatch.setenv("RAFTCOORD_HTTP_HOST", "0.0.0.0")
     monkeypatch.setenv("RAFTCOORD_HTTP_PORT", "9090")
     monkeypatch.setenv("RAFTCOORD_NODE_ID", "n1")

@@ -1,4 +1,4 @@
-"""/v1/cluster: the members, what is wrong with them, and who may change them."""
+"""/v1/cluster: members, reported problems, removal and leadership transfer."""
 
 from dataclasses import replace
 from typing import Any
@@ -14,12 +14,12 @@ from tests.server.house import House, in_loop, served
 
 
 def member(**said: Any) -> PeerStatus:
-    """One that votes and is well, seen by the leader."""
+    """Return a healthy voter as the leader sees it."""
     return replace(PeerStatus(True, True, "p:1", "h:1", 9, 0, 1, False, True), **said)
 
 
 def status(**said: Any) -> NodeStatus:
-    """What n1 knows, which leads n2 and n3."""
+    """Return the status of n1 as the leader of n2 and n3."""
     well = NodeStatus(
         id="n1",
         cluster="test",
@@ -83,7 +83,7 @@ def test_a_bug_that_was_met_is_a_problem() -> None:
 
 
 class Consensus:
-    """A node that says what a test wants, and does as it is told."""
+    """Fake node with a scripted status and scripted outcomes."""
 
     def __init__(self, known: NodeStatus) -> None:
         self.known = known
@@ -91,7 +91,7 @@ class Consensus:
         self.moves = True
         self.removed: list[str] = []
         self.goes_to: str | None = ""
-        """The next leader; empty for the one that is asked for."""
+        """The next leader; "" for the requested one."""
 
     def status(self) -> NodeStatus:
         return self.known
@@ -108,7 +108,7 @@ class Consensus:
 
 
 def operated(house: House, **said: Any) -> Consensus:
-    """Let the house's routes change the members of such a cluster."""
+    """Connect the membership routes to a fake node with this status."""
     node = Consensus(status(**said))
     object.__setattr__(house.front, "members", Members(node, house.gateway))
     return node

@@ -1,4 +1,4 @@
-"""Configuration: where values come from, and one sentence for each thing that is wrong."""
+"""Configuration sources, precedence, aliases and error messages."""
 
 import asyncio
 import re
@@ -89,7 +89,7 @@ def test_flags_win_over_the_environment_and_that_over_the_file(folder: Path) -> 
 
 
 def of_service(name: str, port: str = "8080") -> dict[str, str]:
-    """The variables that the kubelet gives every container of a namespace for a Service."""
+    """Return the variables that the kubelet sets in every container for a Service."""
     word, url = name.upper().replace("-", "_"), f"tcp://10.96.0.7:{port}"
     return {
         f"{word}_SERVICE_HOST": "10.96.0.7",
@@ -111,7 +111,7 @@ def test_variables_of_kubernetes_services_are_ignored(folder: Path) -> None:
             environment |= of_service(f"raftcoord-{section}-{key.name}")
     assert "RAFTCOORD_HTTP_PORT" in environment
     assert loaded(folder, environment=environment) == loaded(folder)
-    # Those of clients and of the command line have no such names.
+    # The variables of clients and the command line do not collide either.
     assert environment.keys().isdisjoint((NODES, CA, CERT, KEY, CREDENTIAL))
     assert not {"RAFTCOORD_INIT", "RAFTCOORD_CONFIG"} & environment.keys()
 
@@ -330,7 +330,7 @@ RANGES = [key for key in KEYS.values() if key.kind in ("seconds", "bytes", "coun
 @pytest.mark.parametrize("key", RANGES, ids=str)
 def test_the_bounds_of_a_range_are_allowed_and_nothing_beyond(folder: Path, key: Key) -> None:
     step = 0.001 if key.kind == "seconds" else 1
-    # A heartbeat is long or short against the election timeout.
+    # The heartbeat is also limited by the election timeout.
     flags = {"raft.election_timeout": 60} if key.name == "heartbeat" else {}
     for bound, beyond in ((key.low, key.low - step), (key.high, key.high + step)):
         number = float if key.kind == "seconds" else int
@@ -343,7 +343,7 @@ def test_the_bounds_of_a_range_are_allowed_and_nothing_beyond(folder: Path, key:
 
 @pytest.mark.parametrize("bound", ["low", "high"])
 def test_a_node_starts_with_the_bounds_of_all_ranges(folder: Path, bound: str) -> None:
-    """Except the largest journal files, which take seconds to allocate."""
+    """Leaves out the largest journal files, which take seconds to allocate."""
     number = {"seconds": float, "bytes": int, "count": int}
     flags = {str(key): number[key.kind](getattr(key, bound)) for key in RANGES}
     flags["raft.segment_bytes"] = 64 << 10
@@ -351,7 +351,7 @@ def test_a_node_starts_with_the_bounds_of_all_ranges(folder: Path, bound: str) -
 
 
 def start(config: Config) -> None:
-    """Start a new node, and stop it when it leads."""
+    """Start a new node and stop it once it is the leader."""
 
     async def life() -> None:
         alone = {config.id: config.members[config.id]}

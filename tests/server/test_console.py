@@ -1,4 +1,4 @@
-"""What the door serves to people: pages that hold no data, and can do nothing but what they are."""
+"""Serving of the console's static files: content negotiation, caching and security headers."""
 
 import re
 from urllib.parse import quote
@@ -36,7 +36,7 @@ async def test_the_pages_load_and_run_nothing_but_their_own_files() -> None:
             assert policy["default-src"] == "'none'"
             assert policy["script-src"] == policy["style-src"] == "'self'"
             assert policy["frame-ancestors"] == "'none'"
-            # It may find out whether other members are there, and ask nobody else.
+            # The page may probe the other members, but contact no other host.
             assert policy["connect-src"] == "'self' 127.0.0.1:8080 127.0.0.1:8081"
             for path in re.findall(r'(?:src|href)="([^"]+)"', page.body.decode()):
                 part = await house.get(path)
@@ -47,7 +47,7 @@ async def test_the_pages_load_and_run_nothing_but_their_own_files() -> None:
 def test_no_file_names_another_host() -> None:
     for name, file in FILES.items():
         hosts = set(re.findall(r"\w+://[\w.-]+", file.data.decode()))
-        assert hosts <= {"http://www.w3.org"}, name  # the name of SVG
+        assert hosts <= {"http://www.w3.org"}, name  # the SVG namespace
 
 
 @in_loop

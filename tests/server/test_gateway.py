@@ -1,4 +1,4 @@
-"""The gateway under faults: every caller gets one answer, and nothing is executed twice."""
+"""The gateway under faults: every request gets one response, and nothing is executed twice."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("each_way")
 
 
 def opened(**bounds: int) -> tuple[Gateway, LocalNode]:
-    """A gateway with its node, without a door."""
+    """Return an open gateway and its node, without an HTTP server."""
     machine = Machine()
     node = LocalNode(machine)
     gateway = Gateway(machine, **bounds)
@@ -59,7 +59,7 @@ async def test_a_caller_gets_its_grant_once_whatever_happens_on_the_way(
         assert (taken.status, taken.json()["token"]) == (200, 1)
         assert {one.seq for one in sent(house.node.entries)} == {1}
         house.node.faults.clear()
-        # The next grant has the next token: the first was given once.
+        # Token 2 shows that the first acquire was granted only once.
         await house.post("/v1/locks/a/release", {"owner": "w", "token": 1})
         assert (await house.acquire("a", "w")).json()["token"] == 2
 
@@ -204,7 +204,7 @@ async def test_requests_in_flight_are_bounded_and_priority_has_its_own_room() ->
 
 @in_loop
 async def test_who_waits_in_vain_is_no_crowd() -> None:
-    """Without answers nothing says that there are too many."""
+    """Latency is no sign of overload while no request completes."""
     gateway, node = opened()
     node.hold()
     asked = []

@@ -1,4 +1,4 @@
-"""Keepalives of several nodes in one entry: each caller hears of its own session."""
+"""Entries that the leader creates: merged keepalives and clock advances."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from tests.server.house import in_loop
 
 
 class GatheringNode(LocalNode):
-    """Makes one entry of what comes to be gathered, as a leader does."""
+    """Node that merges keepalives into one entry, as a leader does."""
 
     def __init__(self, machine: Machine) -> None:
         super().__init__(machine)
@@ -61,7 +61,7 @@ async def test_each_gateway_finds_its_own_sessions_in_the_answer() -> None:
 
 
 def test_what_is_merged_has_no_request_id() -> None:
-    """It may be executed again: nobody is answered by what another request was told."""
+    """It may be executed again, and must never get another request's stored reply."""
     both = [encode(Envelope("n1", 1, n, n, "", KeepAlive((n, "x")))) for n in (1, 2)]
     payload = merge_keepalives(both)
     assert payload is not None

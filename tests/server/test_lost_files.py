@@ -1,4 +1,4 @@
-"""Files of a real member that are damaged or gone: it says so, and never starts empty."""
+"""A real node with damaged or missing files reports them and never starts empty."""
 
 import shutil
 import urllib.request
@@ -30,7 +30,7 @@ OTHER = '[cluster.members.n2]\npeer = "127.0.0.1:1"\nhttp = "127.0.0.1:2"\n'
 
 
 def vote(data: Path) -> None:
-    """Flip a bit of the vote that the node gave itself."""
+    """Flip a bit in the node's vote for itself."""
     for file in (data / "journal").iterdir():
         whole = bytearray(file.read_bytes())
         at = whole.find(records.vote(1, "n1"))
@@ -69,7 +69,7 @@ LOST: dict[str, tuple[Callable[[Path], None], int, str]] = {
 
 
 def written(data: Path) -> set[Path]:
-    """Files with anything in them: those that only keep room for later come and go."""
+    """Return the files that contain data, ignoring preallocated ones, which come and go."""
     return {path for path in data.rglob("*") if path.is_file() and path.read_bytes().strip(b"\0")}
 
 
@@ -82,7 +82,7 @@ def test_what_is_lost_is_refused_with_the_way_out(started: Any, tmp_path: Path) 
     node.ready(http)
     with urllib.request.urlopen(f"http://127.0.0.1:{http}/v1/snapshot", timeout=PATIENCE) as backup:
         assert backup.read()
-    # The journal names the snapshot before this entry, which is on the disk with the response.
+    # The journal records the snapshot before this entry, so the response means both are durable.
     assert request(http, "/v1/sessions", {"ttl": 60})[0] == 200
     node.process.kill()
     node.ended()

@@ -1,4 +1,4 @@
-"""/metrics, and the files of docs/monitoring that are made of it."""
+"""/metrics, and the dashboard and alerts in docs/monitoring that use it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
 async def samples(house: House) -> Samples:
-    """Name and labels → value."""
+    """Scrape /metrics and return the values by name and labels."""
     reply = await house.get("/metrics")
     assert reply.headers["content-type"].startswith("text/plain; version=")
     found = text_string_to_metric_families(reply.body.decode())
@@ -40,8 +40,8 @@ def value(found: Samples, name: str, **labels: str) -> float:
 async def test_requests_are_counted_by_route_and_status_however_they_come() -> None:
     async with served() as house:
         for owner in "ab":
-            await house.acquire("x", owner)  # one is refused
-        headers = {"Idempotency-Key": "k"}  # too much for the short way
+            await house.acquire("x", owner)  # the second is rejected
+        headers = {"Idempotency-Key": "k"}  # bypasses the fast path
         await house.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
         await house.get("/nowhere")
         found = await samples(house)

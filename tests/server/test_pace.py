@@ -1,4 +1,4 @@
-"""How many requests are taken at once: a queue in virtual time, served at a pace of its own."""
+"""The concurrency limiter in front of a simulated queue in virtual time."""
 
 from collections import deque
 from collections.abc import Callable
@@ -13,7 +13,7 @@ MOST = 8_192
 
 
 class Played(NamedTuple):
-    """times: seconds of those that were served, in order. served, refused: how many."""
+    """Latencies in seconds of the served requests, and the number of rejected ones."""
 
     times: list[float]
     refused: int
@@ -23,16 +23,18 @@ class Played(NamedTuple):
         return len(self.times)
 
     def within(self, share: float) -> float:
-        """Seconds within which such a share was served."""
+        """Return the latency at this quantile."""
         return sorted(self.times)[int(share * (len(self.times) - 1))]
 
 
 class Server:
-    """Has one pace, and does one request after the other.
+    """Simulated server that processes requests one at a time.
 
     Args:
-        cost: seconds that each has the server to itself. way: that it is on its way besides.
-        still: until when the server does nothing, of a moment. patience: see `ConcurrencyLimiter`.
+        cost: service time per request in seconds.
+        delay: additional network latency in seconds.
+        stalled_until: maps a time to the end of the stall in progress, or to itself.
+        target_latency: see `ConcurrencyLimiter`.
     """
 
     def __init__(
@@ -53,7 +55,7 @@ class Server:
         self._times: list[float] = []
 
     def play(self, seconds: float, arrivals: float) -> Played:
-        """Let so many come a second, at random, and be done with them."""
+        """Send `arrivals` requests per second at random times, then drain the queue."""
         until, refused, self._times = self._now + seconds, 0, []
         while self._now < until:
             self._now += self._random.expovariate(arrivals)
@@ -83,7 +85,7 @@ class Server:
 
 
 def loaded(cost: float, factor: float, patience: float = PATIENCE) -> tuple[Server, Played]:
-    """A server after seconds with so many times more to do than it can do."""
+    """Run a server at `factor` times its capacity; return it and the steady-state result."""
     server = Server(cost, patience=patience)
     assert server.play(2, 0.3 / cost).refused == 0
     server.play(1, factor / cost)
@@ -94,7 +96,7 @@ def loaded(cost: float, factor: float, patience: float = PATIENCE) -> tuple[Serv
 @pytest.mark.parametrize("cost", [0.0001, 0.0003, 0.002])
 def test_too_many_are_refused_and_the_others_served_in_time(cost: float, factor: float) -> None:
     _, found = loaded(cost, factor)
-    assert found.served > 0.95 * 3 / cost  # nothing of its time is lost
+    assert found.served > 0.95 * 3 / cost  # throughput stays at capacity
     assert found.refused > 0.7 * (factor - 1) * 3 / cost
     assert found.within(0.99) < 1.5 * max(PATIENCE, LEAST * cost)
 
@@ -109,7 +111,7 @@ def test_what_came_before_it_was_noticed_is_done_soon() -> None:
     server = Server(0.0002)
     server.play(2, 1_500)
     found = server.play(3, 15_000)
-    assert max(found.times) < 0.3  # and not 6 s
+    assert max(found.times) < 0.3  # 6 s without the limiter
 
 
 def test_when_the_crowd_is_gone_nobody_is_refused() -> None:
@@ -130,7 +132,7 @@ def test_a_burst_after_silence_is_taken() -> None:
 
 def test_a_server_that_stands_still_for_a_moment_has_not_too_much_to_do() -> None:
     def still(now: float) -> float:
-        """Each second for 0.3 s."""
+        """Stall for 0.3 s of every second."""
         return int(now) + 0.3 if now % 1 < 0.3 else now
 
     found = Server(0.00001, still=still).play(10, 3_000)
@@ -140,7 +142,7 @@ def test_a_server_that_stands_still_for_a_moment_has_not_too_much_to_do() -> Non
 
 def test_who_is_far_away_is_slow_and_not_overloaded() -> None:
     server = Server(0.0001, way=0.2)
-    assert server.play(2, 20).refused == 0  # it learns what is usual
+    assert server.play(2, 20).refused == 0  # establishes the baseline
     assert server.play(5, 5_000).refused == 0
 
 

@@ -1,4 +1,4 @@
-"""Commands that skip the trial decoding: what the small decoders accept can always be stored."""
+"""Plain commands skip the trial decoding, so every body they accept must be storable."""
 
 import json
 from typing import Any
@@ -29,7 +29,7 @@ PLAIN = st.one_of(
 
 
 def ordinary(change: locks.Change, name: str, data: bytes, *, msgpack: bool) -> Any:
-    """Return the command that the ordinary way makes of a body; None if it refuses it."""
+    """Return the command that the ordinary path builds from a body, or None if it is rejected."""
     try:
         return change.command(name, change.body.decode(data, msgpack=msgpack))
     except RaftcoordError:
@@ -49,11 +49,11 @@ def test_a_plain_command_can_be_stored_and_is_the_ordinary_one(
         fields.name("name", name)
         name.encode()
     except (RaftcoordError, UnicodeEncodeError):
-        return  # refused before its body is read
+        return  # rejected before the body is read
     try:
         data = msgspec.msgpack.encode(body) if msgpack else json.dumps(body).encode()
     except (OverflowError, UnicodeEncodeError):
-        return  # MessagePack cannot say it
+        return  # not representable in MessagePack
     command = change.plain(name, data, msgpack)
     if command is None:
         return

@@ -1,4 +1,4 @@
-"""A node as a process: starts, stops, and what it says when it cannot start."""
+"""A node as a process: startup, shutdown and startup errors."""
 
 import contextlib
 import errno
@@ -29,7 +29,7 @@ PATIENCE = 60.0
 
 
 class Serving:
-    """A `raftcoord serve` in a folder of its own."""
+    """`raftcoord serve` subprocess with its own working directory."""
 
     def __init__(self, folder: Path, *arguments: str) -> None:
         self.log = folder / f"log-{time.monotonic_ns()}"
@@ -43,12 +43,12 @@ class Serving:
             )
 
     def ended(self) -> tuple[int, str]:
-        """Exit code and what was said."""
+        """Wait for the process to exit; return its exit code and output."""
         code = self.process.wait(PATIENCE)
         return code, self.log.read_text()
 
     def ready(self, port: int) -> None:
-        """Return when the node answers and is ready."""
+        """Wait until the node is ready."""
         until = time.monotonic() + PATIENCE
         while time.monotonic() < until:
             assert self.process.poll() is None, self.log.read_text()
@@ -103,7 +103,7 @@ def test_a_cluster_of_one_keeps_what_it_was_given(started: Any, tmp_path: Path) 
     node.ready(port)
     lock = request(port, "/v1/locks/a")[1]
     assert [holder["token"] for holder in lock["holders"]] == [1]
-    # The numbers of requests go on under a new boot: nothing is taken for a late copy.
+    # Request ids have a new boot number, so this is not mistaken for a duplicate.
     assert request(port, "/v1/locks/b/acquire", {"owner": "w", "ttl": 3600})[1]["token"] == 2
     node.process.kill()
     node.ended()
@@ -168,7 +168,7 @@ def test_a_stop_answers_who_waits(started: Any) -> None:
     while request(port, "/v1/locks/a")[1]["queue"] == 0:
         assert time.monotonic() < until
     node.process.send_signal(signal.SIGINT)
-    code, said = node.ended()  # which waits for a small part of the ten minutes
+    code, said = node.ended()  # times out long before the waiter's ten minutes
     waiter.join(PATIENCE)
     assert code == 0, said
     assert [(status, body["type"]) for status, body in replies] == [(503, "not-ready")]
@@ -297,7 +297,7 @@ def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_pat
 
 
 class Receiver(BaseHTTPRequestHandler):
-    """Hears callbacks."""
+    """Handler that records callbacks."""
 
     heard: ClassVar[list[Any]] = []
 

@@ -1,4 +1,4 @@
-"""Limits for one caller: how often he asks, and how many connections he has."""
+"""Per-caller limits on request rate and connections."""
 
 import asyncio
 from typing import Any
@@ -25,7 +25,7 @@ NO_ID = ("POST", f"/v1/sessions/{'9' * 20}/keepalive")
 
 
 class Clock:
-    """Time stands still but where a test says so."""
+    """Clock that only the test advances."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
@@ -35,14 +35,14 @@ class Clock:
 
 
 def limited(house: House, rate: int, burst: int) -> Clock:
-    """Let each caller ask so often."""
+    """Enable the rate limit and return its clock."""
     clock = Clock()
     object.__setattr__(house.front, "quotas", Quotas(rate, burst, clock))
     return clock
 
 
 def taken(found: Quotas, caller: str, *, vital: bool = False) -> int:
-    """How often he may ask now."""
+    """Use up a caller's allowance and return the number of accepted requests."""
     for count in range(1_000):
         try:
             found.take(caller, vital=vital)
@@ -81,7 +81,7 @@ def test_the_table_forgets_who_is_quiet_and_has_a_bound(monkeypatch: pytest.Monk
     found = Quotas(1, 2, clock)
     for number in range(100):
         found.take(f"caller {number}", vital=False)
-    # No room: newcomers have together what one has.
+    # The table is full, so new callers share one allowance.
     assert sum(taken(found, f"newcomer {number}") for number in range(50)) == 2
     assert len(found) == 101
     assert taken(found, "caller 7") == 1
@@ -139,7 +139,7 @@ async def test_all_ways_obey_alike(asked: tuple[Any, ...], each_way: None) -> No
             found = await statuses(ask, *[asked] * 4)
             assert 429 not in found[:3]
             assert found[3] == 429
-            assert 429 not in await statuses(ask, *[RELEASE] * 3)  # it has room of its own
+            assert 429 not in await statuses(ask, *[RELEASE] * 3)  # separate allowance
             assert await statuses(ask, RELEASE) == [429]
             clock.now += 60
         connection.close()
@@ -185,9 +185,9 @@ async def test_where_callers_say_who_they_are_each_identity_has_its_own() -> Non
         async def ask(headers: dict[str, str]) -> int:
             return (await house.get("/v1/locks", headers)).status
 
-        assert [await ask({}) for _ in range(3)] == [401, 401, 429]  # strangers, by their address
+        assert [await ask({}) for _ in range(3)] == [401, 401, 429]  # limited by address
         assert [await ask(known) for _ in range(3)] == [200, 200, 429]
-        refused = await house.request(*ACQUIRE, headers=known)  # the short way too
+        refused = await house.request(*ACQUIRE, headers=known)  # on the fast path too
         assert refused.status == 429
         assert house.manager.hot is not None
         assert house.manager.hot.taken == 1

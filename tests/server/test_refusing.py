@@ -1,4 +1,4 @@
-"""Acquires that do not wait and are refused: the log does not hear of them."""
+"""Non-waiting acquires on held locks are rejected without a log entry."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,12 +20,12 @@ pytestmark = pytest.mark.usefixtures("each_way")
 
 
 def elsewhere(*commands: AnyCommand) -> list[bytes]:
-    """Entries that another node's callers have put into the log."""
+    """Return log entries as if another node had accepted these commands."""
     return [encode(Envelope("n2", 1, 0, 0, "", command)) for command in commands]
 
 
 def lagging(house: House, *commands: AnyCommand) -> None:
-    """Make this node a follower that has not applied these commands, which are committed."""
+    """Make the node act like a follower that has not yet applied these committed commands."""
     behind, barrier = elsewhere(*commands), house.node.read_barrier
 
     def read_barrier(done: Callable[[int | None], None]) -> None:
@@ -62,7 +62,7 @@ async def test_a_refused_acquire_costs_no_entry() -> None:
         assert (simple.status, simple.json()["type"]) == (409, "lock-held")
         assert (house.node.applied, len(house.gateway.acquires)) == (2, 0)
         assert len(house.gateway.submissions) == 0
-        # The same as the log says of it.
+        # The response equals that of a rejection through the log.
         house.gateway.acquires._behind = lambda: 0
         unlogged = (await house.acquire("a", "w2")).json()
         house.gateway.acquires._behind = lambda: 1 << 40
@@ -145,7 +145,7 @@ async def test_what_is_left_of_a_lease_is_what_is_left_now() -> None:
 
 @in_loop
 async def test_a_lease_that_is_over_is_for_the_log() -> None:
-    """Cluster time stands still here, until an entry brings it."""
+    """The state machine's clock advances only with an entry."""
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.time += 30_000

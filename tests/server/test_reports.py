@@ -1,4 +1,4 @@
-"""What a request is called, and what the log says of those that took long or had no success."""
+"""Request ids, logging of slow and failed requests, and log formats."""
 
 import asyncio
 import json
@@ -18,16 +18,16 @@ PARENT = f"00-{TRACE}-00f067aa0ba902b7-01"
 
 
 def told(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
-    """The facts of the lines that tell of slow things."""
+    """Return the structured fields of the captured log records."""
     return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
 
 
 def slow_from(house: House, seconds: float) -> None:
-    """Let requests be slow from so many seconds on; before the door is opened."""
+    """Set the slow-request threshold. Call this before the server starts."""
     object.__setattr__(house.front, "slow", seconds)
 
 
-# What a request is called.
+# Request ids.
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ async def test_a_bug_is_an_incident_of_its_request(
     assert (about["incident"], about["request"]) == ("i1", problem["request_id"])
 
 
-# What took long.
+# Slow operations.
 
 
 @in_loop
@@ -125,7 +125,7 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
         requests.now = time.monotonic
         house.node.has_leader = False
         waiting = asyncio.create_task(house.acquire("y", "a"))
-        await asyncio.sleep(0.1)  # so long it is to take
+        await asyncio.sleep(0.1)  # makes the request slow
         house.node.has_leader = True
         house.gateway.leader_changed()
         assert (await waiting).status == 200
@@ -174,7 +174,7 @@ def test_slow_syncs_are_told_and_remembered(caplog: pytest.LogCaptureFixture) ->
     assert slowness.since(2.7) == {}
 
 
-# How it is written.
+# Log formats.
 
 
 def record(text: str, **facts: Any) -> logging.LogRecord:

@@ -1,4 +1,4 @@
-"""/v1/status, /livez, /readyz, and how a read says what it is worth."""
+"""/v1/status, /livez, /readyz, and the consistency options of reads."""
 
 import asyncio
 from typing import Any

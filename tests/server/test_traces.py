@@ -1,4 +1,4 @@
-"""Spans: of a request that belongs to a trace, of its way through the log, and where they go."""
+"""Spans for traced requests and their replication, and span export."""
 
 import gzip
 import json
@@ -32,7 +32,7 @@ TAKE = {"owner": "a", "ttl": 9}
 
 
 def traced(house: House) -> tuple[Traces, InMemorySpanExporter]:
-    """Let a house make spans, and keep them."""
+    """Enable tracing with an in-memory exporter."""
     kept = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(kept))
@@ -83,7 +83,7 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
     )
 
     made.carried(marks[0], 0.25, 1.0, 7)
-    made.carried("mine", 0.25, 1.0, 7)  # it has a name, and no trace
+    made.carried("mine", 0.25, 1.0, 7)  # a request id without a trace
     (log,) = kept.get_finished_spans()[2:]
     assert log.parent is not None
     assert log.parent.span_id == span.context.span_id
@@ -105,11 +105,11 @@ async def test_a_request_whose_caller_goes_away_is_a_span_too() -> None:
         await until(lambda: len(kept.get_finished_spans()) == 1)
 
 
-# Where they go.
+# Export.
 
 
 class Receiver:
-    """Takes spans as a collector does (OTLP over HTTP). spans: (node, name, id, parent's id)."""
+    """Fake OTLP/HTTP collector that records spans as (node, name, id, parent id)."""
 
     def __init__(self) -> None:
         self.spans: list[tuple[str, str, bytes, bytes]] = []
@@ -127,7 +127,7 @@ class Receiver:
                 self.end_headers()
 
             def log_message(self, *said: Any) -> None:
-                """Say nothing."""
+                """Suppress the access log."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_port}"
@@ -211,7 +211,7 @@ def test_the_standard_variables_switch_it_on(tmp_path: Path) -> None:
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., dict[str, str]]]:
-    """Send a span with these variables, and return the attributes of its node."""
+    """Yield a function that exports a span under given variables and returns its resource."""
     with receiving() as receiver:
 
         def send(**environment: str) -> dict[str, str]:
@@ -231,7 +231,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., dict[str, st
 def test_a_node_says_what_it_is_where_the_variables_do_not(
     sent: Callable[..., dict[str, str]],
 ) -> None:
-    """Also: no proxy is asked for a collector on this machine."""
+    """Also checks that a local collector is reached without the proxy."""
     own = {"service.name": "raftcoord", "service.namespace": "c", "service.instance.id": "n1"}
     assert own.items() <= sent().items()
     given = "service.name=locks,service.namespace=shop,deployment.environment.name=test"

@@ -1,4 +1,4 @@
-"""Acquires that wait: their answer is an event, and somebody who went away holds nothing."""
+"""Waiting acquires: events complete them, and a disconnected client holds nothing."""
 
 import asyncio
 from types import SimpleNamespace
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.usefixtures("each_way")
 
 
 async def waiting(house: House, owner: str, **fields: object) -> asyncio.Task[Reply]:
-    """An acquire of lock a that is in the queue."""
+    """Start an acquire of lock `a` and wait until it is queued."""
     before = sum(wait.queued for wait in house.gateway.acquires._waits.values())
     task = asyncio.create_task(house.acquire("a", owner, wait=60, **fields))
     await until(
@@ -25,7 +25,7 @@ async def waiting(house: House, owner: str, **fields: object) -> asyncio.Task[Re
 
 
 async def leaving(house: House, owner: str, **fields: object) -> Connection:
-    """The same on a connection that a test closes."""
+    """Send an acquire of lock `a` on a connection that the test can close."""
     connection = await house.connect()
     connection.send("POST", "/v1/locks/a/acquire", {"owner": owner, "ttl": 30, **fields})
     return connection
@@ -104,7 +104,7 @@ async def test_a_grant_that_comes_before_the_word_of_the_queue_is_the_answer() -
         house.node.faults.append("answer-lost")
         task = asyncio.create_task(house.acquire("a", "w2", wait=60))
         await until(lambda: house.node.applied == 2)
-        house.node.hold()  # the second try does not come through
+        house.node.hold()  # block the retry
         house.node.append(_release())
         assert (await task).json()["token"] == 2
         assert len(house.gateway.submissions) == 0
@@ -168,7 +168,7 @@ async def test_a_cancel_for_which_the_machine_had_no_room_is_sent_again(monkeypa
         await house.acquire("a", "w1")
         connection = await leaving(house, "w2", wait=60)
         await until(lambda: any(wait.queued for wait in house.gateway.acquires._waits.values()))
-        # As if this gateway's answers filled their room in the machine.
+        # Simulate a full reply store for this gateway.
         monkeypatch.setattr("raftcoord.commands.bounds.STORED_ANSWER_BYTES", -1)
         connection.close()
         await until(lambda: len(cancels(house)) >= 2)
@@ -211,7 +211,7 @@ async def test_a_refused_acquire_of_who_went_away_cancels_nothing() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.hold()
-        # Not one that the state here refuses at once: that is never sent.
+        # Disable early rejection, so that the acquire reaches the log.
         house.gateway.acquires._behind = lambda: 30_000
         connection = await leaving(house, "w2")
         await until(lambda: len(house.gateway.submissions) == 1)
@@ -275,7 +275,7 @@ async def test_after_a_snapshot_the_tables_say_what_became_of_a_wait() -> None:
         await until(
             lambda: sum(wait.queued for wait in house.gateway.acquires._waits.values()) == 4
         )
-        # Entries are passed over: the gateway is not told what they did.
+        # Simulate a snapshot: the gateway does not see these entries.
         house.node.on_applied = lambda index, applied: None
         tokens = {name: number for number, name in enumerate("abcd", 1)}
         for name in "bc":
@@ -363,7 +363,7 @@ async def test_a_taking_back_that_was_refused_leaves_the_outcome_open(monkeypatc
     async with served() as house:
         await house.acquire("a", "w1")
         task = await waiting(house, "w2")
-        # As if this gateway's answers filled their room in the machine.
+        # Simulate a full reply store for this gateway.
         monkeypatch.setattr("raftcoord.commands.bounds.STORED_ANSWER_BYTES", -1)
         house.gateway.close()
         assert (await task).json()["type"] == "outcome-unknown"
@@ -395,7 +395,7 @@ async def test_an_answer_that_is_not_read_any_more_is_given_back() -> None:
         await until(lambda: len(house.gateway.submissions) == 1)
         house.node.let_go()
         assert len(house.gateway.acquires) == 0
-        task.cancel()  # in the same turn of the loop in which it was answered
+        task.cancel()  # in the same loop iteration as the grant
         with pytest.raises(asyncio.CancelledError):
             await task
         await until(lambda: len(cancels(house)) == 1)

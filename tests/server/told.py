@@ -1,4 +1,4 @@
-"""A leader with a duty to tell, in time that passes only where everybody waits for it."""
+"""Test harness: a leader with a `DecisionNotifier` and fake receivers, in virtual time."""
 
 import asyncio
 import selectors
@@ -21,7 +21,7 @@ NOON = 1_800_000_000
 
 
 class _Skipping(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
-    """Waits for nobody: the time that would pass has passed."""
+    """Selector that advances virtual time instead of blocking."""
 
     skipped = 0.0
 
@@ -33,7 +33,7 @@ class _Skipping(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
 
 
 def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    """Run an asynchronous test in a loop whose clock leaps to whatever is due next."""
+    """Run an async test on a loop that jumps to its next timer instead of sleeping."""
 
     def run() -> None:
         selector = _Skipping()
@@ -48,7 +48,7 @@ def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
 
 
 class Leading(LocalNode):
-    """A node that leads as long as it is told so; its cluster's time is the loop's."""
+    """Node with test-controlled leadership that uses the loop's time as cluster time."""
 
     leads = True
 
@@ -62,11 +62,13 @@ class Leading(LocalNode):
 
 
 class Receivers:
-    """The world outside.
+    """Fake `Sender` with scripted responses.
 
-    answers: URL → what it answers: a status, why nobody does, or None for a hang.
-    heard: (when, URL, message), as it began. at_once: most requests under way; cut: how many were
-    given up by the sender.
+    Attributes:
+        responses: maps a URL to a status, a delivery error message, or None to hang.
+        received: (start time, URL, message) of each request.
+        max_concurrent: highest number of concurrent requests.
+        cancelled: number of requests that the notifier cancelled.
     """
 
     def __init__(self) -> None:
@@ -104,7 +106,7 @@ class Receivers:
 
 
 class Duty:
-    """Machine, node, gateway and the duty of one leader; another one may take over the machine."""
+    """State machine, node, gateway and notifier of one leader; may take over from `before`."""
 
     def __init__(
         self, before: "Duty | None" = None, allow: str = "http://r/", cluster: str = "test"
@@ -134,11 +136,11 @@ class Duty:
         self.telling.applied(applied.events)
 
     async def ask(self, command: AnyCommand) -> Any:
-        """What the machine answers."""
+        """Execute a command and return its reply."""
         return (await self.gateway.submit(command)).reply
 
     async def decided(self, vote: Any = "commit", **urls: str) -> int:
-        """A transaction of those who have URLs, decided at once."""
+        """Create an immediately decided transaction with these participants and URLs."""
         votes = dict.fromkeys(urls, vote)
         command = BeginTransaction(
             tuple(urls), 9_000, "auto", votes=votes, callbacks=urls, meta={"order": 7}
@@ -146,10 +148,9 @@ class Duty:
         return int((await self.ask(command)).id)
 
     def callback(self, number: int, name: str) -> Any:
-        """How far it has got, as callers see it."""
+        """Return a callback's status as clients see it."""
         return self.machine.transactions.get(number).participants[name].callback
 
     def lose(self) -> None:
-        """Another leads."""
         self.node.leads = False
         self.telling.leader_changed()

@@ -1,5 +1,6 @@
-"""Telling participants what was decided: a request to a URL of theirs, by the leader.
+"""HTTP callbacks with which the leader notifies participants of a transaction's decision.
 
-`urls` says which URLs may be told, `addresses` which hosts behind them; `signing` is how a receiver
-knows who speaks; `outside` sends; `telling` is the duty of the leader.
+- `notifier`: schedules, signs and retries the callbacks.
+- `sender`: the HTTP client, and the IP addresses it may connect to.
+- `urls`: URL validation and the operator's allow list.
 """

@@ -1,15 +1,16 @@
-"""The leader's duty to tell participants what was decided, until they say that they heard it.
+"""Delivery of transaction decisions to participants, retried until they acknowledge.
 
-How it goes: what is to be told stands in the machine's table of callbacks. A node that begins to
-lead plans all of it; each decision afterwards adds its own. Whoever is due is sent to, a bounded
-number at once and fewer to one receiver, so that one that hangs holds up nobody else. An answer of
-2xx is the participant's acknowledgement and goes into the log; anything else is noted there,
-together with what else failed within the second, and tried again after a pause that doubles. So the
-next leader knows the pace of each, and a receiver that is down for a day costs some three hundred
-notes, not an entry for each try of each.
+Pending callbacks are in the state machine's callback table. A new leader schedules all of them, and
+each later decision adds its own. Concurrent requests are limited overall and per receiver, so a
+hanging receiver does not delay the others.
 
-When leadership is lost all of it ends at once. A leader that does not know yet that it was deposed
-may still speak: what it says was committed, so it is true, and heard twice at worst.
+A 2xx response is the participant's acknowledgement and is written to the log. Any other result is
+retried with exponential backoff. Failures are written to the log too, so that the next leader
+continues the backoff. All failures within a second share one entry, and a callback that fails for a
+whole day costs about 300 notes.
+
+Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
+still send callbacks. This is safe: the decision is committed, so at worst it arrives twice.
 """
 
 import asyncio
@@ -42,25 +43,28 @@ from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnD
 _log = logging.getLogger("raftcoord.callbacks")
 
 ITSELF = Caller(OPERATOR)
-"""What the cluster notes by itself needs nobody's right."""
+"""Caller of the commands that the cluster issues itself, which need no role."""
 AT_ONCE = 128
-"""Requests under way."""
+"""Maximum number of concurrent requests."""
 AT_ONE = 16
-"""Of them, to one receiver."""
+"""Maximum number of concurrent requests to one receiver."""
 FIRST_PAUSE = 1.0
 LONGEST_PAUSE = 300.0
-"""Seconds."""
+"""Bounds of the retry backoff in seconds."""
 GATHER = 1.0
-"""Seconds for which notes are gathered."""
+"""Seconds for which failures are collected into one log entry."""
 PLANNED = 200
-"""Callbacks that a new leader looks at in one turn of the loop."""
+"""Callbacks that a new leader schedules per event-loop iteration."""
 
 Key = tuple[int, str]
 
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a participant is told. `vote`: the one it had given; without one, there is nothing that
-    it would have to undo."""
+    """Body of a callback.
+
+    Attributes:
+        vote: the participant's own vote. None means that it has nothing to undo.
+    """
 
     cluster: str
     transaction: int
@@ -72,32 +76,34 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Leader(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that the notifier uses."""
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, and its state has all that was committed before."""
+        """Whether this node is the leader and has applied all earlier committed entries."""
 
     @property
     def cluster_time(self) -> int:
-        """Milliseconds of cluster time."""
+        """Cluster time in milliseconds."""
 
 
 class Log(Protocol):
-    """What is needed of the gateway."""
+    """The part of `Gateway` that the notifier uses."""
 
     async def submit(self, command: AnyCommand, *, caller: Caller) -> CommandResult:
-        """What the machine answers."""
+        """Execute a command and return the state machine's reply."""
 
     def send(self, command: AnyCommand, told: OnDone) -> object:
-        """The same, for who wants a call instead."""
+        """Execute a command and pass its outcome to `on_done`."""
 
 
 class _Plan:
-    """A callback that is to be made.
+    """Schedule of one pending callback.
 
-    attempts: that failed. when: the next, by the loop's clock. number: which entry in the list of
-    what is due is the valid one; 0 while it is under way.
+    Attributes:
+        attempts: number of failed attempts.
+        when: event-loop time of the next attempt.
+        number: identifies the valid entry in the `_due` heap; 0 while an attempt is in progress.
     """
 
     __slots__ = ("attempts", "number", "when")
@@ -109,12 +115,13 @@ class _Plan:
 
 
 class DecisionNotifier:
-    """The duty of one node.
+    """Callback scheduler of one node, active only while the node is the leader.
 
     Args:
-        log: takes acknowledgements and notes.
-        random: numbers in [0, 1), to spread what failed together.
-        cluster: its name, which is in each message.
+        log: receives the acknowledgements and failure notes.
+        random: returns numbers in [0, 1), used as jitter for retries.
+        cluster: cluster name, included in every message.
+        secret: key for signing the messages.
     """
 
     def __init__(
@@ -150,16 +157,16 @@ class DecisionNotifier:
         self._problems: dict[Key, str] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
-    # What the node tells.
+    # Notifications from the node.
 
     def open(self) -> None:
-        """From now on commands are taken."""
+        """Enable the notifier. Call this once the gateway accepts commands."""
         self._loop = asyncio.get_running_loop()
         self._opened = True
         self.leader_changed()
 
     def leader_changed(self) -> None:
-        """Begin where this node leads now, end at once where it does no more."""
+        """Start delivery if this node became the leader; stop if it lost leadership."""
         leads = self._opened and self._node.leads
         if leads and not self._on:
             self._on = True
@@ -168,7 +175,7 @@ class DecisionNotifier:
             self._end()
 
     def applied(self, events: tuple[Event, ...]) -> None:
-        """An entry was applied."""
+        """Schedule the callbacks triggered by the events of an applied entry."""
         if not self._on or not self._machine.transactions.callbacks.table.rows:
             return
         for event in events:
@@ -180,7 +187,7 @@ class DecisionNotifier:
                 self._plan((int(event.key), event.data))
 
     async def close(self) -> None:
-        """This node stops."""
+        """Stop delivery and close the sender."""
         self._opened = False
         self.leader_changed()
         await self._outside.close()
@@ -194,10 +201,10 @@ class DecisionNotifier:
         for task in tasks:
             task.cancel()
 
-    # Who is told when.
+    # Scheduling.
 
     def _plan_all(self, keys: Iterator[Key]) -> None:
-        """A part of what the last leader left, and the rest in the next turn."""
+        """Schedule the callbacks left by the previous leader, one chunk per loop iteration."""
         some = list(islice(keys, PLANNED))
         for key in some:
             self._plan(key)
@@ -205,7 +212,7 @@ class DecisionNotifier:
             self._timers["plan"] = self._loop.call_soon(self._plan_all, keys)
 
     def _plan(self, key: Key) -> None:
-        """Tell this participant when its pause is over, if there is something to tell."""
+        """Schedule a participant's callback for the end of its backoff, if one is pending."""
         callback = self._machine.transactions.callbacks.table.get(key)
         record = self._machine.transactions.table.get(key[0])
         if callback is None or record is None or record.decision is None:
@@ -232,7 +239,7 @@ class DecisionNotifier:
             self._timers["due"] = self._loop.call_at(self._due[0][0], self._take_due)
 
     def _take_due(self) -> None:
-        # A timer may ring a little early: what it was set for is due all the same.
+        # The timer may fire slightly early; treat the first entry as due anyway.
         now = max(self._loop.time(), self._due[0][0])
         while self._due and self._due[0][0] <= now:
             _, number, key = heappop(self._due)
@@ -240,7 +247,7 @@ class DecisionNotifier:
             callback = self._machine.transactions.callbacks.table.get(key)
             if plan is None or plan.number != number:
                 continue
-            if callback is None:  # acknowledged otherwise, or forgotten
+            if callback is None:  # acknowledged through the API, or forgotten
                 del self._plans[key]
                 continue
             plan.number = 0
@@ -249,7 +256,7 @@ class DecisionNotifier:
         self._begin()
 
     def _begin(self) -> None:
-        """Send to whoever is ready, the receivers in turn, as far as the bounds allow."""
+        """Start due callbacks, round robin over the receivers, up to the concurrency limits."""
         busy = list(self._under_way.values())
         for whom in list(self._ready):
             for _ in range(AT_ONE - busy.count(whom)):
@@ -260,13 +267,13 @@ class DecisionNotifier:
                 self._under_way[task] = whom
                 task.add_done_callback(self._told)
                 if waiting:
-                    self._ready[whom] = waiting  # behind the others
+                    self._ready[whom] = waiting  # move to the back
 
     def _told(self, task: asyncio.Task[None]) -> None:
         if self._under_way.pop(task, None) is not None and not task.cancelled():
             self._begin()
 
-    # One attempt.
+    # Delivery.
 
     async def _tell(self, key: Key) -> None:
         try:
@@ -284,10 +291,11 @@ class DecisionNotifier:
             self._failed(key, problem)
 
     async def _try(self, key: Key) -> str | None:
-        """Why it has to be tried again; None when it need not.
+        """Make one attempt. Return the reason for a retry, or None if none is needed.
 
         Raises:
-            NotDelivered, RaftcoordError.
+            NotDelivered: the receiver did not respond.
+            RaftcoordError: the acknowledgement may not have been committed.
         """
         callback = self._machine.transactions.callbacks.table.get(key)
         record = self._machine.transactions.table.get(key[0])
@@ -325,13 +333,13 @@ class DecisionNotifier:
         self._problem(key, problem)
 
     def _problem(self, key: Key, problem: str) -> None:
-        """To be noted, with whatever else fails within the second."""
+        """Queue a failure for the next `NoteCallbacks` command."""
         self._problems[key] = problem
         if "notes" not in self._timers:
             self._timers["notes"] = self._loop.call_later(GATHER, self._note)
 
     def _note(self) -> None:
-        """Write down what failed; again where that fails."""
+        """Write the queued failures to the log; queue them again if that fails."""
         del self._timers["notes"]
         now, notes = self._loop.time(), []
         for key in list(islice(self._problems, bounds.CALLBACK_NOTES)):

@@ -1,7 +1,4 @@
-"""What a callback needs of the world outside the cluster: the time of day, and a way to send.
-
-A test or a simulation hands in its own.
-"""
+"""HTTP client for callbacks, restricted to allowed IP addresses."""
 
 import errno
 import socket
@@ -14,28 +11,28 @@ from yarl import URL
 from raftcoord.server.callbacks.addresses import Addresses
 
 PATIENCE = 10.0
-"""Seconds for a whole attempt."""
+"""Seconds allowed for one whole attempt."""
 
 
 class NotDelivered(Exception):
-    """Nobody answered; the message says why."""
+    """The receiver did not respond; the message gives the reason."""
 
 
 class Sender(Protocol):
-    """The world."""
+    """Wall clock and HTTP client of the notifier. Tests and the simulation supply their own."""
 
     def time(self) -> float:
-        """Seconds since 1970."""
+        """Return the Unix time in seconds."""
 
     async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        """The status of the answer, which is not read further. Raises NotDelivered."""
+        """Send a POST and return the status without reading the body. Raises NotDelivered."""
 
     async def close(self) -> None:
-        """Let go of connections."""
+        """Close all connections."""
 
 
 class HttpSender:
-    """The real one: no redirects, no proxies, no cookies, and only addresses that are allowed."""
+    """Sender that connects only to allowed addresses, without redirects, proxies or cookies."""
 
     def __init__(self, addresses: Addresses) -> None:
         self._addresses = addresses
@@ -63,8 +60,8 @@ class HttpSender:
             self._session = None
 
     def _open(self) -> ClientSession:
-        # The duty bounds how many there are. None is used twice: the receiver may have closed it,
-        # and each address is checked.
+        # The notifier limits concurrency. Connections are never reused: the receiver may have
+        # closed them, and the address must be checked each time.
         connector = TCPConnector(limit=0, force_close=True, socket_factory=self._socket)
         return ClientSession(
             connector=connector,
@@ -74,7 +71,7 @@ class HttpSender:
         )
 
     def _socket(self, address: Any) -> socket.socket:
-        """The socket for a connection that is about to be made to this very address."""
+        """Create a socket for a resolved address, after checking it against the policy."""
         family, kind, protocol, _, where = address
         if not self._addresses.allow(str(where[0])):
             text = f"{where[0]} is not public, and callbacks.private does not allow it"

@@ -13,10 +13,14 @@ SIGNATURE = "Raftcoord-Signature"
 
 
 def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
-    """The headers of a message.
+    """Return the headers that authenticate a callback.
+
+    The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
+    to the cluster, transaction, participant or decision, and the replay of an old message much
+    later. docs/callbacks.md shows how to verify it.
 
     Args:
-        timestamp: seconds since 1970.
+        timestamp: Unix time in seconds.
     """
     signed = b"%d." % timestamp + body
     digest = hmac.new(secret, signed, hashlib.sha256).hexdigest()

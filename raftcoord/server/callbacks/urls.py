@@ -1,7 +1,7 @@
-"""Which URLs may be called: those that begin with one of the operator's.
+"""Validation of callback URLs against the operator's list of allowed prefixes.
 
-Both are read by the parser that the request is sent with, so that none of them means one place here
-and another there.
+URLs and prefixes are parsed with the HTTP client's own parser, so the check and the request cannot
+disagree about the destination.
 """
 
 from collections.abc import Iterable
@@ -12,11 +12,11 @@ PORTS = {"http": 80, "https": 443}
 
 
 class Unfit(ValueError):
-    """A text is no URL that can be called; the message says why."""
+    """The text is not a usable callback URL; the message gives the reason."""
 
 
 def read(text: str) -> URL:
-    """The URL. Raises Unfit for what is none, or could be taken for another."""
+    """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
         raise Unfit("has characters that a URL writes in percent encoding")
     try:
@@ -30,17 +30,17 @@ def read(text: str) -> URL:
         raise Unfit("carries a user")
     if url.raw_fragment or "#" in text:
         raise Unfit("has a fragment")
-    # A server may undo the encoding of what it is asked for, and then go up.
+    # The receiving server may decode the path and then follow `..` out of the allowed prefix.
     if ".." in text or "%2e" in text.lower() or "%2f" in text.lower() or "%5c" in text.lower():
         raise Unfit("has a path that can lead elsewhere")
     return url
 
 
 class AllowList:
-    """The operator's list.
+    """The URLs allowed by `callbacks.allow`.
 
     Args:
-        beginnings: URLs. Each allows itself and all below it, with any query.
+        prefixes: URLs, each of which allows itself and all paths below it, with any query.
     """
 
     def __init__(self, beginnings: Iterable[str]) -> None:
@@ -50,13 +50,13 @@ class AllowList:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
-        """Whether it may be called. Raises Unfit."""
+        """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
         url = read(text)
         return any(_begins(url, beginning) for beginning in self._all)
 
 
 def receiver(text: str) -> str:
-    """Whom a URL is of: requests to one receiver are bounded together."""
+    """Return the URL's origin. Requests to one origin share a concurrency limit."""
     return str(URL(text).origin())
 
 

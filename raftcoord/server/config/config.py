@@ -1,9 +1,9 @@
-"""What a node is told: a TOML file, the environment, flags; a flag wins over the environment, the
-environment over the file.
+"""A node's configuration, and the checks that involve more than one key.
 
-Every key but the members' addresses can come from each of the three: `http.port` is
-`RAFTCOORD_HTTP_PORT` and `--http-port`. Whatever is wrong stops the start with one sentence that
-names the key, where it was read, and what is allowed.
+Values come from a TOML file, the environment and flags, in increasing order of precedence. Every
+key except `cluster.members` can come from all three: `http.port` is also `RAFTCOORD_HTTP_PORT` and
+`--http-port`. An invalid value stops startup with one line that names the key, its source and the
+allowed values.
 """
 
 import re
@@ -28,13 +28,17 @@ PREFIX = "RAFTCOORD_"
 SPANS = "telemetry.endpoint"
 OTLP = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
 MIN_SECRET = 16
-"""Bytes."""
+"""Minimum length of a secret in bytes."""
 
 
 @dataclass(frozen=True)
 class HttpConfig:
-    """Where callers come in. hosts: names they may use for it, besides the addresses.
-    simple_identity: whose the simple protocol's requests are without a credential.
+    """Listener for clients.
+
+    Attributes:
+        hosts: host names that clients may use in addition to IP addresses.
+        simple: whether the simple protocol is served.
+        simple_identity: identity of simple-protocol requests without a credential.
     """
 
     host: str = "127.0.0.1"
@@ -46,7 +50,7 @@ class HttpConfig:
 
 @dataclass(frozen=True)
 class PeersConfig:
-    """Where the other members come in, and the secret that all of them know."""
+    """Listener for the other members, and the secret that all members share."""
 
     host: str = "127.0.0.1"
     port: int = 18080
@@ -55,8 +59,13 @@ class PeersConfig:
 
 @dataclass(frozen=True)
 class TlsConfig:
-    """Paths of PEM files: the node's certificate, its key, and the authorities that members'
-    certificates are signed by. clients: those that callers' are signed by; None: none is asked for.
+    """Paths of PEM files.
+
+    Attributes:
+        cert: the node's certificate.
+        key: its private key.
+        ca: CAs that sign member certificates.
+        clients: CAs that sign client certificates; None to request no client certificates.
     """
 
     cert: str
@@ -67,8 +76,15 @@ class TlsConfig:
 
 @dataclass(frozen=True)
 class RaftConfig:
-    """Times in seconds; segment_bytes: the size of a journal file; snapshot_bytes: of the log
-    behind a snapshot when the next is taken; keep_entries: that stay in the log behind it."""
+    """Raft timing and log compaction.
+
+    Attributes:
+        election_timeout: seconds without contact to the leader before an election.
+        heartbeat: seconds between heartbeats.
+        segment_bytes: size of a journal file.
+        snapshot_bytes: growth of the log since the last snapshot that triggers the next.
+        keep_entries: entries kept in the log although a snapshot covers them.
+    """
 
     election_timeout: float = 0.5
     heartbeat: float = 0.05
@@ -79,10 +95,7 @@ class RaftConfig:
 
 @dataclass(frozen=True)
 class LimitsConfig:
-    """Of one node. requests_per_second, burst, connections_per_address: of one caller, 0 for none.
-    connections: 0 for as many as there are files for. patience: seconds that a request may take at
-    least before others are refused. commands, waiting, watches: at once.
-    """
+    """Limits of one node. The `limits` section of `keys.KEYS` describes each field."""
 
     requests_per_second: int = 0
     burst: int = 0
@@ -99,8 +112,13 @@ _LIMITS = tuple(one.name for one in fields(LimitsConfig))
 
 @dataclass(frozen=True)
 class CallbacksConfig:
-    """Which URLs may be told of decisions, with what they are signed, and which networks that are
-    not public they may be in."""
+    """Callbacks for transaction decisions.
+
+    Attributes:
+        allow: allowed URL prefixes.
+        secret: key for signing callbacks.
+        private: non-public networks that callbacks may connect to.
+    """
 
     allow: tuple[str, ...] = ()
     secret: bytes = b""
@@ -109,8 +127,13 @@ class CallbacksConfig:
 
 @dataclass(frozen=True)
 class LogConfig:
-    """How the log is written, from which level on, and from how many seconds on a request is slow
-    enough for it; 0: never."""
+    """Logging options.
+
+    Attributes:
+        format: "text" or "json".
+        level: lowest level that is logged.
+        slow: seconds after which a request is logged as slow; 0 disables this.
+    """
 
     format: str = "text"
     level: str = "info"
@@ -119,7 +142,7 @@ class LogConfig:
 
 @dataclass(frozen=True)
 class AuditConfig:
-    """Where it is told who changed what, and whether reads are told too."""
+    """Path of the audit log, and whether it includes reads."""
 
     file: str
     reads: bool = False
@@ -127,8 +150,14 @@ class AuditConfig:
 
 @dataclass(frozen=True)
 class Config:
-    """Everything. members: id → (peer address, HTTP address), "host:port" each. tls: None where
-    nothing is encrypted. audit: None where nothing is told. spans: see `traces.open_traces`."""
+    """Complete configuration of a node.
+
+    Attributes:
+        members: maps each id to (peer address, HTTP address), both as "host:port".
+        tls: None if traffic is not encrypted.
+        audit: None if there is no audit log.
+        spans: the `endpoint` argument of `operations.traces.open_traces`.
+    """
 
     id: str
     data: str
@@ -147,7 +176,7 @@ class Config:
 
 @dataclass(frozen=True)
 class _Found:
-    """A value and where it was read."""
+    """A validated value and its source, for error messages."""
 
     value: Any
     source: str
@@ -156,14 +185,15 @@ class _Found:
 def load(
     path: str | None, environment: Mapping[str, str], flags: Mapping[str, Any] | None = None
 ) -> Config:
-    """The configuration of a member.
+    """Load and validate a member's configuration.
 
     Args:
-        path: the TOML file; without one, everything comes from the other two.
-        flags: key ("http.port") → text or value, for those that were given.
+        path: the TOML file, or None.
+        environment: environment variables.
+        flags: maps keys ("http.port") to strings or parsed values, for the flags that were given.
 
     Raises:
-        ConfigInvalid: one sentence with the key, where it was read, and what is allowed.
+        ConfigInvalid: a value is missing or invalid.
     """
     document = config_file.read(path)
     members = _members(document, path)
@@ -177,7 +207,7 @@ def load(
 def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
     """Return `Config.spans`, given `telemetry.endpoint` and OpenTelemetry's own variables.
 
-    These switch spans off for all programs, also for a node with an endpoint.
+    The variables can disable tracing for all programs, even for a node with an endpoint.
     """
     said = environment.get("OTEL_TRACES_EXPORTER", "").lower().split(",")
     exporters = {name.strip() for name in said} - {""}
@@ -191,7 +221,7 @@ def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
 
 
 _OF_CLUSTER = ("node.id", "cluster.name", "peers.host", "peers.port", "peers.secret_file")
-"""Keys without a meaning for a cluster of one."""
+"""Keys that do not apply to `serve --dev`."""
 
 
 def development(
@@ -201,13 +231,12 @@ def development(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, str] | None = None,
 ) -> Config:
-    """Return the configuration of `serve --dev`: a cluster of one, which no other node can join.
+    """Return the configuration of `serve --dev`: a single node that no other node can join.
 
-    Args:
-        environment, flags: as of `load`; they win over `data` and `port`.
+    `environment` and `flags` are as in `load`, and override `data` and `port`.
 
     Raises:
-        ConfigInvalid: as `load`, and for a flag that makes sense in a larger cluster only.
+        ConfigInvalid: a value is invalid, or a flag applies only to larger clusters.
     """
     for name in _OF_CLUSTER:
         if name in (flags or {}):
@@ -222,7 +251,7 @@ def development(
 
 
 def _members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]]:
-    """Take `cluster.members` out of the document."""
+    """Remove `cluster.members` from the document and return it, validated."""
     cluster = document.get("cluster")
     if not isinstance(cluster, dict) or "members" not in cluster:
         raise _invalid(
@@ -293,7 +322,7 @@ def _from_file(document: dict[str, Any], path: str | None) -> dict[str, _Found]:
             is_text = isinstance(value, str) and key.kind not in TEXTS
             checked = _check(key, key.parse(value) if is_text else value, str(path))
             if key.kind == "path":
-                # What a file names lies beside it, wherever the node is started from.
+                # Paths are relative to the file, not to the working directory.
                 checked = str(Path(str(path)).resolve().parent / checked)
             found[name] = _Found(checked, str(path))
     return found
@@ -303,7 +332,7 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, _Found]:
     by_variable = {key.variable(PREFIX): key for key in KEYS.values()}
     ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
     found = {}
-    # Upper case last: it wins over the same variable in lower case.
+    # Upper case comes last, so it overrides the same variable in lower case.
     for variable, text in sorted(environment.items(), reverse=True):
         key = by_variable.get(variable.upper())
         if is_of_service(variable, text):
@@ -334,10 +363,10 @@ _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
 
 
 def is_of_service(variable: str, text: str) -> bool:
-    """Whether Kubernetes set this variable for a Service.
+    """Return whether Kubernetes set this variable for a Service.
 
-    Every container of a namespace gets those of all its Services: `RAFTCOORD_HTTP_PORT` is
-    `tcp://10.0.0.1:8080` where one is called raftcoord-http.
+    Every container gets variables for all Services of its namespace. With a Service named
+    raftcoord-http, `RAFTCOORD_HTTP_PORT` is `tcp://10.0.0.1:8080`.
     """
     if variable.endswith("_PORT") and _SERVICE_URL.match(text):
         return True
@@ -357,7 +386,11 @@ def _build(
     path: str | None,
     secret: bytes | None = None,
 ) -> Config:
-    """secret: of the members; None to read it from `peers.secret_file`."""
+    """Apply defaults, check the rules between keys, and return the configuration.
+
+    Args:
+        secret: the members' shared secret; None to read it from `peers.secret_file`.
+    """
 
     def get(name: str) -> Any:
         key = KEYS[name]
@@ -423,7 +456,7 @@ def _build(
 
 
 def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
-    """Return `raft.heartbeat`. Its default follows an election timeout that is short."""
+    """Return `raft.heartbeat`. The default shrinks with a short election timeout."""
     given = found.get("raft.heartbeat")
     if given is None:
         return min(RaftConfig.heartbeat, election_timeout / 5)
@@ -441,7 +474,7 @@ def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
 
 
 def _tls(found: dict[str, _Found], path: str | None) -> TlsConfig | None:
-    """The node's three files, or none."""
+    """Return the TLS files, or None. Certificate, key and CA must be given together."""
     names = ("tls.cert_file", "tls.key_file", "tls.ca_file")
     missing = [name for name in names if name not in found]
     clients = found.get("tls.clients_ca_file")

@@ -1,4 +1,4 @@
-"""The configuration file: TOML, as editors and shells save it."""
+"""Readers for the three sources of configuration: TOML file, environment and flags."""
 
 import codecs
 import re
@@ -14,7 +14,7 @@ _ODD: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
 
 
 def read(path: str | None) -> dict[str, Any]:
-    """Return the tables of a file; none without one. Raises ConfigInvalid."""
+    """Parse a TOML file; return an empty dict if `path` is None. Raises ConfigInvalid."""
     if path is None:
         return {}
     try:
@@ -31,8 +31,10 @@ def read(path: str | None) -> dict[str, Any]:
 
 
 def _odd_character(path: str, error: str) -> str:
-    """Return a hint if the line of a syntax error has a character that only looks like ASCII, as
-    text copied from web pages does."""
+    """Return a hint if the line of a syntax error has a character that only looks like ASCII.
+
+    Such characters are common in text copied from web pages.
+    """
     found = re.search(r"at line (\d+)", error)
     if found is None:
         return ""
@@ -42,7 +44,6 @@ def _odd_character(path: str, error: str) -> str:
 
 
 def _text(data: bytes) -> str:
-    """Return the text of a file as editors save it: UTF-8, with or without a byte order mark, or
-    UTF-16 with one, as Windows PowerShell writes it."""
+    """Decode UTF-8 with or without a BOM, or UTF-16 with a BOM as Windows PowerShell writes it."""
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n")

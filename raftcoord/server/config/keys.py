@@ -1,4 +1,4 @@
-"""The keys of the configuration: one table for the file, the environment and the flags."""
+"""The table of configuration keys, shared by the file, the environment and the flags."""
 
 import ipaddress
 import re
@@ -45,8 +45,14 @@ _ALLOWED: dict[Kind, str] = {
 
 @dataclass(frozen=True)
 class Key:
-    """One key. low, high: bounds of seconds, bytes and counts. choices: the words of a choice.
-    default: None where it must be given."""
+    """Definition of one configuration key.
+
+    Attributes:
+        default: None if the key has no default.
+        low: smallest allowed number of seconds, bytes or items.
+        high: largest allowed number.
+        choices: allowed values if the kind is "choice".
+    """
 
     section: str
     name: str
@@ -62,16 +68,16 @@ class Key:
 
     @property
     def flag(self) -> str:
-        """How it is called on the command line."""
+        """Name of the command-line flag."""
         return "--" + f"{self.section}-{self.name}".replace("_", "-")
 
     def variable(self, prefix: str) -> str:
-        """How it is called in the environment."""
+        """Return the name of the environment variable."""
         return f"{prefix}{self.section}_{self.name}".upper()
 
     @property
     def allowed(self) -> str:
-        """What it may be, for people."""
+        """Human-readable description of the allowed values."""
         if self.kind in ("seconds", "bytes"):
             return f"a number of {self.kind} from {self.low:g} to {self.high:.0f}"
         if self.kind == "count":
@@ -81,7 +87,7 @@ class Key:
         return _ALLOWED[self.kind]
 
     def parse(self, text: str) -> Any:
-        """Return the value that a string means; the string itself where it means none.
+        """Convert a string to the key's type; return the string if that fails.
 
         Numbers may have a unit: 500ms, 16MiB.
         """
@@ -97,7 +103,7 @@ class Key:
         return text
 
     def normal(self, value: Any) -> Any:
-        """Return a value in its usual spelling: `::1` for `[::1]`, `info` for `INFO`."""
+        """Return the canonical form of a value: `::1` for `[::1]`, `info` for `INFO`."""
         if isinstance(value, list | tuple):
             return tuple(map(self.normal, value))
         if not isinstance(value, str):
@@ -107,7 +113,7 @@ class Key:
         return value.lower() if self.kind == "choice" else value
 
     def problem(self, value: Any) -> str | None:
-        """What is wrong with a value; None when it is fine."""
+        """Return why a value is invalid, or None if it is valid."""
         if self.kind == "switch":
             return None if isinstance(value, bool) else f"{value!r} is not a switch"
         if self.kind in LISTS:
@@ -137,12 +143,12 @@ class Key:
         numbers = int | float if self.kind == "seconds" else int
         if not isinstance(value, numbers) or isinstance(value, bool):
             return f"{value!r} is not a number"
-        # Written so that a NaN, which compares false with everything, is refused.
+        # This form also rejects NaN, for which every comparison is false.
         return None if self.low <= value <= self.high else f"{value} is out of range"
 
 
 TEXTS: Final = ("name", "path", "choice", "url")
-"""Kinds whose values are strings, also after parsing."""
+"""Kinds that remain strings after parsing."""
 _SWITCHES: Final = {
     **dict.fromkeys(("true", "1", "yes", "on"), True),
     **dict.fromkeys(("false", "0", "no", "off"), False),
@@ -156,7 +162,9 @@ _UNITS: Final[dict[Kind, dict[str, float]]] = {
     },
 }
 _NUMBER: Final = re.compile(r"([-+]?[0-9.]{1,30}(?:e[-+]?[0-9]{1,3})?) *([a-z]*)", re.IGNORECASE)
-"""Bounded: Python prints no integer of more than 4,300 digits, as an error message would."""
+"""The lengths are bounded because Python cannot print integers of more than 4,300 digits, which
+would break the error message.
+"""
 
 
 def _number(text: str, units: dict[str, float], *, whole: bool) -> Any:
@@ -173,19 +181,19 @@ def _number(text: str, units: dict[str, float], *, whole: bool) -> Any:
 
 
 def _unquoted(text: str) -> str:
-    """Return the text without quotes around it, which `docker run --env-file` leaves there."""
+    """Strip surrounding quotes, which `docker run --env-file` leaves in place."""
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         return text[1:-1].strip()
     return text
 
 
 def name_problem(name: str) -> str | None:
-    """What is wrong with the name of a node or a cluster; None when it is fine."""
+    """Return why a node or cluster name is invalid, or None."""
     return None if _NAME.fullmatch(name) else f"{name!r} is no name"
 
 
 def host_problem(host: str) -> str | None:
-    """What is wrong with a host; None when it is fine."""
+    """Return why a host is invalid, or None."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -194,7 +202,7 @@ def host_problem(host: str) -> str | None:
 
 
 def address_problem(address: str) -> str | None:
-    """What is wrong with a "host:port"; None when it is fine."""
+    """Return why a "host:port" is invalid, or None."""
     host, colon, port = address.rpartition(":")
     if not colon or host_problem(host.removeprefix("[").removesuffix("]")):
         return "is no host:port"
@@ -204,7 +212,7 @@ def address_problem(address: str) -> str | None:
 
 
 def _network_problem(network: str) -> str | None:
-    """What is wrong with a network; None when it is fine."""
+    """Return why a network is invalid, or None."""
     try:
         ipaddress.ip_network(network)
     except ValueError as error:
@@ -225,11 +233,11 @@ LISTS: dict[Kind, tuple[Callable[[str], str | None], str]] = {
     "urls": (_url_problem, "an http or https URL"),
     "networks": (_network_problem, "a network"),
 }
-"""Kinds that are lists of texts → what is wrong with one of them, and what each is to be."""
+"""Kinds that are lists of strings, each with a validator and a description for its items."""
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach it."""
+    """Return whether the host is reachable only from this machine."""
     try:
         return ipaddress.ip_address(normal(host)).is_loopback
     except ValueError:
@@ -428,4 +436,4 @@ KEYS = _table(
         "where spans for callers' traces go, by OTLP over HTTP; OTEL_ variables can say it too",
     ),
 )
-"""Name ("http.port") → key."""
+"""All keys by full name, such as "http.port"."""

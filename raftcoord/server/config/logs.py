@@ -1,7 +1,7 @@
-"""The log of a node: stderr, one line for each event, none for each request.
+"""Logging setup: one line on stderr per event, and no access log.
 
-A line may have facts beside its text, as `about` of its record: `key=value` behind it, or fields of
-the JSON object.
+A record may carry structured fields in its `about` attribute. They are appended as `key=value` in
+text format, and become object fields in JSON format.
 """
 
 import json
@@ -15,7 +15,7 @@ LEVELS: Final = ("debug", "info", "warning", "error")
 
 
 class _Lines(logging.Formatter):
-    """`2025-01-01T12:00:00.123Z INFO raftcoord.node: n1: follower, leader n2, term 3`"""
+    """Text format: `2025-01-01T12:00:00.123Z INFO raftcoord.node: message key=value`."""
 
     converter = staticmethod(time.gmtime)
     default_time_format = "%Y-%m-%dT%H:%M:%S"
@@ -25,20 +25,20 @@ class _Lines(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        """The line, with its facts."""
+        """Return the line with its structured fields appended."""
         facts = [f"{key}={_word(value)}" for key, value in _about(record).items()]
         return " ".join((super().formatMessage(record), *facts))
 
 
 class _Objects(_Lines):
-    """`{"time":"2025-01-01T12:00:00.123Z","level":"info","node":"n1","logger":"raftcoord.node",…}`"""
+    """JSON format: `{"time":"2025-01-01T12:00:00.123Z","level":"info","node":"n1",…}`."""
 
     def __init__(self, node: str) -> None:
         super().__init__()
         self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
-        """The record as one line of JSON."""
+        """Return the record as one line of JSON."""
         line = {
             "time": self.formatTime(record),
             "level": record.levelname.lower(),
@@ -58,7 +58,7 @@ def _about(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def _word(value: Any) -> str:
-    """A value as one word, in quotes where it has to be."""
+    """Format a field value, quoting it if necessary."""
     text = str(value)
     plain = text.isascii() and text.isprintable() and not set(text) & set(' "=\\')
     return text if plain and text else json.dumps(text)
@@ -68,7 +68,9 @@ def configure(level: str = "info", shape: str = "text", node: str = "") -> None:
     """Send all logs of this process to stderr.
 
     Args:
-        level: of `LEVELS`. shape: of `FORMATS`. node: whose they are, for those who read many.
+        level: one of `LEVELS`.
+        log_format: one of `FORMATS`.
+        node: node id, included in JSON lines so that aggregated logs can be told apart.
     """
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Objects(node) if shape == "json" else _Lines())
@@ -76,5 +78,5 @@ def configure(level: str = "info", shape: str = "text", node: str = "") -> None:
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     logging.getLogger("raftcoord").setLevel(level.upper())
-    # Strangers who speak no HTTP are answered; aiohttp would note each of them with a traceback.
+    # Malformed HTTP gets an error response; aiohttp would also log a traceback each time.
     logging.getLogger("aiohttp").setLevel(logging.CRITICAL)

@@ -1,6 +1,7 @@
-"""The console: the files of a page that shows a cluster live, and of one that tries its API.
+"""Static files of the web console: a live view of the cluster, and an API explorer.
 
-Plain HTML, CSS and modules, served as they lie here. They hold no data, so they are open to all.
+The files are plain HTML, CSS and JavaScript modules, served without a build step. They contain no
+cluster data, so they need no authentication.
 """
 
 from hashlib import sha256
@@ -16,7 +17,12 @@ _MEDIA: Final = {
 
 
 class File(NamedTuple):
-    """A file as it is sent. tag: another one for other bytes, in quotes (RFC 9110 §8.8.3)."""
+    """Static file, ready to be served.
+
+    Attributes:
+        media: the Content-Type.
+        tag: the ETag, including its quotes (RFC 9110 §8.8.3).
+    """
 
     data: bytes
     media: bytes
@@ -33,4 +39,4 @@ FILES: Final = {
     for path in sorted(Path(__file__).parent.iterdir())
     if path.suffix in _MEDIA
 }
-"""All of them by name."""
+"""All files by name."""

@@ -1,0 +1,15 @@
+"""The layer between request handlers and consensus.
+
+- `gateway`: `Gateway`, the entry point; it also batches keepalives.
+- `pending_commands`, `in_flight`, `outcomes`: commands from request id to outcome, with retries.
+- `group_commit`: when to propose the next batch.
+- `waiters`: requests that wait for a lock or a transaction's decision.
+- `early_rejection`: rejects acquires on held locks without a log entry.
+- `read_batcher`: linearizable and stale reads.
+- `watches`: subscriptions to the change feed.
+- `concurrency_limit`: load shedding based on latency.
+- `request_ids`: client-supplied request ids and trace contexts.
+
+A "turn" is one run of consensus on the event loop; requests that arrive between two turns are sent
+together.
+"""

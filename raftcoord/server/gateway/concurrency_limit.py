@@ -1,48 +1,50 @@
-"""How many requests a node works on at once: as many as it gets done in time.
+"""Adaptive limit on the number of requests that a node processes concurrently.
 
-The time that requests take decides, and no fixed number. One of them is timed from when it is
-taken until it has its outcome, then another one, so this costs the others nothing. Where it takes
-too long while others are still getting done, requests queue up: from then on only as many are taken
-as are done in time at the present pace, and all others are refused at once, when that costs least
-and helps their callers most. Where nothing gets done, a disk stumbles or there is no leader, and
-whoever waits is better off than whoever comes again.
+The limit follows measured latency. Only one request at a time is sampled, from admission to
+outcome, so the others pay nothing. If the sample is late while other requests still complete, a
+queue is building up. The limit then drops to the number of requests that complete in time at the
+current throughput. Further requests are rejected immediately, which is cheapest for the node and
+most useful for the client.
 
-What counts as too long goes by what a request takes where few others are there: a cluster whose
-members or disks are far away is slow, and not overloaded.
+If no request completes, the disk has stalled or there is no leader. The limit stays unchanged,
+because waiting then serves clients better than retrying.
 
-Sources: Nichols, Jacobson: Controlling Queue Delay (ACM Queue, 2012), for time as the measure; Zhou
-et al.: Overload Control for Scaling WeChat Microservices (SoCC 2018), for refusing at the door.
+"Late" is relative to the latency under light load: a cluster with distant members or disks is slow,
+not overloaded.
+
+Sources: Nichols, Jacobson: Controlling Queue Delay (ACM Queue, 2012), for latency as the signal;
+Zhou et al.: Overload Control for Scaling WeChat Microservices (SoCC 2018), for early rejection.
 """
 
 from typing import Final
 
 PATIENCE: Final = 0.025
-"""Seconds that a request may always take, where nothing else is said."""
+"""Default latency in seconds below which a request never counts as late."""
 RETRY_AFTER: Final = 0.25
-"""Seconds after which who was refused may find room: by then the crowd is another one."""
+"""Seconds a rejected client should wait; by then the current backlog has cleared."""
 FEW: Final = 8
-"""Requests at once that do not wait for each other."""
+"""Number of concurrent requests up to which they do not delay each other."""
 SLOWER: Final = 3
-"""So many times what it takes among few others may a request take."""
+"""A request may take this multiple of the baseline latency."""
 LEAST: Final = 64
-"""Requests that are taken at once, however long they take; with less patience, as many fewer."""
+"""Lowest limit. It shrinks proportionally if the target latency is below the default."""
 FORGOTTEN: Final = 1.0
-"""Seconds after which an earlier measurement says nothing any more."""
+"""Seconds after which a measurement is stale and the limit is reset."""
 
 
 class ConcurrencyLimiter:
-    """The pace of one kind of requests.
+    """Concurrency limit for one kind of request.
 
     Args:
-        most: requests at once, however fast they are.
-        patience: seconds that a request may always take.
+        max_limit: highest limit, however fast requests complete.
+        target_latency: seconds below which a request never counts as late.
 
     Attributes:
-        limit: requests that are taken at once now.
-        look_at: when the next request is to be shown to `look`.
-        timed: the request that is timed, if one is.
-        refused: requests, so far.
-        usual: seconds that one takes among few others.
+        limit: current limit.
+        sample_at: time from which the next request must be passed to `sample`.
+        sampled: the request being timed, if any.
+        refused: total number of rejected requests.
+        baseline: latency under light load, in seconds.
     """
 
     __slots__ = (
@@ -79,10 +81,11 @@ class ConcurrencyLimiter:
         return max(self._patience, SLOWER * self.usual)
 
     def look(self, request: object, load: int, done: int, now: float) -> None:
-        """Time this request, or see what became of the one that is timed and should be over.
+        """Start timing this request, or adjust the limit if the current sample is overdue.
 
         Args:
-            load: requests without an outcome, with this one. done: that had one, so far.
+            load: number of pending requests, including this one.
+            done: total number of completed requests.
         """
         if self.timed is None:
             if now - self._looked > FORGOTTEN:
@@ -95,13 +98,14 @@ class ConcurrencyLimiter:
             self._measure(done, now)
 
     def forget(self) -> None:
-        """What requests take says nothing now: nobody answers them."""
+        """Drop the current sample: latency says nothing about load while consensus is stalled."""
         self.timed, self.look_at, self._late = None, 0.0, False
 
     def end(self, done: int, now: float) -> None:
-        """The timed one has its outcome."""
+        """Record that the sampled request has completed."""
         took = now - self._began
-        if self._few and self.limit == self._most:  # else it waited for the last of the many
+        # A reduced limit means that the sample may have waited behind the end of a burst.
+        if self._few and self.limit == self._most:
             self.usual += (took - self.usual) / 8 if self.usual else took
         if took > self._allowed:
             self._measure(done, now)
@@ -111,7 +115,7 @@ class ConcurrencyLimiter:
         self.timed, self.look_at = None, 0.0
 
     def _measure(self, done: int, now: float) -> None:
-        """One is late: take only as many as are done in time, if they are late for their number."""
+        """Handle a late sample: lower the limit if it is late again while others complete."""
         allowed = self._allowed
         passed, moved = now - self._looked, done - self._done
         if passed < allowed / 4:
@@ -123,7 +127,7 @@ class ConcurrencyLimiter:
         self.look_at = now + allowed / 2
 
     def is_full(self, load: int) -> bool:
-        """Whether one more is refused, where there are so many without an outcome."""
+        """Return whether to reject a request while `load` are pending, and count the rejection."""
         if load < self.limit:
             return False
         self.refused += 1

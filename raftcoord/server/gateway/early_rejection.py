@@ -1,8 +1,9 @@
-"""Acquires that do not wait and would be refused: said without the log.
+"""Rejection of non-waiting acquires on held locks, without a log entry.
 
-What is said must be true at a moment behind the request's coming, so it is asked twice: of the
-state here, which costs a look into a table where the lock is free, and, where that refuses, once
-more behind a read barrier. A lease that is over by now is for the log to end.
+To be linearizable, the rejection must be true at some point after the request arrived. The local
+state is therefore checked twice: on arrival, which costs one table lookup if the lock is free, and
+again after a read barrier. If the lease has run out in the meantime, the acquire goes through the
+log, because only an entry can expire a lease.
 """
 
 from typing import Any
@@ -19,11 +20,11 @@ from raftcoord.errors import (
 from raftcoord.machine.machine import Machine
 
 _STANDS = (ModeConflict, LimitMismatch)
-"""Refusals that do not say until when they stand: the log tells."""
+"""Errors that do not say how long they remain true; such acquires go through the log."""
 
 
 def contended(machine: Machine, command: AcquireLock | AcquireLocks | SimpleLock) -> bool:
-    """Whether an acquire that does not wait may be refused by the state here."""
+    """Return whether this is a non-waiting acquire that the local state might reject."""
     if isinstance(command, SimpleLock):
         return command.key in machine.locks.table.rows
     if isinstance(command, AcquireLocks):
@@ -37,11 +38,11 @@ def refusal(
     identity: str,
     passed: int,
 ) -> RaftcoordError | None:
-    """What such an acquire is refused with now; None where the log has to tell.
+    """Return the error for a non-waiting acquire, or None if it must go through the log.
 
     Args:
-        identity: whose it is.
-        passed: milliseconds since the cluster time of the state, as far as this node can tell.
+        identity: the caller's identity.
+        elapsed: estimated milliseconds since the cluster time of the local state.
     """
     if isinstance(command, SimpleLock):
         error = machine.locks.simple_refusal(command.key)
@@ -53,7 +54,7 @@ def refusal(
 
 
 def _later(error: RaftcoordError, passed: int) -> RaftcoordError | None:
-    """The same so many milliseconds later; None where the lease is over then."""
+    """Return the error as of `elapsed` milliseconds later; None if the lease is over by then."""
     fields: dict[str, Any] = dict(error.fields)
     if isinstance(error, LockHeld):
         leases = fields["holders"] = [dict(holder) for holder in fields["holders"]]

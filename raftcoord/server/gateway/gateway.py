@@ -1,9 +1,4 @@
-"""The way from the routes to the log and the machine, and back.
-
-A command gets its request id here and is followed until its outcome is known (`submissions`);
-acquires wait for their events (`waits`), or are refused without the log (`refusing`); reads share
-barriers (`reading`); keepalives are gathered into one entry.
-"""
+"""Entry point through which request handlers execute commands and reads."""
 
 import asyncio
 import logging
@@ -35,33 +30,34 @@ SUBMIT_TIMEOUT = 5.0
 MAX_IN_FLIGHT = 4_096
 MAX_WAITING = 16_384
 GATHER = 0.05
-"""Seconds keepalives are gathered at most."""
+"""Maximum seconds for which keepalives are collected."""
 GATHERED = 1_024
-"""Keepalives in one command at most."""
+"""Maximum number of keepalives in one command."""
 
 _T = TypeVar("_T")
 
 
 Kept = Callable[[int | None, int, RaftcoordError | None], None]
-"""Is told (milliseconds a session lives now, or None where it is gone; revision; error)."""
+"""Callback with (remaining milliseconds or None if the session is gone, revision, error)."""
 
 
 class Consensus(Proposer, Reader, Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that the gateway uses."""
 
     @property
     def cluster_time(self) -> int:
-        """Milliseconds of cluster time, as far as this node can tell."""
+        """This node's estimate of the cluster time in milliseconds."""
 
 
 class Gateway:
-    """This node's gateway. `open` it when the node has started.
+    """Link between a node's request handlers and consensus. Call `open` after the node starts.
 
     Args:
-        max_in_flight: commands without an outcome; keepalives, releases and cancels have as much
-            room again. max_waiting: acquires that wait, reads, and waits for decisions; of each.
-        max_watches: watches.
-        patience: seconds that a request may take at least before others are refused (`pace`).
+        max_in_flight: limit on pending commands. Priority commands (keepalives, releases, cancels)
+            have a separate limit of the same size.
+        max_waiting: limit applied separately to waiting acquires, reads and decision waiters.
+        max_watches: limit on open watches.
+        target_latency: see `ConcurrencyLimiter`.
     """
 
     def __init__(
@@ -85,10 +81,11 @@ class Gateway:
         self._opened = False
 
     def open(self, node: Consensus, name: str, boot: int) -> None:
-        """Begin to take requests.
+        """Start accepting requests.
 
         Args:
-            name, boot: of the request ids: this node's data folder, and which start of it.
+            name: first part of the request ids; identifies this node's data folder.
+            boot: second part; counts the starts with that folder.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -105,7 +102,7 @@ class Gateway:
         self._opened = True
 
     def _begin_turn(self) -> None:
-        """Hand consensus what came since the last turn. An error here must not stop the node."""
+        """Pass the requests since the last turn to consensus. Errors must not stop the node."""
         try:
             self.reading.send()
             self.submissions.send_gathered()
@@ -113,12 +110,12 @@ class Gateway:
             _log.exception("requests of a turn were not sent; they end when their time is over")
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it when consensus has sent what this turn brought."""
+        """Run `callback` after consensus has sent this turn's messages."""
         self._node.after_turn(callback)
 
     def called(self, seq: int) -> str:
-        """What its caller calls the request of a command that is being applied, or of a wait that
-        ends; empty where it has no name."""
+        """Return the client's id for a recent command or a waiting acquire, or "" if it has
+        none."""
         return self.submissions.mark(seq) or self.acquires.mark(seq)
 
     # Commands.
@@ -133,17 +130,18 @@ class Gateway:
         mark: str = "",
         begun: Callable[[Submission], None] | None = None,
     ) -> CommandResult:
-        """What the machine answers to the command, refusals included.
+        """Execute a command and return the state machine's reply, which may be an error.
 
         Args:
-            key: the caller's own for this command, under which it may be sent again.
-            caller: on whose behalf.
-            timeout: seconds until the outcome must be known.
-            mark: what the caller, or its trace, knows the request by.
-            begun: is given what can tell of the way.
+            key: idempotency key.
+            caller: identity and credential under which the command runs.
+            timeout: seconds to wait for the outcome.
+            mark: the client's request id and trace context; see `request_ids`.
+            on_start: called with the submission, so that the request log can report on it.
 
         Raises:
-            NoLeader, Overloaded, StorageFull: not executed. OutcomeUnknown: perhaps executed.
+            NoLeader, Overloaded, StorageFull: the command was not executed.
+            OutcomeUnknown: the command may have been executed.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
         told = telling(future)
@@ -162,13 +160,13 @@ class Gateway:
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
     ) -> Submission:
-        """As `submit`, for who wants a call instead of a future.
+        """Execute a command like `submit`, but with a callback.
 
         Args:
-            told: called once with the end, perhaps before this returns.
+            on_done: called once with the outcome, possibly before this method returns.
 
         Raises:
-            NotReady, Overloaded, Malformed: then `told` is not called.
+            NotReady, Overloaded, Malformed: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
         submission = self.submissions.prepare(command, told, timeout, key, caller, mark)
@@ -176,17 +174,17 @@ class Gateway:
         return submission
 
     def send_plain(self, plain: PlainCommand, answer: AnswerGroup) -> PlainGroup | None:
-        """Send a plain acquire or release with the others of this turn.
+        """Send a plain acquire or release together with the others of this turn.
 
         Args:
-            answer: as in `PendingCommands.join`. It hands an acquire whose client has disconnected to
-                `acquires.give_back`.
+            on_group_done: as in `PendingCommands.join`. It must pass acquires of disconnected
+                clients to `acquires.release_abandoned`.
 
         Returns:
-            The group that it was sent with; None if it has to go through `send` or `send_acquire`.
+            The command's group, or None if it has to go through `send` or `send_acquire`.
 
         Raises:
-            Overloaded: too many commands have no outcome yet.
+            Overloaded: too many commands are pending.
         """
         command = plain.command
         if self._closed or not self._opened or not self.submissions.can_join(command):
@@ -207,11 +205,13 @@ class Gateway:
         mark: str = "",
         begun: Callable[[AcquireWait], None] | None = None,
     ) -> CommandResult:
-        """What becomes of an acquire, after its wait; given back where the caller goes away.
+        """Execute an acquire, wait in the lock's queue if requested, and return the result.
 
-        Args, Raises:
-            As `submit`. begun: is given what to hand to `acquires.abandon` where the caller goes
-            away after this returned.
+        Cancelling the task abandons the acquire. Other arguments and errors are as in `submit`.
+
+        Args:
+            on_start: called with the wait. Pass it to `acquires.abandon` if the client disconnects
+                after this method has returned.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
         told = telling(future)
@@ -234,20 +234,18 @@ class Gateway:
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
     ) -> AcquireWait:
-        """As `acquire`, for who wants a call instead of a future; who does not read the answer
-        any more hands what this returns to `acquires.abandon`.
+        """Execute an acquire like `acquire`, but with a callback as in `send`.
 
-        Args, Raises:
-            As `send`.
+        Pass the returned wait to `acquires.abandon` if the client disconnects.
         """
         self._check_open()
         return self.acquires.begin(command, told, timeout, key, caller, mark)
 
     async def keep_alive(self, session: int) -> tuple[int | None, int]:
-        """Milliseconds the session lives now, None where it is gone; and the revision.
+        """Renew a session. Raises the same errors as `submit`.
 
-        Raises:
-            As `submit`.
+        Returns:
+            The session's remaining milliseconds (None if it is gone), and the revision.
         """
         future: asyncio.Future[tuple[int | None, int]] = self._loop.create_future()
 
@@ -263,10 +261,10 @@ class Gateway:
         return await future
 
     def send_keep_alive(self, session: int, told: Kept) -> None:
-        """As `keep_alive`, for who wants a call instead of a future.
+        """Renew a session like `keep_alive`, but with a callback.
 
         Raises:
-            NotReady: then `told` is not called.
+            NotReady: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
         self._gathered.append((session, told))
@@ -276,7 +274,7 @@ class Gateway:
             self._gathering = self._loop.call_later(GATHER, self._send_gathered)
 
     def _join_batch(self) -> None:
-        """Commands are sent now: let the keepalives go with them."""
+        """Add the collected keepalives to the batch that is about to be sent."""
         if self._gathered:
             self._send_gathered(alone=False)
 
@@ -312,15 +310,15 @@ class Gateway:
     async def read(
         self, query: Callable[[], _T], *, stale: bool = False, min_revision: int = 0
     ) -> tuple[_T, int]:
-        """The query's value and the revision it was read at.
+        """Evaluate a query and return its value and the revision at which it was read.
 
         Args:
-            query: reads the machine; called once.
-            stale: by what is here now, however old.
-            min_revision: wait up to 5 s until this node has it.
+            query: reads the state machine. It is called once; its exceptions propagate.
+            stale: read the local state without a barrier, however old it is.
+            min_revision: first wait up to 5 s for this node to reach this revision.
 
         Raises:
-            RevisionNotReached, NoLeader, Overloaded; what the query raises.
+            RevisionNotReached, NoLeader, Overloaded: the query was not evaluated.
         """
         self._check_open()
         if min_revision:
@@ -330,8 +328,10 @@ class Gateway:
         return await self.reading.linearizable(query)
 
     def behind(self) -> int:
-        """Milliseconds that have gone by, as far as this node can tell, since the cluster time
-        that its state shows: how much less is left of what that state says."""
+        """Return the estimated milliseconds by which the state machine's clock is behind.
+
+        Remaining durations read from the state are too long by this amount.
+        """
         return max(0, self._node.cluster_time - self.machine.clock)
 
     def has_waiters(self) -> bool:
@@ -341,16 +341,18 @@ class Gateway:
         waiters = self.submissions or self.acquires or self.decisions or self.watches
         return bool(waiters) or self.reading.awaits_revision()
 
-    # What the node tells.
+    # Notifications from the node.
 
     def on_applied(self, revision: int, applied: Applied) -> None:
-        """An entry was applied, after which the state is at this revision; its callers have been
-        told."""
+        """Wake the waiters and watches affected by an entry, which led to `revision`.
+
+        The entry's own commands have already received their outcomes.
+        """
         if not self._opened:
             return
         self.reading.reached(revision)
         self.watches.applied(revision, applied)
-        waiting = len(self.acquires) > 0  # plain acquires are not among these
+        waiting = len(self.acquires) > 0  # does not count plain acquires
         for number, event in enumerate(applied.events):
             kind = event.kind
             if kind == "lock.released":
@@ -369,7 +371,7 @@ class Gateway:
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)
 
     def resync(self) -> None:
-        """A snapshot replaced the state: find out what was passed over."""
+        """Catch up on the entries that were skipped by installing a snapshot."""
         if self._opened:
             self.acquires.look_up(self._node.applied)
             self.decisions.look_up()
@@ -377,16 +379,16 @@ class Gateway:
             self.watches.passed_over(self._node.applied)
 
     def leader_changed(self) -> None:
-        """The leader, or this node's role, is another."""
+        """Retry parked commands and reads if a leader is now known."""
         if self._opened and self._node.has_leader:
             self.submissions.leader_known()
             self.reading.leader_known()
 
-    # The end.
+    # Shutdown.
 
     @property
     def is_open(self) -> bool:
-        """Whether requests are taken."""
+        """Whether the gateway accepts requests."""
         return self._opened and not self._closed
 
     def _check_open(self) -> None:
@@ -395,7 +397,7 @@ class Gateway:
             raise NotReady(f"this node is {reason}; ask another", reason=reason)
 
     def close(self) -> None:
-        """Take nothing new; what waits is taken back and told so. What has been sent goes on."""
+        """Reject new requests and end all waits. Commands already sent continue."""
         self._closed = True
         self._send_gathered()
         self.acquires.close()
@@ -403,5 +405,5 @@ class Gateway:
         self.watches.close()
 
     def abort(self) -> None:
-        """End what is still open, with an outcome that says what is known."""
+        """Fail all pending commands, with OutcomeUnknown if they may have been executed."""
         self.submissions.close(NotReady("this node stops", reason="stopping"))

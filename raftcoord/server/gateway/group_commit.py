@@ -16,13 +16,14 @@ from collections.abc import Callable
 from typing import Final
 
 BUSY: Final = 4
-"""Pending commands from which on new ones may wait."""
+"""Minimum number of pending commands for batches to be delayed."""
 MAX_WAIT: Final = 0.005
 """Seconds to wait for the previous batch: a slow disk or network must not double the latency."""
 LINGER: Final = 0.002
 LINGER_PER_COMMAND: Final = 0.000_04
-"""Seconds to wait for the next requests after the responses were written, and to read each of them;
-together at most `MAX_WAIT`."""
+"""Lingering time in seconds: a base for the next requests to arrive after the responses were
+written, plus the time to read each request. The total is capped at `MAX_WAIT`.
+"""
 MAX_BACKOFF: Final = 64
 """Largest number of batches between two attempts to linger."""
 _NOT_LINGERING: Final = sys.maxsize

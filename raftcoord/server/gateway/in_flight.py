@@ -1,4 +1,4 @@
-"""Commands without an outcome yet, and the log entries that they are sent with."""
+"""Pending commands and the log entries that carry them."""
 
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -19,20 +19,20 @@ from raftcoord.server.gateway.request_ids import joined_marks
 
 
 class Proposer(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that is needed to propose commands."""
 
     before_turn: Callable[[], None]
-    """Called at the start of each turn: what it proposes goes out in that turn."""
+    """Called at the start of each turn; its proposals are sent in the same turn."""
 
     @property
     def has_leader(self) -> bool:
-        """Whether a proposal has somewhere to go."""
+        """Whether a leader is known."""
 
     def wake(self) -> None:
-        """Have a turn before the loop goes back to sleep."""
+        """Schedule a turn before the event loop goes back to sleep."""
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it when the messages of this turn have left."""
+        """Run `callback` after this turn's messages have been sent."""
 
     def propose(
         self,
@@ -43,11 +43,11 @@ class Proposer(Protocol):
         gather: bool = False,
         mark: str = "",
     ) -> None:
-        """Put a command into the log; `done` is called once."""
+        """Propose a log entry; `done` is called once with the outcome."""
 
 
 class Owner(Protocol):
-    """What is needed of `submissions.Submissions`, which says what these are."""
+    """The part of `PendingCommands` that this module uses; the methods are documented there."""
 
     proposer: Proposer
     pace: ConcurrencyLimiter
@@ -64,21 +64,21 @@ class Owner(Protocol):
 
 
 def ignore(ended: CommandOutcome) -> None:
-    """Ignore the outcome of a command that nobody waits for."""
+    """Discard the outcome of a dropped command."""
 
 
 class Submission:
-    """A command without an outcome yet.
+    """One pending command.
 
     Attributes:
-        seq: number of its request.
-        encoded: the command, ready for a batch or as an entry of its own.
-        told: called once with the outcome, unless `Submissions.drop` was called before.
-        until: time by the loop's clock at which it ends at the latest.
+        seq: sequence number of the request.
+        encoded: the command, encoded as part of a batch or (bytes) as an entry of its own.
+        on_done: called once with the outcome, unless `PendingCommands.drop` is called first.
+        deadline: event-loop time at which the command times out.
         key: idempotency key of the request.
-        mark: name and trace that its client gave the request; empty if it gave none.
-        size: number of commands.
-        entry: what it was sent with, once it was sent.
+        mark: the client's request id and trace context, or ""; see `request_ids`.
+        size: number of commands; always 1 except in a `PlainGroup`.
+        entry: the log entry that carries the command; None until it is sent.
     """
 
     __slots__ = (
@@ -122,24 +122,24 @@ class Submission:
         self.over = False
 
     def propose(self) -> None:
-        """Send it to the log: by itself, or with all that is sent in this turn."""
+        """Send the command to the log, alone or in this turn's batch."""
         self._owner.send(self)
 
     @property
     def id(self) -> str:
-        """Name of the request in logs."""
+        """Request id as it appears in logs."""
         return self.name(self.seq)
 
     def name(self, seq: int) -> str:
-        """Return the name in logs of a request with this number."""
+        """Return the request id for a sequence number."""
         return f"{self._owner.prefix}{seq}"
 
     def idle(self) -> float:
-        """Return the seconds without an attempt, because there was no leader or no room."""
+        """Return the seconds spent between attempts, waiting for a leader or for capacity."""
         return 0.0 if self.entry is None else self.entry.idle()
 
     def settle(self, reply: Reply | RaftcoordError, revision: int, *, unsure: bool) -> None:
-        """End with a reply of the machine.
+        """Complete the command with the state machine's reply.
 
         Args:
             unsure: whether an earlier attempt may have been executed.
@@ -148,11 +148,11 @@ class Submission:
             self._owner.end(self, outcome(reply, revision, unsure=unsure, key=self.key))
 
     def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
-        """End with the reply at this place of a batch."""
+        """Complete the command with the reply at `offset` in a batch."""
         self.settle(replies.replies[place], replies.first + place, unsure=unsure)
 
     def run_out(self) -> None:
-        """End it because its time is over."""
+        """Fail the command because its deadline has passed."""
         self._owner.pace.forget()
         if self.is_doubtful():
             said = "no answer in time: it may have been executed, or may be yet"
@@ -162,17 +162,17 @@ class Submission:
         self._owner.end(self, error)
 
     def is_doubtful(self) -> bool:
-        """Return whether an attempt may have been executed, or may be yet."""
+        """Return whether an attempt may have been executed or may still be."""
         return self.entry is not None and (self.entry.in_flight or self.entry.unsure)
 
 
 class PlainCommand(Protocol):
-    """A command without an idempotency key and without a name of its client's.
+    """Command without an idempotency key or a client-supplied request id.
 
     Attributes:
-        command: has no field that came later than version 1 of the command.
-        seq: number of its request; `Submissions.join` sets it.
-        caller: on whose behalf it is executed.
+        command: uses only fields of the command's version 1.
+        seq: sequence number of the request, set by `PendingCommands.join`.
+        caller: identity and credential under which the command runs.
     """
 
     seq: int
@@ -184,12 +184,11 @@ class PlainCommand(Protocol):
 
 
 class PlainGroup(Submission):
-    """Plain commands that were sent one after the other in one turn, and are answered together.
+    """Consecutive plain commands of one turn that share a callback.
 
     Attributes:
-        commands: in the order of their numbers, of which `seq` is the first.
-        answer: called once with the commands and their outcome: replies of the machine, or one
-            outcome for all.
+        commands: in sequence order; `seq` is the number of the first.
+        on_group_done: called once with the commands and either their replies or one common outcome.
     """
 
     __slots__ = ("answer", "commands")
@@ -210,7 +209,7 @@ class PlainGroup(Submission):
         ]
 
     def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
-        """End with the replies from this place of a batch on."""
+        """Complete the commands with the replies from `offset` onwards."""
         if not self.over:
             own = replies.replies
             if place or len(own) != self.size:
@@ -219,7 +218,7 @@ class PlainGroup(Submission):
             self._answer_all(GroupResult(own, replies.first + place, unsure))
 
     def _answer_all(self, ended: CommandOutcome | GroupResult) -> None:
-        commands, self.commands = self.commands, []  # which refer to this as well
+        commands, self.commands = self.commands, []  # break the reference cycle
         self.answer(commands, ended)
 
 
@@ -227,27 +226,27 @@ AnswerGroup = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
 
 
 class Member(NamedTuple):
-    """One command of a group, for reports."""
+    """One command of a group, as seen by the request log."""
 
     group: PlainGroup
     seq: int
 
     @property
     def id(self) -> str:
-        """Name of the request in logs."""
+        """Request id as it appears in logs."""
         return self.group.name(self.seq)
 
     def idle(self) -> float:
-        """Return the seconds without an attempt."""
+        """Return the seconds spent between attempts."""
         return self.group.idle()
 
 
 class SentEntry:
-    """Commands that were sent to the log as one entry, and are sent again as the same one.
+    """Log entry that carries one or more commands and is retried unchanged.
 
     Attributes:
-        submissions: those with priority first.
-        in_flight: whether an attempt is under way.
+        submissions: the commands, priority commands first.
+        in_flight: whether an attempt is in progress.
         unsure: whether an attempt had an unknown outcome.
     """
 
@@ -264,7 +263,7 @@ class SentEntry:
             submission.entry = self
 
     def propose(self) -> None:
-        """Make an attempt."""
+        """Make one attempt to commit the entry."""
         self.in_flight = True
         last = self.submissions[-1]
         self._owner.proposer.propose(
@@ -285,20 +284,20 @@ class SentEntry:
         return joined_marks(marks)
 
     def is_over(self) -> bool:
-        """Return whether all of its commands have their outcomes."""
+        """Return whether all commands of the entry are finished."""
         return all(submission.over for submission in self.submissions)
 
     def park(self, now: float) -> None:
-        """Begin to wait for the next attempt."""
+        """Start waiting for the next attempt."""
         self._parked -= now
 
     def go_on(self, now: float) -> None:
-        """Make the next attempt."""
+        """Stop waiting and propose the entry again."""
         self._parked += now
         self.propose()
 
     def idle(self) -> float:
-        """Return the seconds without an attempt."""
+        """Return the seconds spent between attempts."""
         return self._parked if self._parked >= 0 else self._parked + self._owner.now()
 
     def _outcome(self, outcome: Outcome) -> None:
@@ -333,12 +332,12 @@ class SentEntry:
             raise failure
 
     def _let_go(self) -> list[Submission]:
-        """Return the commands, which refer to this as well: leave the garbage collector nothing."""
+        """Remove and return the commands, leaving no reference cycle for the garbage collector."""
         submissions, self.submissions = self.submissions, []
         return submissions
 
     def _refused(self, error: RaftcoordError) -> None:
-        """End the commands, which were not executed and never will be."""
+        """Fail the commands of an entry that was not executed and never will be."""
         submissions = self._let_go()
         # Priority commands have reserved capacity, but only in an entry without other commands.
         retries = isinstance(error, Overloaded) and not submissions[-1].priority

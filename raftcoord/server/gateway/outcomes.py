@@ -1,4 +1,4 @@
-"""Outcomes of commands, as their callers get them."""
+"""Outcomes of commands, as delivered to request handlers."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -23,16 +23,16 @@ class CommandResult(NamedTuple):
 
 
 CommandOutcome = CommandResult | RaftcoordError
-"""How a command ended: with a reply of the machine, or an error on the way to it."""
+"""The state machine's reply, or the error that prevented one."""
 
 OnDone = Callable[[CommandOutcome], None]
 
 
 class GroupResult(NamedTuple):
-    """Replies of the machine to consecutive commands of a batch.
+    """The state machine's replies to consecutive commands of a batch.
 
     Args:
-        first: revision of the first command; each of the others has the next one.
+        first: revision of the first command; the others follow consecutively.
         unsure: whether an earlier attempt may have been executed.
     """
 
@@ -48,14 +48,14 @@ class GroupResult(NamedTuple):
 def outcome(
     reply: Reply | RaftcoordError, revision: int, *, unsure: bool, key: str | None = None
 ) -> CommandOutcome:
-    """Return the outcome that a reply of the machine stands for.
+    """Convert a reply of the state machine to an outcome.
 
     Args:
         unsure: whether an earlier attempt may have been executed.
         key: idempotency key of the request.
     """
     if isinstance(reply, Stale) and unsure:
-        # An earlier attempt was executed meanwhile, and its reply is gone.
+        # An earlier attempt was executed, and its stored reply has been discarded.
         said = "an earlier attempt was settled and its answer is gone"
         return outcome_unknown(said, "stale", key)
     if isinstance(reply, Replayed):
@@ -64,11 +64,11 @@ def outcome(
 
 
 def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
-    """Return the error for a command that may have been executed. It says how to find out.
+    """Return the error for a command that may have been executed, with advice on retrying.
 
     Args:
-        said: what happened.
-        key: idempotency key under which the request can be repeated safely.
+        message: description of the failure.
+        key: idempotency key with which the request can be retried safely.
     """
     if key is None:
         then = (
@@ -80,13 +80,15 @@ def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
 
 
 def too_many() -> Overloaded:
-    """Return the refusal of a command because too many have no outcome yet."""
+    """Return the error for a command rejected because too many are pending."""
     return Overloaded("too many requests wait at this node; try again", retry_after=RETRY_AFTER)
 
 
 def telling(future: asyncio.Future[CommandResult]) -> OnDone:
-    """Return a callback that sets a future. An error of the machine is its result, any other error
-    is raised there."""
+    """Return a callback that resolves a future.
+
+    An error reply of the state machine becomes the result; any other error becomes the exception.
+    """
 
     def told(ended: CommandOutcome) -> None:
         if future.done():

@@ -1,17 +1,17 @@
-"""Commands on their way through the log, each under a request id, until their outcome is known.
+"""Request ids, batching, retries and timeouts for commands on their way through the log.
 
-A request id is (gateway, boot, seq). The machine executes an id once and answers its repeats with
-the first answer, so whatever happened to an attempt, the next one under the same id is safe:
+A request id is (gateway, boot, seq). The state machine executes each id once and returns the stored
+reply for duplicates, so a retry with the same id is always safe:
 
-- refused for want of a leader: tried again when there is one, or after a pause;
-- unknown outcome: tried again, and from then on only an answer of the machine can end it well;
-- no time left: `OutcomeUnknown` where an attempt may have been executed, else `NoLeader`.
+- No leader: retry when a leader is known, or after a backoff.
+- Unknown outcome: retry. From then on only a reply of the state machine settles the outcome.
+- Timeout: fail with `OutcomeUnknown` if an attempt may have been executed, else with `NoLeader`.
 
-`low`, the lowest number without an answer, goes with every entry, so that the machine forgets the
-answers below it.
+Every entry carries `low`, the lowest pending sequence number, so that the state machine can discard
+the replies below it.
 
-From feature level 2 on, the commands of one event-loop turn become one entry: a batch with a number
-of its own, which is retried unchanged. A busy node collects them for longer (`group_commit`).
+From feature level 2 on, the commands of one event-loop turn become one entry: a batch with its own
+sequence number, which is retried unchanged. A busy node collects them for longer (`group_commit`).
 
 Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
@@ -54,20 +54,20 @@ from raftcoord.server.gateway.request_ids import HEADER
 FIRST_PAUSE = 0.005
 LONGEST_PAUSE = 0.1
 WINDOW = bounds.STORED_ANSWERS - 64
-"""Numbers above `low` that may be given out; the machine keeps no more answers."""
+"""Sequence numbers that may be assigned above `low`; the state machine stores no more replies."""
 BATCH = 256
 BATCH_BYTES = 64 << 10
-"""Commands of one entry, and their bytes: applying it must not hold anybody up for long."""
+"""Maximum commands and bytes per entry, so that applying it does not block the loop for long."""
 RESERVED = 4
-"""A part of these, one in so many, is for commands with priority alone."""
+"""1/RESERVED of `WINDOW` is reserved for priority commands."""
 
 
 class _Deadlines:
-    """Ends submissions whose time is over, with one timer for all: a timer for each would take a
-    fifth of what a submission costs.
+    """Timeouts of all submissions, on one timer.
 
-    Nearly all have one of a few timeouts, and among those with the same one the first to come is
-    the first whose time is over: a lane for each timeout is in order by itself.
+    A timer per submission would take a fifth of a submission's cost. There are only a few distinct
+    timeouts, and submissions with the same timeout expire in arrival order, so one FIFO lane per
+    timeout is always sorted.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -77,7 +77,7 @@ class _Deadlines:
         self._rings_at = math.inf
 
     def add(self, submission: Submission, timeout: float) -> None:
-        """It came now, and has so many seconds."""
+        """Track a new submission that expires in `timeout` seconds."""
         lane = self._lanes.get(timeout)
         if lane is None:
             lane = self._lanes[timeout] = deque()
@@ -109,7 +109,7 @@ class _Deadlines:
                 self._ring_at(first)
 
     def close(self) -> None:
-        """Ring no more."""
+        """Cancel the timer."""
         self._rings_at = math.inf
         if self._timer is not None:
             self._timer.cancel()
@@ -117,17 +117,18 @@ class _Deadlines:
 
 
 class PendingCommands:
-    """All commands of this node's front door that have no answer yet.
+    """All commands that this node has accepted and that have no outcome yet.
 
     Args:
-        gateway, boot: this door's part of the request ids; boot is higher after every start.
-        limit: commands without an answer at once; those with priority have as much again.
-        machine: knows the cluster's feature level.
-        patience: seconds that one may take at least before others are refused (`pace`).
+        gateway: this gateway's name in request ids.
+        boot: start counter in request ids; increases with every start.
+        limit: maximum pending commands; priority commands have a separate limit of the same size.
+        machine: provides the cluster's feature level.
+        target_latency: see `ConcurrencyLimiter`.
 
     Attributes:
-        prefix: of what logs call a command; its number follows. header: the line of an answer that
-            says so, where the number is to be put in.
+        prefix: a request id without its sequence number.
+        header: the X-Request-Id header line, with `%d` for the sequence number.
     """
 
     def __init__(
@@ -146,15 +147,15 @@ class PendingCommands:
         self._machine = machine
         self.pace = ConcurrencyLimiter(2 * limit, patience)
         self._loop = asyncio.get_running_loop()
-        self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending number
+        self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending seq
         self._begun = self._done = 0
         self._groups: list[PlainGroup | None] = [None, None]
-        self._joining: set[type] = set()  # in this turn
+        self._joining: set[type] = set()  # cache of `can_join` for this turn
         self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
         self._group_commit = GroupCommit(self._loop, proposer.wake)
-        self._last_batch = 0  # its request number
+        self._last_batch = 0  # seq of the last batch
         self._load = [0, 0]
-        self._marks: dict[int, str] = {}  # also of those that nobody waits for any more
+        self._marks: dict[int, str] = {}  # includes dropped commands
         self._next = 1
         self._low = 1
         self._parked: list[SentEntry] = []
@@ -180,15 +181,18 @@ class PendingCommands:
         *,
         alone: bool = False,
     ) -> Submission:
-        """Give a command its id; the caller makes the first attempt with `propose`.
+        """Assign a request id and encode the command. Call `propose` on the result to send it.
 
         Args:
-            timeout: seconds until it ends, one way or the other.
-            key: the caller's own for it. caller: on whose behalf. mark: see `Submission`.
-            alone: it is to be an entry of its own.
+            timeout: seconds to wait for the outcome.
+            key: idempotency key.
+            caller: identity and credential under which the command runs.
+            mark: see `Submission`.
+            alone: send the command as its own entry instead of in a batch.
 
         Raises:
-            Overloaded: too many have no answer yet. Malformed: it cannot be encoded.
+            Overloaded: too many commands are pending.
+            Malformed: the command cannot be encoded.
         """
         low, priority, now = self._lowest(), command.priority, self._loop.time()
         self._check_room(priority, self._next - low)
@@ -215,7 +219,7 @@ class PendingCommands:
             encoded = encode(envelope, levels)
         self._next = seq + 1
         until = now + timeout
-        gather = command.gather and key is None  # an entry of many is nobody's under a key
+        gather = command.gather and key is None  # a merged entry would lose the idempotency key
         submission = Submission(self, seq, encoded, told, priority, gather, until, key, mark)
         self._open[seq] = submission
         self._begun += 1
@@ -228,7 +232,7 @@ class PendingCommands:
         return submission
 
     def can_join(self, command: Command) -> bool:
-        """Return whether a plain command can be sent in a batch, as its version 1."""
+        """Return whether a plain command can be sent in a batch as version 1."""
         if type(command) in self._joining:
             return True
         levels, level = self._machine.levels, self._machine.level
@@ -238,15 +242,15 @@ class PendingCommands:
         return True
 
     def join(self, plain: PlainCommand, answer: AnswerGroup, timeout: float) -> PlainGroup:
-        """Send a plain command with the others of this turn, and return the group that it is in.
+        """Add a plain command to this turn's group and return the group.
 
         Args:
-            answer: called once with the commands of the group and their outcome, soon after the
-                turn that brings it.
-            timeout: seconds until the outcome must be known.
+            on_group_done: called once with the group's commands and their outcome, soon after the
+                turn in which the outcome arrives.
+            timeout: seconds to wait for the outcome.
 
         Raises:
-            Overloaded: too many commands have no outcome yet.
+            Overloaded: too many commands are pending.
         """
         priority = plain.command.priority
         self._check_room(priority, self._next - self._low)
@@ -274,14 +278,14 @@ class PendingCommands:
         return group
 
     def send(self, submission: Submission) -> None:
-        """Send a command to the log, now or with others when this turn of the loop ends."""
+        """Propose a standalone command now, or collect a batched one for the next batch."""
         if isinstance(submission.encoded, bytes):
             SentEntry(self, submission.encoded, [submission]).propose()
             return
         if not self._delays():
             self.proposer.wake()
         self._gathered[not submission.priority].append(submission)
-        self._groups[submission.priority] = None  # what comes later is behind this one
+        self._groups[submission.priority] = None  # later commands must not overtake this one
 
     def _delays(self) -> bool:
         """Return whether the collected commands wait for more. A full batch never waits."""
@@ -292,7 +296,7 @@ class PendingCommands:
         self._group_commit.ended(entry, len(self))
 
     def send_gathered(self) -> None:
-        """Send the collected commands, those with priority first."""
+        """Propose the collected commands, priority commands first."""
         if not any(self._gathered) or self._delays():
             return
         self.before_batch()
@@ -339,7 +343,11 @@ class PendingCommands:
             self.pace.look(submission, len(self), self._done, now)
 
     def _check_room(self, priority: bool, span: int) -> None:
-        """Raise Overloaded where there is none. span: numbers given out from `low` on."""
+        """Raise Overloaded if another command would exceed a limit.
+
+        Args:
+            span: count of sequence numbers assigned since `low`.
+        """
         is_full = self._load[priority] >= self._limit
         if not priority and not is_full:
             is_full = self.is_crowded()
@@ -348,7 +356,7 @@ class PendingCommands:
             raise too_many()
 
     def is_crowded(self) -> bool:
-        """Whether a command without priority would be refused for how many there are."""
+        """Return whether the concurrency limit rejects a non-priority command."""
         pending = self._begun - self._done
         return pending >= self.pace.limit and self.pace.is_full(pending)
 
@@ -358,7 +366,7 @@ class PendingCommands:
         self._marks[seq] = mark
 
     def mark(self, seq: int) -> str:
-        """Return the name that its client gave one of the last requests; empty if it gave none."""
+        """Return the client's id for a recent request, or "" if it has none."""
         return self._marks.get(seq, "").partition(" ")[0]
 
     def _lowest(self) -> int:
@@ -367,18 +375,18 @@ class PendingCommands:
         return self._low
 
     def end(self, submission: Submission, ended: CommandOutcome) -> None:
-        """It has an answer, or never will."""
+        """Finish a submission and deliver its outcome, unless it is already finished."""
         if not submission.over:
             told = submission.told
             self.drop(submission)
             told(ended)
 
     def drop(self, submission: Submission) -> None:
-        """Nobody waits for it any more."""
+        """Finish a submission without delivering an outcome."""
         if submission.over:
             return
         submission.over = True
-        submission.told = ignore  # who was told knows it too: leave the collector nothing
+        submission.told = ignore  # break the reference cycle with the callback's owner
         del self._open[submission.seq]
         if submission.seq == self._low:
             self._lowest()
@@ -388,7 +396,7 @@ class PendingCommands:
             self.pace.end(self._done, self._loop.time())
 
     def park(self, entry: SentEntry) -> None:
-        """Try it again in a moment, or when there is a leader."""
+        """Retry an entry after a backoff, or as soon as a leader is known."""
         self.pace.forget()
         entry.park(self.now())
         self._parked.append(entry)
@@ -400,11 +408,11 @@ class PendingCommands:
             self._pause = min(self._pause * 2, LONGEST_PAUSE)
 
     def calm(self) -> None:
-        """Something was applied: the next pause is a short one again."""
+        """Reset the retry backoff after an entry was applied."""
         self._pause = FIRST_PAUSE
 
     def leader_known(self) -> None:
-        """There is a leader: no need to wait for the pause to end."""
+        """Retry parked entries now instead of waiting for the backoff."""
         if self._parked:
             self._try_again()
 
@@ -423,7 +431,7 @@ class PendingCommands:
                 entry.go_on(self.now())
 
     def close(self, error: RaftcoordError) -> None:
-        """End all of them; those that may have been executed with an unknown outcome."""
+        """Fail all commands with `error`, or with OutcomeUnknown if they may have been executed."""
         for submission in list(self._open.values()):
             if submission.is_doubtful():
                 submission.run_out()

@@ -1,7 +1,7 @@
-"""Reads: one barrier for all that come together, and reads of what is here.
+"""Linearizable reads that share one read barrier per turn, and stale reads.
 
-A linearizable read is evaluated in the very call that says that the barrier is passed, so that
-nothing can come between. Source: Raft paper §8; `consensus.raft.reads`.
+A linearizable read is evaluated inside the barrier's callback, so that nothing can run in between.
+Source: Raft paper §8; `consensus.raft.reads`.
 """
 
 import asyncio
@@ -20,21 +20,21 @@ _T = TypeVar("_T")
 
 
 class Reader(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that is needed for reads."""
 
     @property
     def applied(self) -> int:
-        """The revision of the state here."""
+        """Revision of the local state."""
 
     @property
     def has_leader(self) -> bool:
-        """Whether a barrier can be passed."""
+        """Whether a leader is known."""
 
     def wake(self) -> None:
-        """Have a turn before the loop goes back to sleep."""
+        """Schedule a turn before the event loop goes back to sleep."""
 
     def read_barrier(self, done: Callable[[int | None], None]) -> None:
-        """Call `done` when a linearizable read of now may be answered; None: nobody can tell."""
+        """Call `done` once a linearizable read is safe, or with None if the barrier fails."""
 
 
 class _Read:
@@ -59,7 +59,12 @@ class _Read:
 
 
 class _Batch:
-    """The reads of one loop turn, and when the first of them came. checks: see `check`."""
+    """Reads of one turn.
+
+    Attributes:
+        began: arrival time of the first read.
+        checks: callbacks registered with `ReadBatcher.after_barrier`.
+    """
 
     __slots__ = ("began", "checks", "reads")
 
@@ -73,7 +78,7 @@ AnswerReads = Callable[[list[Any], int | RaftcoordError | None], None]
 
 
 class _Group:
-    """Reads of one turn that get one callback for all. See `ReadBatcher.join`."""
+    """Reads of one turn that share a callback. See `ReadBatcher.join`."""
 
     __slots__ = ("answer", "reads", "timer")
 
@@ -84,9 +89,11 @@ class _Group:
 
 
 class ReadBatcher:
-    """All reads of this door; at most `limit` wait at once.
+    """All pending reads of this node.
 
-    patience: seconds that one may take at least before others are refused (`pace`).
+    Args:
+        limit: maximum number of waiting reads.
+        target_latency: see `ConcurrencyLimiter`.
     """
 
     def __init__(self, reader: Reader, limit: int, patience: float = PATIENCE) -> None:
@@ -103,10 +110,11 @@ class ReadBatcher:
         self._reaching: dict[int, dict[asyncio.Future[None], bool]] = {}
 
     async def linearizable(self, query: Callable[[], _T]) -> tuple[_T, int]:
-        """The query's value, and the revision it was read at.
+        """Evaluate a query after a read barrier; return its value and the revision.
 
         Raises:
-            NoLeader: nobody could tell in time. Overloaded. What the query raises.
+            NoLeader: no barrier succeeded in time.
+            Overloaded: too many reads are pending.
         """
         pace, load, now = self.pace, self._asking, self._loop.time()
         if pace.is_full(load):
@@ -127,16 +135,16 @@ class ReadBatcher:
                 pace.end(self._asked - self._asking, self._loop.time())
 
     def join(self, read: Any, answer: AnswerReads) -> None:
-        """Read together with others of this turn.
+        """Add a read to this turn's group.
 
         Args:
-            read: whatever its sender knows it by.
-            answer: called once with all reads of this turn and the revision at which they may be
-                evaluated in that very call; with an error if nobody could tell in time; with None
-                if that cannot be told at once, and `linearizable` has to ask again.
+            read: any object that identifies the read to the caller.
+            on_group_done: called once with the group's reads and one of: the revision, in which
+                case it must evaluate them immediately; an error after a timeout; or None if the
+                barrier failed, in which case it must retry with `linearizable`.
 
         Raises:
-            Overloaded: too many reads wait.
+            Overloaded: too many reads are pending.
         """
         if self.pace.is_full(self._asking):
             raise _too_many()
@@ -155,7 +163,7 @@ class ReadBatcher:
     def _end(self, group: _Group, outcome: int | RaftcoordError | None) -> None:
         reads, group.reads = group.reads, []
         if not reads:
-            return  # its time was over before
+            return  # already timed out
         if group.timer is not None:
             group.timer.cancel()
         self._asking -= len(reads)
@@ -168,12 +176,14 @@ class ReadBatcher:
             raise _too_many()
 
     def check(self, told: Callable[[int | None], None]) -> None:
-        """Call `told` with the revision when a linearizable read of now may be answered, or with
-        None where that cannot be told at once. Who asks bounds how many wait."""
+        """Call `on_done` with the revision after the next barrier, or with None if it fails.
+
+        The caller must limit the number of waiting callbacks.
+        """
         self._next_batch().checks.append(told)
 
     def stale(self, query: Callable[[], _T]) -> tuple[_T, int]:
-        """The query's value by what is here now. Raises what the query raises."""
+        """Evaluate a query on the local state now; return its value and the revision."""
         revision = self._reader.applied
         try:
             return query(), revision
@@ -182,9 +192,9 @@ class ReadBatcher:
             raise
 
     def age(self) -> float | None:
-        """Seconds that what is here may be behind at most; None where nothing is known.
+        """Return an upper bound in seconds on the local state's staleness, or None if unknown.
 
-        Asking makes the next answer better: a barrier is passed in the background.
+        May start a background barrier, which tightens the bound for the next call.
         """
         now = self._loop.time()
         if self._fresh_at is None or now - self._fresh_at > 1.0:
@@ -192,10 +202,11 @@ class ReadBatcher:
         return None if self._fresh_at is None else now - self._fresh_at
 
     async def reach(self, revision: int, seconds: float) -> None:
-        """Return when the state here has this revision.
+        """Wait until the local state has reached `revision`.
 
         Raises:
-            RevisionNotReached: it has not, after so many seconds. Overloaded.
+            RevisionNotReached: `seconds` passed first.
+            Overloaded: too many reads are waiting.
         """
         if self._reader.applied >= revision:
             return
@@ -220,11 +231,11 @@ class ReadBatcher:
                 self._reaching.pop(revision, None)
 
     def awaits_revision(self) -> bool:
-        """Return whether a request waits in `reach`."""
+        """Return whether a request is waiting in `wait_for_revision`."""
         return bool(self._reaching)
 
     def reached(self, revision: int) -> None:
-        """Tell those who wait for this revision, or for one before it: the state here has it."""
+        """Wake the requests that wait for this revision or an earlier one."""
         if not self._reaching:
             return
         for wanted in [wanted for wanted in self._reaching if wanted <= revision]:
@@ -233,7 +244,7 @@ class ReadBatcher:
                     future.set_result(None)
 
     def leader_known(self) -> None:
-        """There is a leader: ask again what could not be answered."""
+        """Retry failed barriers now that a leader is known."""
         if self._parked:
             self._try_again()
 
@@ -244,7 +255,7 @@ class ReadBatcher:
         return self._batch
 
     def send(self) -> None:
-        """Ask for the barrier of the reads that came since the last turn."""
+        """Request one barrier for the reads that arrived since the last turn."""
         if self._batch is not None:
             self._pass()
 

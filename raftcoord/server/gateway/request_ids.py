@@ -1,4 +1,8 @@
-"""What callers call their requests."""
+"""Client-supplied request ids and trace contexts.
+
+They travel to the leader as a "mark": the request id, optionally followed by a space and a W3C
+traceparent.
+"""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -15,11 +19,10 @@ _TRACE = re.compile(
 
 
 def joined_marks(marks: list[str]) -> str:
-    """Return what goes to the leader with a batch: see `split_marks`.
+    """Combine the marks of a batch into one; `split_marks` reads the result.
 
     Args:
-        marks: one for each command, empty where its request has no name. A mark is a name, or a
-            name and a trace with a space between them.
+        marks: one per command; "" if the client supplied no id.
     """
     if len(marks) == 1 or not any(marks):
         return marks[0]
@@ -35,7 +38,7 @@ def joined_marks(marks: list[str]) -> str:
 
 
 def split_marks(text: str) -> Iterator[tuple[str, int]]:
-    """Return the traces in a mark, each with the place of its command in the entry."""
+    """Yield each traceparent in a mark, with the offset of its command in the entry."""
     for line in text.splitlines():
         _, trace, number = (*line.split(" "), "", "0")[:3]
         if trace:
@@ -43,8 +46,7 @@ def split_marks(text: str) -> Iterator[tuple[str, int]]:
 
 
 def given_id(headers: Mapping[str, str]) -> str:
-    """What a caller calls its request; empty where it does not, or not in a way that can stand in a
-    log."""
+    """Return the client's request id or trace id; "" if there is none that is safe to log."""
     name = headers.get(HEADER)
     if name is not None and _NAME.fullmatch(name):
         return name

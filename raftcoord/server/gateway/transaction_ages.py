@@ -12,13 +12,20 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.table import LISTED
 
 LOOKED_AT = 100
-"""Transactions of a state, those that were begun first: the one that is stuck is among them."""
+"""Transactions examined per state, oldest first; a stuck one is among them."""
 ROOM = 1_000
-"""Transactions remembered besides those that are not over."""
+"""Timestamps kept in addition to those of unfinished transactions."""
 
 
 class Ages:
-    """now: seconds of a clock that never falls."""
+    """Time that transactions have spent in their current state, for metrics.
+
+    The replicated state has only deadlines, so this node records when it saw each transaction begin
+    or be decided. Older transactions count from the creation of this object.
+
+    Args:
+        now: monotonic clock in seconds.
+    """
 
     def __init__(self, machine: Machine, now: Callable[[], float]) -> None:
         self._machine = machine
@@ -28,20 +35,19 @@ class Ages:
         self._limit = ROOM
 
     def changed(self, key: str) -> None:
-        """A transaction was begun or decided just now."""
+        """Record that a transaction has just begun or been decided."""
         self._since[int(key)] = self._now()
         if len(self._since) > self._limit:
             self._forget()
 
     def longest(self, state: TransactionState) -> float:
-        """Seconds for which one has been open, or committed and not carried out by all, at most; 0
-        where there is none."""
+        """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
         numbers = islice(self._machine.transactions.listed(state), LOOKED_AT)
         since = min((self._since.get(number, self._began) for number in numbers), default=None)
         return 0.0 if since is None else self._now() - since
 
     def _forget(self) -> None:
-        """Keep those that are not over."""
+        """Discard the timestamps of finished transactions."""
         table = self._machine.transactions.table
         since, self._since = self._since, {}
         for number, when in since.items():

@@ -1,11 +1,11 @@
-"""Callers whose answer comes as an event of a later entry: acquires that queue, and those who
-wait for a transaction's decision.
+"""Requests that wait for an event of a later entry: a lock grant or a transaction's decision.
 
-An acquire is known by its request id, the same that its command carries: the machine names the id
-in the event that grants it or ends its wait. It is registered before it is proposed, so no event
-can come too early. Once the machine answered `Queued`, its number no longer holds `low` back: a
-wait of an hour must not keep an hour of answers in the machine. So it cannot be asked again under
-its id; after a snapshot was installed over entries, the machine's tables say what became of it.
+The event that ends an acquire's wait carries the acquire's request id. The acquire is registered
+before it is proposed, so it cannot miss that event.
+
+After the reply `Queued`, the acquire stops holding back `low`; otherwise an hour's wait would keep
+an hour of replies in the state machine. It therefore cannot be retried with its id. If a snapshot
+skips the event, the outcome is reconstructed from the lock tables.
 """
 
 import asyncio
@@ -44,20 +44,21 @@ from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnD
 from raftcoord.server.gateway.pending_commands import PendingCommands
 
 CANCEL_TIMEOUT = 30.0
-"""Seconds for each attempt at a cancel, and in which others are begun."""
+"""Timeout in seconds of each cancel attempt, and the period in which retries may start."""
 CANCEL_PAUSE = 0.5
-"""Seconds until a cancel is sent again that was refused for want of room."""
+"""Seconds before retrying a cancel that failed with Overloaded or StorageFull."""
 LINGER = 5.0
-"""Seconds that what a caller asked for under a key of its own outlives the caller's connection: so
-long it can come back, through any node, and finds its place in the queue."""
+"""Seconds for which an acquire with an idempotency key outlives its connection. Within this time
+the client can retry through any node and keep its place in the queue.
+"""
 GRACE = 10.0
-"""Seconds a wait may be overdue by our clock: the cluster's stands still without a leader."""
+"""Seconds a wait may be overdue by the local clock: cluster time stops without a leader."""
 
 Acquire = AcquireLock | AcquireLocks | SimpleLock
 
 
 class SentAcquire(Protocol):
-    """What identifies an acquire in the log."""
+    """Fields that identify an acquire in the log."""
 
     @property
     def seq(self) -> int: ...
@@ -68,12 +69,17 @@ class SentAcquire(Protocol):
 
 
 class AcquireWait:
-    """One acquire, from its request to its answer.
+    """One acquire, from request to response.
 
-    told: called once with the answer, unless it was abandoned before. key: the caller's own, if it
-    has one. caller: who that is. replayed: another request under that key came first. queued:
-    the machine has it in a queue. abandoned: its caller went away. taken_back: only the outcome of
-    its cancel answers it. ended: its answer, once there is one. since: when it was queued.
+    Attributes:
+        on_done: called once with the outcome, unless the acquire is abandoned first.
+        key: idempotency key, if any.
+        replayed: an earlier request had the same key.
+        queued: the acquire is in the lock's queue.
+        since: event-loop time at which it was queued.
+        abandoned: the client has disconnected.
+        cancelling: a cancel is in progress, and only its outcome may finish the acquire.
+        outcome: None until the acquire has finished.
     """
 
     __slots__ = (
@@ -120,7 +126,7 @@ class AcquireWait:
         self.seq = self.submission.seq
 
     def _outcome(self, ended: CommandOutcome) -> None:
-        """What became of the command itself."""
+        """Start waiting if the command was queued; otherwise finish with its outcome."""
         if (
             isinstance(ended, CommandResult)
             and isinstance(ended.reply, Queued)
@@ -137,7 +143,7 @@ class AcquireWait:
             self._owner.finish(self, ended)
 
     def waited(self) -> float:
-        """Seconds since it was queued; 0 where it was not."""
+        """Return the seconds since the acquire was queued, or 0 if it was not."""
         return self._owner.loop.time() - self.since if self.queued else 0.0
 
     def _overdue(self) -> None:
@@ -147,13 +153,14 @@ class AcquireWait:
 
 
 class LockWaiters:
-    """The acquires of this door that are not answered yet; at most `limit`.
+    """This node's unfinished acquires, at most `limit`.
 
     Args:
-        check: as `Reading.check`. behind: as `Gateway.behind`.
+        after_barrier: `ReadBatcher.after_barrier`.
+        clock_lag: `Gateway.clock_lag`.
 
     Attributes:
-        giving_back: cancels that are sent again in a moment, at most `limit`.
+        cancel_retries: number of cancels waiting to be retried, at most `limit`.
     """
 
     def __init__(
@@ -179,12 +186,11 @@ class LockWaiters:
         return len(self._waits)
 
     def mark(self, seq: int) -> str:
-        """As `PendingCommands.mark`, of one that waits."""
+        """Return the client's id for a waiting acquire, or "" if it has none."""
         wait = self._waits.get(seq) or self._lingering.get(seq)
         return "" if wait is None else wait.submission.mark.partition(" ")[0]
 
     def is_full(self) -> bool:
-        """Return whether another acquire would be refused because too many have no response."""
         return len(self._waits) >= self._limit
 
     def begin(
@@ -196,15 +202,9 @@ class LockWaiters:
         caller: Caller = NOBODY,
         mark: str = "",
     ) -> AcquireWait:
-        """Send an acquire off; `told` gets the machine's answer, after its wait, or what hindered
-        the command.
+        """Send an acquire; `on_done` receives the final outcome, after any wait in the queue.
 
-        Args:
-            timeout: seconds until the command has an outcome; the wait comes on top.
-            key: the caller's own for it. caller: who wants it. mark: see `Submission`.
-
-        Raises:
-            Overloaded, Malformed: nothing was sent.
+        Arguments and errors are as in `PendingCommands.prepare`. `timeout` excludes the wait.
         """
         if self.is_full():
             raise _too_many_wait()
@@ -221,12 +221,14 @@ class LockWaiters:
             wait.key is not None
             and self._machine.keys.find(wait.caller.identity, wait.key) is not None
         ):
-            return None  # by what it was granted itself, perhaps
+            return None  # a retry: the lock may be held by this very request
         return refusal(self._machine, wait.command, wait.caller.identity, self._behind())
 
     def _confirm(self, wait: AcquireWait, revision: int | None) -> None:
-        """The state here, which refused the acquire, is as new as the acquire now: refuse it, or
-        make the first attempt. Never behind one: it could be refused by what that took."""
+        """Repeat the early rejection check after the barrier, then reject or propose.
+
+        This must not run after an attempt, or the acquire could be rejected by its own grant.
+        """
         if wait.ended is not None:
             return
         if wait.abandoned:
@@ -239,7 +241,7 @@ class LockWaiters:
             self.finish(wait, CommandResult(error, revision))
 
     def finish(self, wait: AcquireWait, ended: CommandOutcome) -> None:
-        """The acquire has its answer."""
+        """Finish an acquire and deliver its outcome, or undo it if the client cannot use it."""
         if self._waits.pop(wait.seq, None) is None:
             return
         self.submissions.drop(wait.submission)
@@ -258,8 +260,10 @@ class LockWaiters:
             wait.told(ended)
 
     def _is_over(self, wait: AcquireWait) -> RaftcoordError | None:
-        """Why who waited is nobody any more. The queue knows his identity, whose rights stand; but
-        the credential that he showed may have been revoked since."""
+        """Return an error if the waiter has lost access while it was queued.
+
+        The queue checks the identity's permissions, but not whether the credential was revoked.
+        """
         try:
             self._machine.access.check(wait.command, *wait.caller)
         except (Unauthenticated, Forbidden) as error:
@@ -267,8 +271,10 @@ class LockWaiters:
         return None
 
     def abandon(self, wait: AcquireWait) -> None:
-        """Nobody reads the answer any more, whether it is there or not: what was acquired is given
-        back, and a place in the queue too; under a key of the caller's only after a while."""
+        """Release the grant or queue position of a disconnected client.
+
+        With an idempotency key this is delayed by `LINGER`.
+        """
         if wait.key is None or self.closing or len(self._lingering) >= self._limit:
             self._give_up(wait)
         else:
@@ -285,15 +291,15 @@ class LockWaiters:
             self.give_back(wait, wait.ended)
         elif wait.queued:
             self.finish(wait, OutcomeUnknown("the caller went away"))
-        # Else its outcome is awaited: a cancel that overtook it would cancel nothing.
+        # Otherwise wait for the outcome: a cancel that overtook the acquire would do nothing.
 
     def give_back(self, acquire: SentAcquire, ended: CommandOutcome) -> None:
-        """Release what an acquire got, or may have got, because nobody reads its response."""
+        """Cancel a disconnected client's acquire if it was or may have been granted or queued."""
         if _may_hold(ended):
             self.cancel(acquire)
 
     def cancel(self, wait: SentAcquire, told: OnDone = lambda ended: None) -> None:
-        """Take an acquire back in the log."""
+        """Undo an acquire with a `CancelAcquire` command."""
         command, seq = wait.command, wait.seq
         gateway, boot = self.submissions.gateway, self.submissions.boot
         if isinstance(command, SimpleLock):
@@ -304,8 +310,10 @@ class LockWaiters:
         self._send(cancel, wait.caller, told, self.loop.time() + CANCEL_TIMEOUT)
 
     def _send(self, cancel: CancelAcquire, caller: Caller, told: OnDone, until: float) -> None:
-        """Make an attempt at a cancel, and others while there is no room for it: nobody else
-        would give back what its caller does not know of, for the whole wait and lease."""
+        """Send a cancel, retrying while the node is overloaded or its storage is full.
+
+        The client does not know of the grant, which would otherwise last for the whole lease.
+        """
 
         def ended(ended: CommandOutcome) -> None:
             why = ended.reply if isinstance(ended, CommandResult) else ended
@@ -331,7 +339,7 @@ class LockWaiters:
         ended: CommandOutcome,
     ) -> None:
         if self.giving_back >= self._limit:
-            told(ended)  # the wait ends by itself, the grant with its lease
+            told(ended)  # the wait will time out, or the lease will expire
             return
 
         def again() -> None:
@@ -351,7 +359,7 @@ class LockWaiters:
         applied: Applied,
         number: int,
     ) -> None:
-        """An entry answered these requests, with the event of this number."""
+        """Finish this gateway's acquires among `requests`; `number` is the event's index."""
         for request in requests:
             if request.gateway == self.submissions.gateway and (
                 request.boot == self.submissions.boot
@@ -361,7 +369,7 @@ class LockWaiters:
                     self.finish(wait, CommandResult(reply, applied.revision_of(number)))
 
     def look_up(self, revision: int) -> None:
-        """Entries were passed over: find the waits that ended in them."""
+        """Finish the waits that ended in entries skipped by a snapshot."""
         for wait in list(self._waits.values()):
             if not wait.queued or wait.taken_back:
                 continue
@@ -369,7 +377,7 @@ class LockWaiters:
                 self.finish(wait, ended)
 
     def _found(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
-        """How the wait ended by the machine's tables; None where it goes on."""
+        """Return a wait's outcome according to the lock tables, or None if it is still queued."""
         command, locks = wait.command, self._machine.locks
         assert not isinstance(command, SimpleLock), "only the others are queued"
         request = RequestId(self.submissions.gateway, self.submissions.boot, wait.seq)
@@ -391,7 +399,7 @@ class LockWaiters:
         return outcome_unknown(said, "snapshot", wait.key)
 
     def close(self) -> None:
-        """This node stops: take back what waits, then tell the callers."""
+        """Cancel all waits because the node is stopping."""
         self.closing = True
         for wait in list(self._lingering.values()):
             self._linger_over(wait)
@@ -400,9 +408,9 @@ class LockWaiters:
                 self.take_back(wait)
 
     def take_back(self, wait: AcquireWait) -> None:
-        """End a wait because this node stops.
+        """Cancel a wait, then report the shutdown to the client.
 
-        A grant that comes in front of the cancel is given back by it, so it is no answer.
+        A grant that precedes the cancel is released by it, so it must not reach the client.
         """
         wait.taken_back = True
 
@@ -430,7 +438,7 @@ def _granted(
 
 
 def _may_hold(ended: CommandOutcome) -> bool:
-    """Whether the acquire may have got something, or may yet."""
+    """Return whether the acquire may hold the lock now or later."""
     if isinstance(ended, CommandResult):
         return isinstance(ended.reply, Granted | AllGranted | Queued)
     return isinstance(ended, OutcomeUnknown)
@@ -441,7 +449,7 @@ def _too_many_wait() -> Overloaded:
 
 
 class DecisionWaiters:
-    """Who waits for a transaction's decision; at most `limit`."""
+    """Requests waiting for a transaction's decision, at most `limit`."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -452,10 +460,10 @@ class DecisionWaiters:
         return self._waiting
 
     async def wait(self, transaction: int, seconds: float) -> None:
-        """Return when the transaction may have been decided, or the time is over.
+        """Wait until the transaction may have been decided, for at most `seconds`.
 
         Raises:
-            Overloaded: too many wait.
+            Overloaded: too many requests are waiting.
         """
         if self._waiting >= self._limit:
             raise _too_many_wait()
@@ -477,12 +485,12 @@ class DecisionWaiters:
                     del self._waits[key]
 
     def decided(self, key: str) -> None:
-        """The transaction was decided."""
+        """Wake the waiters of a transaction."""
         for future in self._waits.pop(key, ()):
             if not future.done():
                 future.set_result(None)
 
     def look_up(self) -> None:
-        """Entries were passed over: let all look again."""
+        """Wake all waiters so that they read the state again."""
         for key in list(self._waits):
             self.decided(key)

@@ -1,13 +1,12 @@
-"""Who watches at this node, and how far each of them has seen the change feed.
+"""This node's watches on the change feed.
 
-A watch is a place in the machine's feed, and nothing else: what a slow watcher has not read yet is
-not kept for it anywhere. One that has seen all waits under its prefix. An event finds those who
-wait for it by the beginnings of its path, one look for each length of a prefix, however many watch.
+A watch is only a position in the state machine's feed; nothing is buffered for a slow watcher. A
+watch that has caught up waits under its prefix. Matching an event costs one lookup per distinct
+prefix length, regardless of the number of watches. For a waiting watch, all events up to
+`Watches.revision` have been matched.
 
-While a watch waits, everything up to `Watches.revision` has been looked at for it.
-
-Watches read in turns, a little each: a thousand that come back at once, with a long way to go
-through the feed, must not stop the loop.
+Watches take turns reading small chunks, so that a thousand clients that reconnect with a long
+backlog do not block the event loop.
 """
 
 import asyncio
@@ -22,11 +21,15 @@ READ_PER_TURN = 64
 
 Change = dict[str, object]
 Changes = tuple[int, list[Change]]
-"""A revision and what happened there."""
+"""A revision and its changes."""
 
 
 class Watch:
-    """One watcher's place. seen: the revision up to which everything was given or left out."""
+    """One watcher's position in the feed.
+
+    Attributes:
+        seen: revision up to which all events have been delivered or filtered out.
+    """
 
     __slots__ = ("_owner", "prefix", "seen")
 
@@ -36,17 +39,18 @@ class Watch:
         self.seen = seen
 
     async def next(self, seconds: float) -> list[Changes]:
-        """What came next under the prefix; nothing after so many seconds in which nothing came.
+        """Return the next changes under the prefix, or [] after `seconds` without any.
 
         Raises:
-            RevisionForgotten: some of it is not kept any more. NotReady: this node stops.
+            RevisionForgotten: the feed has discarded events that this watch has not seen.
+            NotReady: the node is stopping.
         """
         while True:
             await self._owner.turn()
             self._owner.check_open()
             feed = self._owner.machine.feed
             if not feed.knows(self.seen):
-                # The state is read then: as much as anybody may in one turn.
+                # The caller will read the whole state instead; charge a full turn's budget.
                 self._owner.read += READ_PER_TURN
                 raise forgotten(self.seen, feed.forgotten)
             groups = feed.after(self.seen, self.prefix)
@@ -60,7 +64,7 @@ class Watch:
                 return []
 
     def close(self) -> None:
-        """Nobody watches here any more."""
+        """Unregister the watch."""
         self._owner.remove(self)
 
 
@@ -77,8 +81,8 @@ class Watches:
     """All watches of this node.
 
     Attributes:
-        revision: the last one that was looked at for those who wait.
-        read: how many revisions were read in about this turn of the loop.
+        revision: last revision that was matched against the waiting watches.
+        read: approximate number of revisions read in this event-loop iteration.
     """
 
     def __init__(self, machine: Machine, limit: int = MAX_WATCHES) -> None:
@@ -97,10 +101,11 @@ class Watches:
         return len(self._open)
 
     def open(self, prefix: str, since: int) -> Watch:
-        """Watch what begins with the prefix, from behind a revision that this node has.
+        """Open a watch for changes under `prefix` after the already applied revision `since`.
 
         Raises:
-            Overloaded: too many watch here. RevisionForgotten: not all since then is kept.
+            Overloaded: too many watches are open.
+            RevisionForgotten: the feed has discarded events after `since`.
         """
         self.check_open()
         feed = self.machine.feed
@@ -114,7 +119,7 @@ class Watches:
         return watch
 
     def remove(self, watch: Watch) -> None:
-        """This one is over."""
+        """Unregister a watch."""
         if watch in self._open:
             del self._open[watch]
             self._lengths[len(watch.prefix)] -= 1
@@ -122,12 +127,11 @@ class Watches:
                 del self._lengths[len(watch.prefix)]
 
     async def turn(self) -> None:
-        """Return when a watch may read a little: at once, or in line where much was read in this
-        turn of the loop."""
+        """Wait until a watch may read; immediate unless this iteration's budget is used up."""
         loop, came = asyncio.get_running_loop(), True
         while (came and self._line) or self.read >= READ_PER_TURN:
             future: asyncio.Future[None] = loop.create_future()
-            # Who was called, and found that others had read enough, is among the next.
+            # A watch that was woken but found the budget used up stays at the front.
             (self._line.append if came else self._line.appendleft)(future)
             if not self._calling:
                 self._calling = True
@@ -136,7 +140,7 @@ class Watches:
             came = False
 
     def _call(self) -> None:
-        """The loop had its turn: call the next in line."""
+        """Reset the budget and wake the next watches in the queue."""
         self.read = 0
         for _ in range(min(len(self._line), READ_PER_TURN)):
             future = self._line.popleft()
@@ -147,20 +151,19 @@ class Watches:
             asyncio.get_running_loop().call_soon(self._call)
 
     def check_open(self) -> None:
-        """Raise NotReady where this node stops."""
+        """Raise NotReady if the node is stopping."""
         if self._closed:
             raise NotReady("this node stops; watch at another", reason="stopping")
 
     async def news(self, watch: Watch, seconds: float) -> bool:
-        """Wait until there is something to read for a watch that has read all; False: there is
-        not, after so many seconds."""
+        """Wait for new events for a watch that has caught up. Return False on timeout."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(watch.prefix, {})[watch] = future
         try:
             async with asyncio.timeout(seconds):
                 await future
         except TimeoutError:
-            if not future.cancelled():  # it was told in the very moment
+            if not future.cancelled():  # woken at the moment of the timeout
                 return True
             watch.seen = max(watch.seen, self.revision)
             return False
@@ -176,7 +179,7 @@ class Watches:
                 del self._waiting[watch.prefix]
 
     def applied(self, revision: int, applied: Applied) -> None:
-        """An entry was applied, after which the state is at this revision."""
+        """Wake the watches that match the events of an entry, which led to `revision`."""
         if self._waiting:
             for event in applied.events:
                 at = path(event)
@@ -186,7 +189,7 @@ class Watches:
         self.revision = revision
 
     def passed_over(self, revision: int) -> None:
-        """A snapshot took the state to this revision: all look at what it brought."""
+        """Wake all watches after a snapshot moved the state to `revision`."""
         for prefix in list(self._waiting):
             self._wake(self._waiting.pop(prefix), self.revision)
         self.revision = revision
@@ -198,13 +201,13 @@ class Watches:
                 future.set_result(None)
 
     def close(self) -> None:
-        """This node stops: tell all who watch."""
+        """End all watches because the node is stopping."""
         self._closed = True
         self.passed_over(self.revision)
 
 
 def forgotten(since: int, oldest: int) -> RevisionForgotten:
-    """The refusal to go on behind a revision."""
+    """Return the error for a watch that cannot resume after `since`."""
     return RevisionForgotten(
         f"what happened after revision {since} is not all kept; read the state, and watch from its"
         " revision",

@@ -1,0 +1,11 @@
+"""Monitoring and administration of a running node.
+
+- `metrics`, `request_metrics`: Prometheus metrics.
+- `health`: the problems reported by /v1/cluster.
+- `request_log`, `traces`: slow and failed requests, and OpenTelemetry spans.
+- `audit`, `audit_file`: the audit log.
+- `certificates`: loading and reloading of TLS certificates.
+- `quotas`: per-caller rate limits.
+- `members`: member removal and leadership transfer.
+- `leader_duties`: log entries that the leader appends by itself.
+"""

@@ -1,9 +1,11 @@
-"""Who changed what, and who was refused: a line of JSON for each.
+"""Audit log: one JSON line for each change and each denied request.
 
-What the log of the cluster decides is told by the node that took the request, when it applies the
-entry, so that nobody gets around it by going away. What a door decides is told by the door:
-refusals for want of a right, and the few things that are no entry. No line has a secret: of a
-credential there is what stands before its point, and neither bodies nor queries are told.
+A command is recorded when the node that accepted it applies the entry, so a client cannot evade the
+audit by disconnecting. The HTTP layer records denied requests and the few operations that are not
+commands.
+
+Lines contain no secrets: no bodies, no queries, and only the public part of a credential, before
+the dot.
 """
 
 import re
@@ -50,20 +52,22 @@ _REFUSED: Final = (401, 403)
 _PUBLIC: Final = re.compile(r"(?i:bearer) +([0-9a-f]{16})\.[\w-]{43}")
 _V1: Final = "/v1/"
 _LONGEST: Final = 256
-"""Characters of a text that a stranger chose."""
+"""Maximum length of untrusted text in a line, in characters."""
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Audit:
-    """Makes the lines.
+    """Producer of audit lines.
 
     Args:
-        file: takes them. reads: whether reads are told too.
+        file: destination of the lines.
+        reads: whether to record reads too.
 
     Attributes:
-        gateway, boot: whose requests are this node's to tell.
-        called: what its caller calls the request of a command (`Gateway.called`).
+        gateway: this node's name in request ids; only its own requests are recorded.
+        boot: this node's start counter in request ids.
+        client_request_id: `Gateway.client_request_id`.
     """
 
     def __init__(self, file: AuditFile, *, reads: bool = False) -> None:
@@ -73,7 +77,7 @@ class Audit:
         self.called: Callable[[int], str] = lambda seq: ""
 
     def applied(self, index: int, applied: Applied) -> None:
-        """An entry was applied."""
+        """Record an applied command if this node accepted it, and any local waits that it ended."""
         envelope, reply = applied.envelope, applied.reply
         own = 0
         if envelope is not None and (envelope.gateway, envelope.boot) == (self.gateway, self.boot):
@@ -94,7 +98,7 @@ class Audit:
                 self._waited(index, event, own)
 
     def _waited(self, index: int, event: Event, own: int) -> None:
-        """Whose wait ended in an entry of another."""
+        """Record this node's waits that were ended by another command."""
         requests: tuple[RequestId, ...] = event.data.requests
         error = getattr(event.data, "error", None)
         for request in requests:
@@ -109,7 +113,7 @@ class Audit:
     def withheld(
         self, asked: PendingRequest, command: Command, caller: Caller, error: RaftcoordError
     ) -> None:
-        """A refusal was not given to its caller, who may not hear it any more."""
+        """Record that an acquire's rejection was withheld because the caller has lost access."""
         self._tell(
             identity=caller.identity or None,
             credential=caller.credential or None,
@@ -120,11 +124,11 @@ class Audit:
         )
 
     def passed_over(self, revision: int) -> None:
-        """A snapshot took the place of entries: nobody tells here what was in them."""
+        """Record a gap: entries that a snapshot skipped are not audited on this node."""
         self._tell(what="snapshot.installed", revision=revision)
 
     def _names(self, seq: int) -> dict[str, str]:
-        """As `X-Request-Id` says it, and as the log of the cluster does where that is another."""
+        """Return the id from `X-Request-Id` and, if different, the command's id in the Raft log."""
         command = f"{self.gateway}-{self.boot}-{seq}"
         called = self.called(seq)
         return {"request": called, "command": command} if called else {"request": command}
@@ -138,10 +142,11 @@ class Audit:
         *,
         read: bool,
     ) -> None:
-        """A request has its answer; told where no entry tells of it.
+        """Record a response if it must be audited and no log entry covers it.
 
         Args:
-            name: what the answer calls the request. read: it gives data away and changes nothing.
+            name: returns the request's id.
+            read: whether the request returns data without changing any.
         """
         refused = answer.status in _REFUSED and not call.judged
         if refused or (self._reads and read) or is_unlogged(route):
@@ -169,7 +174,7 @@ _ENDS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
 
 
 def is_unlogged(route: Route) -> bool:
-    """Whether it does something that no entry of the log tells of, or gives everything away."""
+    """Return whether the route changes the cluster without a command, or exports all data."""
     return route.path == "/v1/snapshot" or (
         route.method != "GET" and route.path.startswith("/v1/cluster/")
     )
@@ -184,7 +189,7 @@ def _outcome(reply: Reply | RaftcoordError | None) -> str:
 
 
 def _touched(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
-    """Paths of what a command is about, as watchers know them."""
+    """Return the paths of the resources that a command affects, in the form used by watches."""
     named = [f"{kind}/{name}" for verb, kind, name in needed(command) if name and verb != "read"]
     if named:
         return named
@@ -202,19 +207,19 @@ def _touched(command: Command, reply: Reply | RaftcoordError | None) -> list[str
 
 
 def _asked(route: Route, call: Request, answer: Response) -> list[str] | None:
-    """The same of a request that became no command, as far as its path says it."""
-    if answer.problem and "resource" in answer.value:  # the simple protocol names it there
+    """Return the resource path of a request that produced no command, if it names one."""
+    if answer.problem and "resource" in answer.value:  # set by the simple protocol
         return [_plain(unquote(answer.value["resource"]).removeprefix(_V1))]
     kind = route.path.removeprefix(_V1).partition("/")[0]
     if not call.names:
         return None
     name = call.names[0]
-    # Who sends a whole credential where its public part belongs does not find it here.
+    # Drop the secret in case a client sent a whole credential instead of its public part.
     return [_plain(f"{kind}/{name.partition('.')[0] if kind == 'credentials' else name}")]
 
 
 def _shown(call: Request) -> str | None:
-    """The public part of a credential that stands for nobody (any more), where it has the form."""
+    """Return the public part of an unknown or revoked credential, if it is well formed."""
     found = _PUBLIC.fullmatch(call.request.headers.get("Authorization", ""))
     return None if found is None else found[1]
 

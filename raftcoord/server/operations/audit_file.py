@@ -1,8 +1,8 @@
-"""A file of lines that nobody waits for.
+"""Non-blocking writer of the audit file.
 
-Lines are kept in memory until a thread has written them, up to a bound; beyond it they are dropped
-and counted, and the file says how many are missing. A file that was moved away, as logrotate does,
-is made anew with the next lines.
+Lines are buffered in memory and written by a thread. If the buffer is full, lines are dropped and
+their count is written to the file. If the file is moved, as by logrotate, the next write creates a
+new one.
 """
 
 import logging
@@ -18,27 +18,28 @@ from raftcoord.errors import ConfigInvalid
 _log = logging.getLogger("raftcoord.audit")
 
 ROOM: Final = 4 << 20
-"""Bytes of lines that are not written yet."""
+"""Maximum bytes of unwritten lines."""
 GATHER: Final = 0.05
-"""Seconds in which lines are gathered for one write."""
+"""Seconds for which lines are collected for one write."""
 PAUSE: Final = 1.0
-"""Seconds after a write that failed."""
+"""Seconds to wait after a failed write."""
 LAST_WORD: Final = 2.0
-"""Seconds for the last lines when the node stops."""
+"""Seconds to wait for the final write at shutdown."""
 STDERR: Final = "/dev/stderr"
 
 
 class AuditFile:
-    """Lines on their way to a file.
+    """Buffer and writer thread for audit lines.
 
     Args:
-        path: of the file, or `STDERR`.
+        path: the file, or `STDERR`.
 
     Attributes:
-        written, dropped: lines, since the start.
+        written: total number of lines written.
+        dropped: total number of lines lost.
 
     Raises:
-        ConfigInvalid: it cannot be written.
+        ConfigInvalid: the file cannot be opened for writing.
     """
 
     def __init__(self, path: str) -> None:
@@ -59,7 +60,7 @@ class AuditFile:
         self._thread.start()
 
     def add(self, line: bytes) -> None:
-        """One more line, which has no end; never waits for the disk."""
+        """Queue a line, given without its newline. Never waits for the disk."""
         with self._changed:
             if self._size + len(line) > ROOM:
                 self.dropped += 1
@@ -70,7 +71,7 @@ class AuditFile:
                 self._changed.notify()
 
     def close(self) -> None:
-        """Write what there is, where that takes no more than a moment."""
+        """Flush the buffer, waiting at most `CLOSE_TIMEOUT`."""
         with self._changed:
             self._closing = True
             self._changed.notify()
@@ -111,7 +112,7 @@ class AuditFile:
             self._said += missing
 
     def _torn(self) -> None:
-        """A part of a line may stand at the end: open it anew, which ends that."""
+        """Reopen the file, which terminates a partly written last line."""
         with suppress(OSError):
             fresh = self._open()
             os.close(self._file)
@@ -131,10 +132,10 @@ class AuditFile:
 
     def _open(self) -> int:
         if self._path == STDERR:
-            return os.dup(2)  # where it is a socket, as under systemd, it cannot be opened by name
+            return os.dup(2)  # a socket, as under systemd, cannot be opened by name
         file = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         found = os.fstat(file)
         has_lines = stat.S_ISREG(found.st_mode) and found.st_size > 0
         if has_lines and os.pread(file, 1, found.st_size - 1) != b"\n":
-            os.write(file, b"\n")  # the process ended within a line
+            os.write(file, b"\n")  # terminate a line left incomplete by a crash
         return file

@@ -1,7 +1,7 @@
-"""The certificate of a node: read at its start, and again whenever its files change.
+"""Loading of the node's TLS certificate at startup, and reloading when its files change.
 
-A new one is tried before it is used, in a handshake of this node with itself: what the others
-would refuse is refused here, with the reason, and the present one stays in use.
+Each certificate is first tested in a handshake of the node with itself. If the other members would
+reject it, the reason is reported and the current certificate stays in use.
 """
 
 import asyncio
@@ -19,16 +19,18 @@ from raftcoord.server.config.config import TlsConfig
 _log = logging.getLogger("raftcoord.tls")
 
 LOOK: Final = 2.0
-"""Seconds between two looks at the files."""
+"""Seconds between checks of the files."""
 SOON: Final = 7 * 86_400
-"""Seconds before its end from which on a certificate is complained of."""
+"""Seconds before expiry at which warnings start."""
 
 
 class NotValidNow(ConfigInvalid):
-    """The certificate is valid, but not at the time that this machine's clock shows.
+    """The certificate has expired or is not valid yet according to the local clock.
 
-    Another start may help: the clock may be set by then, or the certificate renewed. `early`: it
-    will be valid later.
+    A restart may succeed once the clock has been set or the certificate renewed.
+
+    Attributes:
+        early: whether the certificate becomes valid later.
     """
 
     exit_code = 75
@@ -36,8 +38,13 @@ class NotValidNow(ConfigInvalid):
 
 
 class Made(NamedTuple):
-    """What is made of one state of the files: for callers of the API, and for both sides of a
-    connection between members (`consensus.encryption.Contexts`)."""
+    """TLS contexts built from one version of the files.
+
+    Attributes:
+        http: for API clients.
+        calling: for outgoing peer connections.
+        called: for incoming peer connections.
+    """
 
     door: ssl.SSLContext
     calling: ssl.SSLContext
@@ -45,13 +52,13 @@ class Made(NamedTuple):
 
 
 class Certificates:
-    """The TLS of a node; for its peers, `consensus.encryption.Contexts`.
+    """A node's current TLS contexts, for API clients and for `consensus.transport.tls`.
 
     Args:
-        node: the id that the certificate must name.
+        node: node id that the certificate must contain.
 
     Raises:
-        ConfigInvalid: the files cannot be used; one sentence says why.
+        ConfigInvalid: the files are unusable.
     """
 
     def __init__(self, files: TlsConfig, node: str) -> None:
@@ -64,7 +71,7 @@ class Certificates:
         self._timer: asyncio.TimerHandle | None = None
 
     def door(self) -> ssl.SSLContext:
-        """For a caller of the API."""
+        """Return the current context for API clients."""
         return self._made.door
 
     @property
@@ -76,7 +83,7 @@ class Certificates:
         return self._made.called
 
     def problems(self) -> list[str]:
-        """What is wrong with it, a sentence for each thing."""
+        """Return messages about a failed reload and an approaching expiry, if any."""
         found = [self._refused] if self._refused else []
         if time.time() > self._end - SOON:
             ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._end))
@@ -84,11 +91,11 @@ class Certificates:
         return found
 
     def watch(self) -> None:
-        """Look at the files from now on, until `close`."""
+        """Poll the files for changes until `close` is called."""
         self._timer = asyncio.get_running_loop().call_later(LOOK, self._look)
 
     def close(self) -> None:
-        """Look no more."""
+        """Stop polling."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -100,12 +107,12 @@ class Certificates:
         seen = _state(self._files)
         if seen == self._seen:
             return
-        self._seen = seen  # whatever comes of it: it is tried, and told of, once
+        self._seen = seen  # try and report each version of the files only once
         try:
             self._made, self._end = _tried(self._files, self._node)
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
-                self._seen = []  # try it again: clocks of two machines differ by some seconds
+                self._seen = []  # retry: the issuer's clock may be a few seconds ahead
             refused = f"{self._node}: {error.detail}; the one before stays in use"
             if refused != self._refused:
                 _log.error("%s", refused)
@@ -116,7 +123,7 @@ class Certificates:
 
 
 def _state(files: TlsConfig) -> list[tuple[int, ...]]:
-    """What changes when a file does."""
+    """Return file metadata that changes whenever one of the files does."""
     states: list[tuple[int, ...]] = []
     for path in filter(None, (files.cert, files.key, files.ca, files.clients)):
         state: tuple[int, ...] = ()
@@ -128,7 +135,7 @@ def _state(files: TlsConfig) -> list[tuple[int, ...]]:
 
 
 def make(files: TlsConfig) -> Made:
-    """Read the files. Raises ConfigInvalid where they are damaged or do not fit together."""
+    """Build the TLS contexts. Raises ConfigInvalid if the files are damaged or do not match."""
     paths = {"cert": files.cert, "key": files.key, "ca": files.ca}
     if files.clients is not None:
         paths["clients_ca"] = files.clients
@@ -140,22 +147,25 @@ def make(files: TlsConfig) -> Made:
             raise _invalid(key, path, f"cannot be read: {error.strerror}") from error
     door = _context(ssl.PROTOCOL_TLS_SERVER, files)
     if files.clients is not None:
-        door.verify_mode = ssl.CERT_OPTIONAL  # who shows none may have a credential
+        door.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
         _let_sign(door, "clients_ca", files.clients)
     members = (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER)
     calling, called = (_context(side, files) for side in members)
     for context in (calling, called):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # a member is known by its id, wherever it is
+        context.check_hostname = False  # members are verified by id, not by address
         context.verify_mode = ssl.CERT_REQUIRED
         _let_sign(context, "ca", files.ca)
-    called.num_tickets = 0  # each connection shows its certificate, and none is taken on a ticket
+    called.num_tickets = 0  # no resumption: every connection presents its certificate
     return Made(door, calling, called)
 
 
 def _tried(files: TlsConfig, node: str) -> tuple[Made, float]:
-    """Read them, and see whether another member would take this node for what it is. With what was
-    made, the time at which the certificate ends, in seconds since 1970."""
+    """Load the files and verify that other members would accept the certificate for `node`.
+
+    Returns:
+        The contexts, and the certificate's expiry as Unix time.
+    """
     made = make(files)
     try:
         shown = _shown(made)
@@ -181,7 +191,7 @@ def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        # With a password that is none, OpenSSL does not ask for one on the terminal.
+        # An empty password keeps OpenSSL from prompting on the terminal.
         context.load_cert_chain(files.cert, files.key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -193,7 +203,7 @@ def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
 
 
 def _let_sign(context: ssl.SSLContext, key: str, path: str) -> None:
-    """Take certificates that authorities in this file signed."""
+    """Trust the CAs in the file at `path`."""
     try:
         context.load_verify_locations(path)
     except ssl.SSLError as error:
@@ -201,7 +211,7 @@ def _let_sign(context: ssl.SSLContext, key: str, path: str) -> None:
 
 
 def _shown(made: Made) -> Any:
-    """The certificate as another member gets to see it. Raises SSLError where none takes it."""
+    """Return the certificate as a peer sees it. Raises SSLError if a peer would reject it."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     caller = made.calling.wrap_bio(back, there)
     other = made.called.wrap_bio(there, back, server_side=True)

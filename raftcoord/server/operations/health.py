@@ -1,4 +1,7 @@
-"""What is wrong in the cluster, as far as this node knows: a sentence for each thing."""
+"""Problems of the cluster as this node sees them, one message each.
+
+The console translates these messages by pattern; keep `console/health.js` in step.
+"""
 
 from collections.abc import Iterable, Iterator
 
@@ -9,16 +12,16 @@ from raftcoord.server.context import AppContext
 from raftcoord.server.operations.members import members_of
 
 LAGGING = 1_000
-"""Entries a member is behind where it is worth a word; a learner that is closer gets its vote."""
+"""Lag in entries above which a member is reported. A learner with less is promoted to voter."""
 
 
 def problems_of(front: AppContext) -> list[str]:
-    """What this node has to say; nothing where all is well."""
+    """Return all problems that this node knows of."""
     return problems(front.status(), front.machine.alarms) + front.worries()
 
 
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
-    """What is wrong by these."""
+    """Return the problems found in a node's status and the state machine's alarms."""
     found = list(_of_this_node(status))
     for name, member in members_of(status).items():
         found += _of_member(status.id, name, member)
@@ -49,10 +52,10 @@ def _of_this_node(status: NodeStatus) -> Iterator[str]:
 
 
 def is_cut_off(status: NodeStatus) -> bool:
-    """Return whether the node has no leader and hears no majority of the voters.
+    """Return whether the node has no leader and cannot reach a majority of the voters.
 
-    The others may have a leader then, and all that this node shows may be out of date. If it hears
-    a majority, it would hear of a leader too, unless it was removed: no message says that.
+    The others may then have a leader, and this node's state may be stale. A node that reaches a
+    majority would learn of a leader, unless it was removed: removed nodes are not notified.
     """
     voters = [member for member in members_of(status).values() if member.voter]
     heard = sum(member.connected and member.answers is not False for member in voters)

@@ -1,9 +1,8 @@
-"""What only a leader does for the machine.
+"""Payloads of the entries that the leader appends on its own initiative.
 
-Consensus appends an empty entry when something of the machine is due and nothing else carries the
-time there, and one that raises the feature level when all members know a higher one; what is in
-these entries is said here. None has a request id: to execute it twice does nothing. What a leader
-does outside the cluster, telling participants what was decided, is in `callbacks`.
+Consensus appends an entry to advance the clock if a deadline has passed and no other entry carries
+the time. It also raises the feature level once all members support a higher one, and merges
+keepalives. These commands have no request id, because executing them twice is harmless.
 """
 
 from raftcoord.commands import (
@@ -23,12 +22,12 @@ from raftcoord.errors import CannotApply
 
 
 def advance_payload(term: int) -> bytes:
-    """The command that only lets time pass; of no effect in an entry of another term."""
+    """Return a command that only advances the clock. It has no effect in another term."""
     return encode(Envelope("", 0, 0, 0, "", AdvanceClock(term)))
 
 
 def features(levels: Levels) -> Features:
-    """What consensus is told of the feature levels that this build knows."""
+    """Describe this build's feature levels to consensus."""
     return Features(
         known=levels.highest,
         needed=level_of,
@@ -37,9 +36,12 @@ def features(levels: Levels) -> Features:
 
 
 def merge_keepalives(payloads: list[bytes], levels: Levels = LEVELS) -> bytes | None:
-    """One command that keeps alive whom these do; None where one is something else, which a newer
-    node may gather. It has no request id: who does not hear of it asks again, and a session is
-    extended from then."""
+    """Merge keepalive commands into one.
+
+    The result has no request id: a gateway that misses the reply retries, which renews the session
+    again. Returns None if a payload is not a keepalive, since newer builds may merge other
+    commands.
+    """
     ids: list[int | str] = []
     version = 1
     for payload in payloads:
@@ -55,12 +57,11 @@ def merge_keepalives(payloads: list[bytes], levels: Levels = LEVELS) -> bytes | 
 
 
 def request_of(payload: bytes, levels: Levels = LEVELS) -> str:
-    """Return what logs call the request behind an entry, or the first of several; empty if it is
-    nobody's."""
+    """Return the id of an entry's first request for log messages, or "" if it has none."""
     try:
         envelope = decode(payload, levels)
     except CannotApply:
-        return ""  # a newer build's
+        return ""  # written by a newer build
     command = envelope.command
     seq = command.parts[0].seq if isinstance(command, Batch) else envelope.seq
     return f"{envelope.gateway}-{envelope.boot}-{seq}" if seq else ""

@@ -1,6 +1,6 @@
-"""What operators change: who belongs to the cluster, and who leads it.
+"""Member removal and leadership transfer.
 
-Only the leader can. Any other node refuses, and says who that is.
+Only the leader performs these operations. Other nodes reject them and name the leader.
 """
 
 import asyncio
@@ -23,49 +23,54 @@ from raftcoord.errors import (
 from raftcoord.server.gateway.gateway import Gateway
 
 PATIENCE = 5.0
-"""Seconds until it must be known whether a member is out."""
+"""Seconds to wait for the outcome of a removal."""
 
 
 class Changing(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that `Members` uses."""
 
     def status(self) -> NodeStatus:
-        """What this node knows."""
+        """Return this node's view of the cluster."""
 
     def remove(self, name: str, done: Done) -> None:
-        """Take a member out."""
+        """Remove a member."""
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
-        """Hand leadership over."""
+        """Transfer leadership."""
 
 
 def members_of(status: NodeStatus) -> dict[str, PeerStatus]:
-    """All members by id, this node among them where it is one."""
+    """Return all members by id, including this node if it is a member."""
     own = {} if status.own is None else {status.id: status.own}
     return dict(sorted({**status.peers, **own}.items()))
 
 
 class Members:
-    """The members, as far as this node may change them."""
+    """Operator actions on the cluster's membership."""
 
     def __init__(self, node: Changing, gateway: Gateway) -> None:
         self._node = node
         self._gateway = gateway
 
     async def remove(self, name: str) -> int:
-        """Take a member out; the revision from which on it is none. The leader itself hands over
-        first, and the next one can take it out.
+        """Remove a member and return the revision of the change.
+
+        The leader does not remove itself: it transfers leadership, and the client retries at the
+        new leader.
 
         Raises:
-            NotLeader, NoLeader, UnknownMember. MemberNeeded: those who stay could decide nothing.
-            NotReady: another change is under way. OutcomeUnknown.
+            NotLeader, NoLeader: this node is not the leader.
+            UnknownMember: there is no such member.
+            MemberNeeded: the remaining voters would have no quorum.
+            NotReady: another membership change is in progress.
+            OutcomeUnknown: the member may have been removed.
         """
         status = self._leading()
         _check_known(status, name)
         _check_rest(status, name)
         if name == status.id:
             # A leader that removes itself leaves the others without one for an election timeout.
-            with suppress(OutcomeUnknown):  # of the transfer: nothing was removed
+            with suppress(OutcomeUnknown):  # only the transfer is in doubt; nothing was removed
                 await self.transfer(None)
             self._leading()
         told: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -82,17 +87,18 @@ class Members:
         return outcome.revision
 
     async def transfer(self, to: str | None) -> NodeStatus:
-        """Let another voter lead, and return this node's status once that one is known.
+        """Transfer leadership and return this node's status once the new leader is known.
 
-        Writes wait meanwhile, at most a second.
+        Writes pause during the transfer, for at most a second.
 
         Args:
-            to: a voter; None for the one whose log is furthest.
+            to: a voter; None for the one with the most up-to-date log.
 
         Raises:
-            NotLeader, NoLeader, UnknownMember.
-            TransferFailed: this node leads on, or another member than `to` leads.
-            OutcomeUnknown: this node stopped leading and knows no new leader.
+            NotLeader, NoLeader: this node is not the leader.
+            UnknownMember: there is no such member.
+            TransferFailed: this node is still the leader, or a member other than `to` is.
+            OutcomeUnknown: this node stepped down and knows no new leader.
         """
         status = self._leading()
         if to is not None:
@@ -136,7 +142,7 @@ def _check_known(status: NodeStatus, name: str) -> None:
 
 
 def _check_rest(status: NodeStatus, name: str) -> None:
-    """Raise MemberNeeded where those who stay could not decide anything."""
+    """Raise MemberNeeded if the reachable voters would have no quorum without `name`."""
     members = members_of(status)
     voters = [one for one, member in members.items() if member.voter and one != name]
     there = [one for one in voters if members[one].connected and members[one].answers]

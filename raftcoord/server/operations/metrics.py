@@ -1,7 +1,7 @@
-"""What this node counts, as Prometheus reads it.
+"""Prometheus metrics.
 
-Nothing is kept here: each look reads what the parts of the node have anyway, and no table is gone
-through.
+This module keeps no state. Each scrape reads values that the node's components maintain anyway, and
+scans no table.
 """
 
 from collections.abc import Iterable, Iterator
@@ -25,7 +25,7 @@ _PROCESS: Final = ProcessCollector(registry=None)
 
 
 def render(front: AppContext) -> bytes:
-    """All metrics as text."""
+    """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_House(front))
     registry.register(_PROCESS)
@@ -33,7 +33,7 @@ def render(front: AppContext) -> bytes:
 
 
 class _House(Collector):
-    """The node's own metrics."""
+    """Collector of the `raftcoord_` metrics."""
 
     def __init__(self, front: AppContext) -> None:
         self._front = front
@@ -92,7 +92,7 @@ _NAMES: Final = {
     "peer_bytes_in": "bytes_in",
     "peer_bytes_out": "bytes_out",
 }
-"""What the node calls them, where that would say too little here."""
+"""Keys in `NodeStatus.counters`, for metrics that are named differently."""
 _TIMINGS: Final = {
     "sync": "Until what was written to the journal is durable",
     "apply": "Applying entries in one go, in which nothing else is done",
@@ -100,7 +100,7 @@ _TIMINGS: Final = {
 
 
 def _members(status: NodeStatus) -> Iterator[Metric]:
-    """Of the other members; their lag is known to the leader alone."""
+    """Yield metrics about the other members. Only the leader knows their lag."""
     connected = _labelled("member_connected", "1 where a member is connected to this one", "member")
     lag = _labelled("member_lag", "Entries a member is behind, as the leader knows", "member")
     for name, member in members_of(status).items():
@@ -147,7 +147,7 @@ _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 
 
 def _state(front: AppContext) -> Iterator[Metric]:
-    """Of the replicated state: the same at all nodes that are up to date."""
+    """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
     machine = front.machine
     yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
     yield _gauge(

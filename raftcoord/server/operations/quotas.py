@@ -1,8 +1,8 @@
-"""How often one caller may ask: so many requests a second, and a burst that he has saved up.
+"""Per-caller rate limit: requests per second, plus a burst.
 
-For each caller one number is kept, the time up to which he has used up what he may (the generic
-cell rate algorithm, ITU-T I.371). Who has used up nothing needs none, so the table forgets who is
-quiet. What keeps the living alive, lets go of something or decides has as much room again.
+This is the generic cell rate algorithm (ITU-T I.371). It stores one number per caller: the time up
+to which the allowance is used. Idle callers need no entry. "Vital" requests, which renew, release
+or decide something, have a separate allowance of the same size.
 """
 
 import ipaddress
@@ -15,21 +15,21 @@ from raftcoord.errors import RateLimited
 from raftcoord.server.addresses import normal
 
 MOST: Final = 10_000
-"""Callers that are told apart; where there are more, the others share what one may."""
+"""Callers tracked individually; any further callers share one allowance."""
 SWEEP: Final = 1.0
-"""Seconds between two looks for callers who can be forgotten."""
+"""Minimum seconds between sweeps for idle callers."""
 VITAL: Final = (
     *("/keepalive", "/release", "locks:release", "/refresh", "/resign", "/cancel"),
     *("/votes", "/commit", "/rollback", "/acks", "/ack"),
     *("/livez", "/readyz", "/metrics", "/v1/status", "/v1/cluster", "/v1/cluster/transfer"),
 )
-"""Ends of the targets of what has room of its own."""
+"""Suffixes of the targets of vital requests."""
 _IPV6_NETWORK: Final = 64
-"""Bits of an address that one customer of a network has (RFC 6177)."""
+"""Prefix length of the IPv6 network assigned to one customer (RFC 6177)."""
 
 
 def is_vital(method: str, target: str) -> bool:
-    """Whether a request keeps something alive, lets go of it, decides, or looks after the node."""
+    """Return whether a request renews, releases or decides something, or manages the node."""
     return (
         target.endswith(VITAL)
         or method == "DELETE"
@@ -39,7 +39,7 @@ def is_vital(method: str, target: str) -> bool:
 
 @lru_cache(maxsize=4_096)
 def network(address: str) -> str:
-    """Whom an address stands for: itself, or the network that an IPv6 address is one of."""
+    """Return the rate-limit key of an address: the address itself, or its /64 for IPv6."""
     address = normal(address)
     if ":" not in address or not is_ip(address):
         return address
@@ -47,14 +47,15 @@ def network(address: str) -> str:
 
 
 class Quotas:
-    """What each caller of a door has used up.
+    """Rate limiter for all callers of one node.
 
     Args:
-        rate: requests a second. burst: that may come at once.
-        now: seconds of a clock that never falls.
+        rate: requests per second allowed per caller.
+        burst: requests that a caller may send at once.
+        now: monotonic clock in seconds.
 
     Attributes:
-        refused: requests, so far.
+        refused: total number of rejected requests.
     """
 
     def __init__(self, rate: int, burst: int, now: Callable[[], float]) -> None:
@@ -69,7 +70,7 @@ class Quotas:
         return len(self._used)
 
     def take(self, caller: str, *, vital: bool) -> None:
-        """Let him ask once more. Raises RateLimited."""
+        """Charge one request to the caller. Raises RateLimited if the allowance is used up."""
         now, key = self._now(), (caller, vital)
         used = self._used.get(key)
         if used is None and len(self._used) >= MOST:

@@ -1,9 +1,8 @@
-"""What is said of single requests: the id in each answer, and a line in the log for those that took
-long or could not be answered. All others are only counted.
+"""Request ids in responses, and log lines for slow or failed requests.
 
-A request is called what its caller calls it (`naming`). One without a name is called by the id that
-its command has in the log (`submissions`), which every node can tell: `n1-3-17`, the 17th of the
-third start of n1. Reads are numbered apart: `n1-3-r5`.
+A request keeps the id that its client supplied (`gateway.request_ids`). Otherwise it gets its
+command's id in the Raft log, which every node knows: `n1-3-17` is command 17 since the third start
+of n1. Reads are numbered separately: `n1-3-r5`.
 """
 
 import logging
@@ -19,18 +18,19 @@ from raftcoord.server.gateway.request_ids import HEADER
 from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 
 _LOOKS: Final = ("/readyz",)
-"""Whoever asks these wants to hear a no, as often as it is one."""
+"""Paths for which a 5xx status is a normal response and is not logged."""
 
 HeldUp = Callable[[float], dict[str, float]]
-"""What took long at this node since then: as `consensus.slowness.Slowness.since`."""
+"""Function that returns the durations of this node's slow operations since a given time."""
 
 
 class RequestLog:
-    """The reports of one door.
+    """Logger of one node's slow and failed requests.
 
     Args:
-        slow: seconds, without those that it was to wait, from which on a request is; 0: none is.
-        held_up: of this node.
+        slow: seconds after which a request is slow, excluding any wait that the client asked for; 0
+            disables logging of slow requests.
+        held_up: see `StallsSince`.
     """
 
     def __init__(
@@ -49,13 +49,13 @@ class RequestLog:
         self._late, self._failed = RateLimitedLogger(), RateLimitedLogger()
 
     def header(self, asked: PendingRequest) -> bytes:
-        """The line of an answer that says which request it answers."""
-        if not asked.id and asked.submission is not None:  # nearly always, so it is short
+        """Return the X-Request-Id header line for the response."""
+        if not asked.id and asked.submission is not None:  # the common case, kept cheap
             return self._gateway.submissions.header % asked.submission.seq
         return f"{HEADER}: {self.name(asked)}\r\n".encode()
 
     def name(self, asked: PendingRequest) -> str:
-        """What a request is called."""
+        """Return the request's id, assigning one if necessary."""
         if not asked.id:
             if asked.submission is not None:
                 asked.id = asked.submission.id
@@ -97,7 +97,7 @@ class RequestLog:
         method, target = asked.line()
         request = {"request": self.name(asked)}
         if asked.submission is not None and asked.submission.id != asked.id:
-            request["command"] = asked.submission.id  # so the audit log and other nodes know it
+            request["command"] = asked.submission.id  # its id in the audit log and on other nodes
         spent = {"waited": waited}
         if asked.submission is not None:
             spent["no_leader"] = asked.submission.idle()
@@ -105,7 +105,7 @@ class RequestLog:
         return {
             **request,
             "method": method,
-            "path": target.partition("?")[0][:300],  # a query may hold what frees a lock
+            "path": target.partition("?")[0][:300],  # the query may contain a lock's secret value
             "status": answer.status,
             "seconds": round(took, 3),
             **{what: round(seconds, 3) for what, seconds in spent.items() if seconds},

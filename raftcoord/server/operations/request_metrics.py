@@ -1,4 +1,4 @@
-"""Which requests were answered, how, and how fast."""
+"""Request counts and latencies by route and status."""
 
 import time
 from collections import defaultdict
@@ -14,7 +14,7 @@ from raftcoord.server.gateway.waiters import AcquireWait
 
 
 class Counted(NamedTuple):
-    """The answers of one status to one route; of none, where nothing is at the path."""
+    """Latencies for one route and status. `route` is None for unknown paths."""
 
     route: Route | None
     status: int
@@ -22,11 +22,14 @@ class Counted(NamedTuple):
 
 
 class PendingRequest(Protocol):
-    """A request, as far as the log may want to know of it.
+    """Fields of a request that metrics and logs use.
 
-    began: by the clock of `RequestMetrics`. id: what it is called, once it is called anything.
-    submission: its command, where it has one. wait: where it acquires something. waited: seconds
-    that it was to wait otherwise.
+    Attributes:
+        id: request id; "" until one is assigned.
+        began: arrival time by `RequestMetrics.now`.
+        submission: the request's command, if any.
+        wait: the request's acquire, if any.
+        waited: seconds spent in other waits that the client asked for.
     """
 
     id: str
@@ -41,24 +44,25 @@ class PendingRequest(Protocol):
     def waited(self) -> float: ...
 
     def line(self) -> tuple[str, str]:
-        """Its method and its target."""
+        """Return the method and the target."""
 
 
 Unusual = Callable[[Handler | None, Response, PendingRequest, float], None]
-"""Is told of a request, and of how many seconds it took."""
+"""Callback for a slow or failed request; the last argument is its duration in seconds."""
 
 
 class RequestMetrics:
-    """The requests of this node's door. Every one passes here: it costs 0.75 µs of some 115, on
-    a busy machine.
+    """Latency histograms of this node's requests.
+
+    Recording costs 0.75 µs of about 115 µs per request, measured on a busy machine.
 
     Args:
-        now: seconds of a clock that never falls.
+        now: monotonic clock in seconds.
 
     Attributes:
-        routes: by their handlers.
-        timings: durations of requests, by handler and status.
-        unusual: is told of those that took more than `slow` seconds, or had no success (`reports`).
+        routes: routes by handler.
+        timings: histograms by handler and status.
+        unusual: called for requests that exceed `slow` seconds or fail with 5xx; see `request_log`.
     """
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
@@ -69,7 +73,7 @@ class RequestMetrics:
         self.unusual: Unusual = lambda *_: None
 
     def answered(self, handler: Handler | None, answer: Response, asked: PendingRequest) -> None:
-        """One more has its answer."""
+        """Record a completed request."""
         status = answer.status
         took = self.now() - asked.began
         self.timings[handler, status].add(took)
@@ -77,6 +81,6 @@ class RequestMetrics:
             self.unusual(handler, answer, asked, took)
 
     def counted(self) -> Iterator[Counted]:
-        """All that was counted."""
+        """Yield the histogram of each route and status."""
         for (handler, status), timing in self.timings.items():
             yield Counted(self.routes.get(handler), status, timing)

@@ -1,9 +1,8 @@
-"""Spans for OpenTelemetry: of requests that come with a trace (W3C Trace Context), and of their way
-through the log on the leader. A node goes on with the traces of its callers and begins none: all
-other requests cost nothing.
+"""OpenTelemetry spans for requests, and for their replication on the leader.
 
-The packages are those of `raftcoord[otel]`; they are imported where spans are wanted, and nowhere
-else. How they are sampled and sent, the standard OTEL_ variables say.
+A node only continues traces started by clients (W3C Trace Context), so untraced requests cost
+nothing. The packages of `raftcoord[otel]` are imported only if tracing is enabled. The standard
+OTEL_ variables control sampling and export.
 """
 
 import logging
@@ -24,11 +23,11 @@ _log = logging.getLogger("raftcoord.traces")
 
 PATH: Final = "/v1/traces"
 LAST_WORD: Final = 1.0
-"""Seconds for the last spans to leave when the node ends."""
+"""Seconds to wait for the last spans to be exported at shutdown."""
 
 
 class Traces:
-    """Makes the spans of a node. provider: OpenTelemetry's, which knows where they go."""
+    """Span factory of one node, on top of an OpenTelemetry tracer provider."""
 
     def __init__(self, provider: Any) -> None:
         from opentelemetry import trace
@@ -40,7 +39,7 @@ class Traces:
         self._context = TraceContextTextMapPropagator().extract
 
     def begin(self, call: Request) -> Any:
-        """The span of a request; None where it belongs to no trace, or that is not recorded."""
+        """Start a request's span. Return None if the request is untraced or not sampled."""
         if TRACE not in call.request.headers:
             return None
         span = self._tracer.start_span(
@@ -59,7 +58,7 @@ class Traces:
         return span
 
     def end(self, span: Any, call: Request, route: Route | None, answer: Response) -> None:
-        """The request has its answer."""
+        """Add the response's attributes to the span and end it."""
         if route is not None:
             span.update_name(f"{route.method} {route.path}")
             span.set_attribute("http.route", route.path)
@@ -73,8 +72,15 @@ class Traces:
         span.end()
 
     def carried(self, mark: str, appended: float, applied: float, revision: int) -> None:
-        """The commands of requests went through the log here: see `CoreSettings.carried`."""
-        ended = time.time_ns()  # by the clock that spans are measured with; nothing rests on it
+        """Emit a span for each traced command of an entry that this leader has applied.
+
+        Args:
+            mark: the entry's combined marks; see `gateway.request_ids`.
+            appended: seconds from the start of the span until the entry was appended.
+            applied: seconds until it was applied.
+            revision: revision of the entry's first command.
+        """
+        ended = time.time_ns()  # spans use the wall clock; correctness does not depend on it
         began = ended - int(applied * 1e9)
         for parent, number in split_marks(mark):
             span = self._tracer.start_span(
@@ -87,21 +93,21 @@ class Traces:
             span.end(ended)
 
     def close(self) -> None:
-        """Send what is left, and end."""
+        """Export the remaining spans and shut down."""
         last = threading.Thread(target=self._provider.shutdown, daemon=True)
         last.start()
         last.join(LAST_WORD)
 
 
 def open_traces(endpoint: str | None, node: str, cluster: str) -> Traces | None:
-    """What `telemetry.endpoint` asks for; None where no spans are wanted.
+    """Set up tracing. Return None if it is disabled.
 
     Args:
-        endpoint: the base of a URL for OTLP over HTTP; empty where the standard variables say it.
+        endpoint: base URL for OTLP over HTTP; "" to use the OTEL_ variables; None to disable.
 
     Raises:
-        ConfigInvalid: the packages are not there. Where only the variables ask, which may be meant
-            for others on this machine, the log says it.
+        ConfigInvalid: `endpoint` is a URL but the packages are missing. With "" this is only
+            logged, because the variables may be meant for other programs.
     """
     if endpoint is None:
         return None
@@ -127,7 +133,7 @@ def open_traces(endpoint: str | None, node: str, cluster: str) -> Traces | None:
         )
         return None
     own = {"service.name": "raftcoord", "service.namespace": cluster, "service.instance.id": node}
-    # OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME win over what a program says of itself.
+    # OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME override these defaults.
     given = OTELResourceDetector().detect().attributes
     resource = Resource.create({name: own[name] for name in own.keys() - given.keys()})
     url = endpoint.rstrip("/").removesuffix(PATH) + PATH if endpoint else None
@@ -143,6 +149,6 @@ def open_traces(endpoint: str | None, node: str, cluster: str) -> Traces | None:
 
 
 def _variable(name: str) -> str:
-    """Return a variable of the OTLP exporter; the one for traces wins over the one for all."""
+    """Return an OTLP exporter variable, preferring the trace-specific one."""
     both = (f"OTEL_EXPORTER_OTLP_TRACES_{name}", f"OTEL_EXPORTER_OTLP_{name}")
     return next((text for one in both if (text := os.environ.get(one, "").strip())), "")
