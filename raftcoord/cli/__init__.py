@@ -17,12 +17,12 @@ from raftcoord import __version__
 from raftcoord.cli.access import access
 from raftcoord.cli.certs import certs
 from raftcoord.cli.common import Commands
-from raftcoord.cli.forcing import recover as recover_cluster
 from raftcoord.cli.locks import lock
 from raftcoord.cli.members import cluster
 from raftcoord.cli.node import serve
-from raftcoord.cli.recovering import recover
+from raftcoord.cli.recovery import recover as recover_cluster
 from raftcoord.cli.snapshots import snapshot
+from raftcoord.cli.transactions import recover
 from raftcoord.cli.views import election, ring, session, status, tx, watch
 
 

@@ -126,7 +126,7 @@ def run(
     """
     if not command:
         raise click.UsageError("there is no command; put it behind --, as in: lock run NAME -- ls")
-    from raftcoord.cli.running import run_with  # needs signals that Windows does not have
+    from raftcoord.cli.child_process import run_with  # needs signals that Windows does not have
 
     how: dict[str, Any] = {} if at_least is None else {"hold_at_least": at_least}
     try:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config import file as config_file
+from raftcoord.server.config import sources as config_file
 from raftcoord.server.config.keys import (
     KEYS,
     LISTS,

@@ -8,7 +8,7 @@ from typing import Any
 
 from cluster.places import free_port
 from raftcoord.consensus.storage import records
-from tests.server.test_process import PATIENCE, request, started
+from tests.server.process.test_process import PATIENCE, request, started
 
 __all__ = ["started"]
 NODE = """\

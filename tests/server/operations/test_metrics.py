@@ -14,7 +14,7 @@ from raftcoord.machine.transactions.records import begun
 from raftcoord.server.gateway.transaction_ages import ROOM, Ages
 from tests.server.house import House, in_loop, served, until
 
-PAGES = Path(__file__).parents[2] / "docs"
+PAGES = Path(__file__).parents[3] / "docs"
 OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
 
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]

@@ -17,8 +17,8 @@ from raftcoord.server.gateway.group_commit import BUSY, MAX_WAIT
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult
 from raftcoord.server.gateway.pending_commands import BATCH
 from raftcoord.testing.node import LocalNode
+from tests.server.gateway.test_gateway import opened
 from tests.server.house import sent, until
-from tests.server.test_gateway import opened
 
 pytestmark = pytest.mark.usefixtures("highest_level")
 

@@ -23,8 +23,8 @@ from raftcoord.server.callbacks import notifier as telling
 from raftcoord.server.callbacks.addresses import Addresses
 from raftcoord.server.callbacks.sender import HttpSender, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList, Unfit
+from tests.server.callbacks.leader import NOON, SECRET, Duty, in_skipped_time
 from tests.server.house import in_loop, served
-from tests.server.told import NOON, SECRET, Duty, in_skipped_time
 
 
 @in_skipped_time
@@ -360,7 +360,7 @@ async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) 
 
 @in_skipped_time
 async def test_the_example_of_the_documentation_knows_who_speaks() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "callbacks.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "callbacks.md").read_text()
     (example,) = re.findall(r"```python\n(.*?)```", page, re.S)
     names: dict[str, Any] = {}
     exec(example, names)  # trusted: part of this repository

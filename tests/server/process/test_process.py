@@ -39,7 +39,7 @@ class Serving:
                 cwd=folder,
                 stderr=log,
                 stdout=log,
-                env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
+                env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])},
             )
 
     def ended(self) -> tuple[int, str]:
@@ -179,7 +179,7 @@ def test_no_proxy_is_asked_for_a_node(started: Any, tmp_path: Path) -> None:
     started("--dev", "--port", str(port)).ready(port)
     names = ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY")
     proxied = {**os.environ, **dict.fromkeys(names, "http://127.0.0.1:1")}
-    proxied |= {"no_proxy": "", "PYTHONPATH": str(Path(__file__).parents[2])}
+    proxied |= {"no_proxy": "", "PYTHONPATH": str(Path(__file__).parents[3])}
     for command in ("lock run a -- true", "snapshot save a.snap"):
         words = [sys.executable, "-m", "raftcoord", *command.split()]
         words[5:5] = ["--nodes", f"127.0.0.1:{port}"]

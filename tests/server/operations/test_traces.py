@@ -25,8 +25,8 @@ from raftcoord.server.operations import traces
 from raftcoord.server.operations.traces import Traces, open_traces
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.server.house import House, in_loop, served, until
-from tests.server.test_config import GOOD
-from tests.server.test_reports import PARENT, TRACE
+from tests.server.operations.test_request_log import PARENT, TRACE
+from tests.server.process.test_config import GOOD
 
 TAKE = {"owner": "a", "ttl": 9}
 

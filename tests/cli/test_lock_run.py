@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from cluster.processes import birth
-from raftcoord.cli.running import _Terminal
+from raftcoord.cli.child_process import _Terminal
 from raftcoord.client import Client
 from tests.client.site import PATIENCE, Site, site
 from tests.cluster.harness import wait_for
@@ -77,7 +77,8 @@ def test_signals_are_passed_on(here: Site) -> None:
 
 STOPPED_AT_ONCE = """
 import os, signal, subprocess, sys
-from raftcoord.cli import main, running
+from raftcoord.cli import main
+from raftcoord.cli import child_process as running
 
 def start(command, **how):
     process = begin(command, **how)
@@ -131,12 +132,13 @@ def test_the_command_runs_whole_if_standard_streams_are_closed(
 
 FAILS = """
 import sys
-from raftcoord.cli import main, running
+from raftcoord.cli import main
+from raftcoord.cli import child_process as running
 
 def fail(*_):
     raise RuntimeError("a fault in lock run")
 
-running._watch = fail
+child_process._watch = fail
 main(["lock", "run", "a", "--nodes", sys.argv[1], "--", "sh", "-c", "echo $$; exec sleep 60"])
 """
 

@@ -401,7 +401,7 @@ def test_limits_are_off_until_somebody_sets_them(folder: Path) -> None:
 
 
 def test_every_limit_is_on_the_page_with_its_default() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "operating.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "operating.md").read_text()
     keys = {key.name: key for key in KEYS.values() if key.section == "limits"}
     table = dict(re.findall(r"^\| `(?!raftcoord_)(\w+)` \| ([\d.]+|a second's)", page, re.M))
     assert table == {

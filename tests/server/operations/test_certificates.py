@@ -22,7 +22,7 @@ from raftcoord.server.http.server import HttpServer
 from raftcoord.server.http.tls_listener import SecureListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, Office
-from tests.server.test_process import PATIENCE, Serving
+from tests.server.process.test_process import PATIENCE, Serving
 
 SAID = {kind: f"n1.pem): the certificate {said}" for kind, said in WRONG.items()}
 
