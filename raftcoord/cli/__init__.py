@@ -20,10 +20,10 @@ from raftcoord.cli.common import Commands
 from raftcoord.cli.locks import lock
 from raftcoord.cli.members import cluster
 from raftcoord.cli.node import serve
-from raftcoord.cli.recovery import recover as recover_cluster
+from raftcoord.cli.recovery import recover
 from raftcoord.cli.snapshots import snapshot
-from raftcoord.cli.transactions import recover
-from raftcoord.cli.views import election, ring, session, status, tx, watch
+from raftcoord.cli.transactions import tx
+from raftcoord.cli.views import election, ring, session, status, watch
 
 
 @click.group(cls=Commands)
@@ -36,7 +36,6 @@ def main() -> None:
     """
 
 
-tx.add_command(recover)
 for command in (
     serve,
     status,
@@ -48,7 +47,7 @@ for command in (
     session,
     watch,
     snapshot,
-    recover_cluster,
+    recover,
     certs,
     access,
 ):

@@ -8,8 +8,9 @@ from typing import Any, TypeVar
 import click
 
 from raftcoord.errors import ConfigInvalid, RaftcoordError
-from raftcoord.server.config.config import PREFIX, Config, development, load
+from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.keys import KEYS
+from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import Start, run
 
 DEVELOPMENT_DATA = ".raftcoord-dev"

@@ -16,7 +16,8 @@ from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.machine.fork import Successor
-from raftcoord.server.config.config import PREFIX, Config, load
+from raftcoord.server.config.config import Config, load
+from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import CANNOT_START, node_settings
 
 KNOCKING = 2.0

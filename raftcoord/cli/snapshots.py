@@ -37,7 +37,8 @@ from raftcoord.errors import ConfigInvalid, DataMissing, RaftcoordError
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.snapshot import revision_of
-from raftcoord.server.config.config import PREFIX, Config, development, load
+from raftcoord.server.config.config import Config, development, load
+from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import node_settings
 
 CONNECTING: Final = 3.0

@@ -152,62 +152,6 @@ def plan(client: Client, name: str, before: int, after: int | None, as_json: boo
 
 
 @click.group()
-def tx() -> None:
-    """Inspect and resolve transactions."""
-
-
-_TRANSACTION = {
-    "id": of("id"),
-    "state": of("state"),
-    "decision": of("decision"),
-    "reason": of("reason"),
-    "participants": lambda record: [
-        f"{name}: {said['vote'] or 'no vote'}{', done' if said['acked'] else ''}"
-        for name, said in record["participants"].items()
-    ],
-}
-
-
-@tx.command("ls")
-@click.option(
-    "--state", type=click.Choice(["open", "committed", "aborted", "finished"]), help="Only these."
-)
-@AS_JSON
-@asks
-def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
-    """List transactions by id.
-
-    A committed transaction is finished once all participants have acknowledged it.
-    """
-    show(pages(client, "transactions", state=state), as_json, _TRANSACTION)
-
-
-@tx.command("show")
-@click.argument("number", type=int)
-@AS_JSON
-@asks
-def show_transaction(client: Client, number: int, as_json: bool) -> None:
-    """Show one transaction."""
-    show(get(client, f"/v1/transactions/{number}"), as_json, _TRANSACTION)
-
-
-@tx.command("resolve")
-@click.argument("number", type=int)
-@click.argument("what", type=click.Choice(["commit", "rollback", "retry", "forget"]))
-@AS_JSON
-@asks
-def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
-    """Commit or roll back a transaction, retry its callbacks, or forget a committed one.
-
-    Forgetting cannot be undone.
-    """
-    target = f"/v1/transactions/{number}/{what}"
-    found = client._core.ask("POST", target, key=client._core.agents.word()).value
-    columns = {"id": of("id"), "state": of("state"), "decision": of("decision")}
-    show(found, as_json, columns)
-
-
-@click.group()
 def session() -> None:
     """List and end sessions."""
 

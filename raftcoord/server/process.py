@@ -21,9 +21,8 @@ from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserve
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
-from raftcoord.server.callbacks.addresses import Addresses
 from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import HttpSender, Sender
+from raftcoord.server.callbacks.sender import Addresses, HttpSender, Sender
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure

@@ -14,6 +14,8 @@ still send callbacks. This is safe: the decision is committed, so at worst it ar
 """
 
 import asyncio
+import hashlib
+import hmac
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -36,7 +38,6 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
 from raftcoord.server.callbacks.sender import NotDelivered, Sender
-from raftcoord.server.callbacks.signing import sign
 from raftcoord.server.callbacks.urls import AllowList, Unfit, receiver
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 
@@ -56,6 +57,9 @@ GATHER = 1.0
 PLANNED = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
 
+TIMESTAMP = "Raftcoord-Timestamp"
+SIGNATURE = "Raftcoord-Signature"
+
 Key = tuple[int, str]
 
 
@@ -73,6 +77,21 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     vote: Vote | None
     reason: str | None = None
     meta: dict[str, Any] | None = None
+
+
+def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
+    """Return the headers that authenticate a callback.
+
+    The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
+    to the cluster, transaction, participant or decision, and the replay of an old message much
+    later. docs/callbacks.md shows how to verify it.
+
+    Args:
+        timestamp: Unix time in seconds.
+    """
+    signed = b"%d." % timestamp + body
+    digest = hmac.new(secret, signed, hashlib.sha256).hexdigest()
+    return {TIMESTAMP: str(timestamp), SIGNATURE: f"v1={digest}"}
 
 
 class Leader(Protocol):

@@ -6,25 +6,27 @@ key except `cluster.members` can come from all three: `http.port` is also `RAFTC
 allowed values.
 """
 
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.server.config import sources as config_file
 from raftcoord.server.config.keys import (
     KEYS,
-    LISTS,
-    TEXTS,
-    Key,
-    address_problem,
     is_loopback,
-    name_problem,
+)
+from raftcoord.server.config.sources import (
+    PREFIX,
+    Setting,
+    from_environment,
+    from_file,
+    from_flags,
+    invalid,
+    pop_members,
+    read_file,
 )
 
-PREFIX = "RAFTCOORD_"
 SPANS = "telemetry.endpoint"
 OTLP = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
 MIN_SECRET = 16
@@ -174,14 +176,6 @@ class Config:
     spans: str | None = None
 
 
-@dataclass(frozen=True)
-class _Found:
-    """A validated value and its source, for error messages."""
-
-    value: Any
-    source: str
-
-
 def load(
     path: str | None, environment: Mapping[str, str], flags: Mapping[str, Any] | None = None
 ) -> Config:
@@ -195,11 +189,11 @@ def load(
     Raises:
         ConfigInvalid: a value is missing or invalid.
     """
-    document = config_file.read(path)
-    members = _members(document, path)
-    found = _from_file(document, path)
-    found.update(_from_environment(environment))
-    found |= _from_flags(flags or {})
+    document = read_file(path)
+    members = pop_members(document, path)
+    found = from_file(document, path)
+    found.update(from_environment(environment))
+    found |= from_flags(flags or {})
     config = _build(found, members, path)
     return replace(config, spans=_spans(config.spans, environment))
 
@@ -241,147 +235,17 @@ def development(
     for name in _OF_CLUSTER:
         if name in (flags or {}):
             raise ConfigInvalid(f"{name} does not go with --dev", field=name)
-    found = {"node.data": _Found(data, "--dev"), "http.port": _Found(port, "--dev")}
-    found |= {**_from_environment(environment or {}), **_from_flags(flags or {})}
+    found = {"node.data": Setting(data, "--dev"), "http.port": Setting(port, "--dev")}
+    found |= {**from_environment(environment or {}), **from_flags(flags or {})}
     own = {"node.id": "dev", "cluster.name": "dev", "peers.host": "127.0.0.1", "peers.port": 0}
-    found |= {name: _Found(value, "--dev") for name, value in own.items()}
+    found |= {name: Setting(value, "--dev") for name, value in own.items()}
     members = {"dev": ("127.0.0.1:0", f"127.0.0.1:{found['http.port'].value}")}
     config = _build(found, members, None, secret)
     return replace(config, spans=_spans(config.spans, environment or {}))
 
 
-def _members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]]:
-    """Remove `cluster.members` from the document and return it, validated."""
-    cluster = document.get("cluster")
-    if not isinstance(cluster, dict) or "members" not in cluster:
-        raise _invalid(
-            "cluster.members",
-            path or "no configuration file",
-            "is missing",
-            'a table for each member with "peer" and "http" as "host:port"'
-            + ("" if path else "; pass --config FILE, or --dev for a cluster of one"),
-        )
-    table = cluster.pop("members")
-    if not isinstance(table, dict):
-        raise _invalid("cluster.members", path, "is not a table", "a table for each member")
-    members = {}
-    for name, entry in table.items():
-        key = f"cluster.members.{name}"
-        if (problem := name_problem(name)) is not None:
-            raise _invalid(key, path, problem, "letters, digits, - and _, at most 64")
-        if not isinstance(entry, dict):
-            raise _invalid(key, path, "is not a table", 'a table with "peer" and "http"')
-        for unknown in entry.keys() - {"peer", "http"}:
-            raise _invalid(f"{key}.{unknown}", path, "is unknown", '"peer" and "http"')
-        members[name] = (
-            _address(entry, f"{key}.peer", "peer", path),
-            _address(entry, f"{key}.http", "http", path),
-        )
-    _refuse_shared_addresses(members, path)
-    return members
-
-
-def _address(entry: dict[str, Any], key: str, word: str, path: str | None) -> str:
-    value = entry.get(word)
-    if value is None:
-        raise _invalid(key, path, "is missing", '"host:port"')
-    if not isinstance(value, str) or (problem := address_problem(value)) is not None:
-        what = problem if isinstance(value, str) else "is not text"
-        raise _invalid(key, path, f"{value!r} {what}", '"host:port" with a port from 1 to 65535')
-    return value
-
-
-def _refuse_shared_addresses(members: dict[str, tuple[str, str]], path: str | None) -> None:
-    owners: dict[str, str] = {}
-    for name, addresses in members.items():
-        for address in addresses:
-            if address in owners:
-                raise _invalid(
-                    f"cluster.members.{name}",
-                    path,
-                    f"has the address {address} of {owners[address]}",
-                    "an address of its own for each member's peer and http",
-                )
-            owners[address] = name
-
-
-def _from_file(document: dict[str, Any], path: str | None) -> dict[str, _Found]:
-    found = {}
-    sections = sorted({key.section for key in KEYS.values()})
-    for section, table in document.items():
-        if section not in sections:
-            raise _invalid(section, path, "is unknown", ", ".join(f"[{name}]" for name in sections))
-        if not isinstance(table, dict):
-            raise _invalid(section, path, "is not a table", f"a table [{section}]")
-        for word, value in table.items():
-            name = f"{section}.{word}"
-            if name not in KEYS:
-                known = sorted(one.name for one in KEYS.values() if one.section == section)
-                raise _invalid(name, path, "is unknown", ", ".join(known))
-            key = KEYS[name]
-            is_text = isinstance(value, str) and key.kind not in TEXTS
-            checked = _check(key, key.parse(value) if is_text else value, str(path))
-            if key.kind == "path":
-                # Paths are relative to the file, not to the working directory.
-                checked = str(Path(str(path)).resolve().parent / checked)
-            found[name] = _Found(checked, str(path))
-    return found
-
-
-def _from_environment(environment: Mapping[str, str]) -> dict[str, _Found]:
-    by_variable = {key.variable(PREFIX): key for key in KEYS.values()}
-    ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
-    found = {}
-    # Upper case comes last, so it overrides the same variable in lower case.
-    for variable, text in sorted(environment.items(), reverse=True):
-        key = by_variable.get(variable.upper())
-        if is_of_service(variable, text):
-            continue
-        if key is not None:
-            if not text.strip() and key.kind not in LISTS:
-                continue  # a compose file with `${PORT:-}` sets it to "" if PORT is missing
-            source = f"environment {variable}"
-            found[str(key)] = _Found(_check(key, key.parse(text), source), source)
-        elif variable.startswith(ours):
-            raise _invalid(variable, "environment", "is unknown", ", ".join(sorted(by_variable)))
-    return found
-
-
-def _from_flags(flags: Mapping[str, Any]) -> dict[str, _Found]:
-    found = {}
-    for name, value in flags.items():
-        source = f"flag {KEYS[name].flag}"
-        parsed = KEYS[name].parse(value) if isinstance(value, str) else value
-        found[name] = _Found(_check(KEYS[name], parsed, source), source)
-    return found
-
-
-_OF_SERVICE = re.compile(
-    r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
-)
-_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
-
-
-def is_of_service(variable: str, text: str) -> bool:
-    """Return whether Kubernetes set this variable for a Service.
-
-    Every container gets variables for all Services of its namespace. With a Service named
-    raftcoord-http, `RAFTCOORD_HTTP_PORT` is `tcp://10.0.0.1:8080`.
-    """
-    if variable.endswith("_PORT") and _SERVICE_URL.match(text):
-        return True
-    return _OF_SERVICE.fullmatch(variable) is not None
-
-
-def _check(key: Key, value: Any, source: str) -> Any:
-    value = key.normal(value)
-    if (problem := key.problem(value)) is not None:
-        raise _invalid(str(key), source, problem, key.allowed)
-    return value
-
-
 def _build(
-    found: dict[str, _Found],
+    found: dict[str, Setting],
     members: dict[str, tuple[str, str]],
     path: str | None,
     secret: bytes | None = None,
@@ -398,14 +262,14 @@ def _build(
             return found[name].value
         if key.default is None:
             where = path or "the configuration"
-            raise _invalid(
+            raise invalid(
                 name, where, "is missing", f"{key.allowed}; also {key.flag}, {key.variable(PREFIX)}"
             )
         return key.default
 
     me = get("node.id")
     if me not in members:
-        raise _invalid(
+        raise invalid(
             "node.id",
             path,
             f"{me!r} is no member of the cluster",
@@ -414,7 +278,7 @@ def _build(
     tls = _tls(found, path)
     for name in ("http.host", "peers.host"):
         if tls is None and not is_loopback(get(name)) and not get("node.allow_plaintext"):
-            raise _invalid(
+            raise invalid(
                 name,
                 found[name].source,
                 f"{get(name)} is not a loopback address, and traffic is not encrypted",
@@ -455,7 +319,7 @@ def _build(
     )
 
 
-def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
+def _heartbeat(found: dict[str, Setting], election_timeout: float) -> float:
     """Return `raft.heartbeat`. The default shrinks with a short election timeout."""
     given = found.get("raft.heartbeat")
     if given is None:
@@ -463,7 +327,7 @@ def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
     limit = election_timeout / 3
     # Rounding must not reject the limit itself: 3 * 0.1 > 0.3.
     if given.value > limit * (1 + 1e-9):
-        raise _invalid(
+        raise invalid(
             "raft.heartbeat",
             given.source,
             f"{given.value:g} s is too long",
@@ -473,7 +337,7 @@ def _heartbeat(found: dict[str, _Found], election_timeout: float) -> float:
     return heartbeat
 
 
-def _tls(found: dict[str, _Found], path: str | None) -> TlsConfig | None:
+def _tls(found: dict[str, Setting], path: str | None) -> TlsConfig | None:
     """Return the TLS files, or None. Certificate, key and CA must be given together."""
     names = ("tls.cert_file", "tls.key_file", "tls.ca_file")
     missing = [name for name in names if name not in found]
@@ -481,12 +345,12 @@ def _tls(found: dict[str, _Found], path: str | None) -> TlsConfig | None:
     if len(missing) == len(names) and clients is None:
         return None
     if missing:
-        raise _invalid(missing[0], path, "is missing", f"all of {', '.join(names)}, or none")
+        raise invalid(missing[0], path, "is missing", f"all of {', '.join(names)}, or none")
     cert, key, ca = [found[name].value for name in names]
     return TlsConfig(cert, key, ca, None if clients is None else clients.value)
 
 
-def _audit(found: dict[str, _Found], get: Callable[[str], Any]) -> AuditConfig | None:
+def _audit(found: dict[str, Setting], get: Callable[[str], Any]) -> AuditConfig | None:
     file = found.get("audit.file")
     return None if file is None else AuditConfig(file.value, get("audit.reads"))
 
@@ -503,20 +367,12 @@ def _read_secret(key: str, path: str) -> bytes:
     try:
         secret = Path(path).read_bytes().strip()
     except OSError as error:
-        raise _invalid(key, path, f"cannot be read: {error.strerror}", "a readable file") from error
+        raise invalid(key, path, f"cannot be read: {error.strerror}", "a readable file") from error
     if len(secret) < MIN_SECRET:
-        raise _invalid(
+        raise invalid(
             key,
             path,
             f"holds {len(secret)} bytes",
             f"at least {MIN_SECRET} bytes, the same for every member",
         )
     return secret
-
-
-def _invalid(key: str, source: str | None, problem: str, allowed: str) -> ConfigInvalid:
-    return ConfigInvalid(
-        f"{key} ({source or 'the configuration'}): {problem}; allowed: {allowed}",
-        field=key,
-        allowed=allowed,
-    )

@@ -3,12 +3,14 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from itertools import islice
 from typing import Protocol, TypeVar
 
-from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive
+from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive, TransactionState
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import NotReady, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.gateway.concurrency_limit import PATIENCE
 from raftcoord.server.gateway.in_flight import (
     AnswerGroup,
@@ -20,7 +22,6 @@ from raftcoord.server.gateway.in_flight import (
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, telling
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
-from raftcoord.server.gateway.transaction_ages import Ages
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
 from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 
@@ -33,6 +34,10 @@ GATHER = 0.05
 """Maximum seconds for which keepalives are collected."""
 GATHERED = 1_024
 """Maximum number of keepalives in one command."""
+LOOKED_AT = 100
+"""Transactions examined per state, oldest first; a stuck one is among them."""
+ROOM = 1_000
+"""Timestamps kept in addition to those of unfinished transactions."""
 
 _T = TypeVar("_T")
 
@@ -407,3 +412,43 @@ class Gateway:
     def abort(self) -> None:
         """Fail all pending commands, with OutcomeUnknown if they may have been executed."""
         self.submissions.close(NotReady("this node stops", reason="stopping"))
+
+
+class Ages:
+    """Time that transactions have spent in their current state, for metrics.
+
+    The replicated state has only deadlines, so this node records when it saw each transaction begin
+    or be decided. Older transactions count from the creation of this object.
+
+    Args:
+        now: monotonic clock in seconds.
+    """
+
+    def __init__(self, machine: Machine, now: Callable[[], float]) -> None:
+        self._machine = machine
+        self._now = now
+        self._began = now()
+        self._since: dict[int, float] = {}
+        self._limit = ROOM
+
+    def changed(self, key: str) -> None:
+        """Record that a transaction has just begun or been decided."""
+        self._since[int(key)] = self._now()
+        if len(self._since) > self._limit:
+            self._forget()
+
+    def longest(self, state: TransactionState) -> float:
+        """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
+        numbers = islice(self._machine.transactions.listed(state), LOOKED_AT)
+        since = min((self._since.get(number, self._began) for number in numbers), default=None)
+        return 0.0 if since is None else self._now() - since
+
+    def _forget(self) -> None:
+        """Discard the timestamps of finished transactions."""
+        table = self._machine.transactions.table
+        since, self._since = self._since, {}
+        for number, when in since.items():
+            record = table.get(number)
+            if record is not None and record.state in LISTED:
+                self._since[number] = when
+        self._limit = 2 * len(self._since) + ROOM

@@ -20,8 +20,7 @@ from raftcoord.commands import (
 from raftcoord.commands.access import BeginAccess
 from raftcoord.machine.fork import Successor
 from raftcoord.server.callbacks import notifier as telling
-from raftcoord.server.callbacks.addresses import Addresses
-from raftcoord.server.callbacks.sender import HttpSender, NotDelivered
+from raftcoord.server.callbacks.sender import Addresses, HttpSender, NotDelivered
 from raftcoord.server.callbacks.urls import AllowList, Unfit
 from tests.server.callbacks.leader import NOON, SECRET, Duty, in_skipped_time
 from tests.server.house import in_loop, served

@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftcoord.commands import BeginTransaction
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import begun
-from raftcoord.server.gateway.transaction_ages import ROOM, Ages
+from raftcoord.server.gateway.gateway import ROOM, Ages
 from tests.server.house import House, in_loop, served, until
 
 PAGES = Path(__file__).parents[3] / "docs"
