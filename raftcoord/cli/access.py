@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, asks, fail, of, pages, show
+from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, pages, show, with_client
 from raftcoord.client import Client
 from raftcoord.commands.access import VERBS, Kind
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
@@ -23,7 +23,7 @@ def access() -> None:
 
 @access.command()
 @click.argument("identity", default="admin")
-@asks
+@with_client
 def begin(client: Client, identity: str) -> None:
     """Enable access control and print the first credential.
 
@@ -42,23 +42,27 @@ def begin(client: Client, identity: str) -> None:
 
 @access.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_identities(client: Client, as_json: bool) -> None:
     """List identities by name."""
-    columns = {"identity": of("name"), "roles": of("roles"), "credentials": of("credentials")}
+    columns = {
+        "identity": getter("name"),
+        "roles": getter("roles"),
+        "credentials": getter("credentials"),
+    }
     show(pages(client, "identities"), as_json, columns)
 
 
 @access.command("roles")
 @AS_JSON
-@asks
+@with_client
 def list_roles(client: Client, as_json: bool) -> None:
     """List roles and their rules."""
 
     def allowed(role: dict[str, Any]) -> list[str]:
         return [" ".join(filter(None, map(rule.get, _RULE))) for rule in role["rules"]]
 
-    show(pages(client, "roles"), as_json, {"role": of("name"), "allows": allowed})
+    show(pages(client, "roles"), as_json, {"role": getter("name"), "allows": allowed})
 
 
 _RULE = ("verb", "kind", "prefix")
@@ -68,7 +72,7 @@ _RULE = ("verb", "kind", "prefix")
 @click.argument("name")
 @click.option("--allow", "rules", multiple=True, help='"write locks orders/": verb, kind, prefix.')
 @click.option("--delete", is_flag=True, help="Delete it.")
-@asks
+@with_client
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
     """Create the role NAME or replace its rules.
 
@@ -84,7 +88,7 @@ def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> Non
 @click.argument("name")
 @click.option("--role", "roles", multiple=True, help="A role that it has; one for each.")
 @click.option("--delete", is_flag=True, help="Delete it, with its credentials.")
-@asks
+@with_client
 def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) -> None:
     """Create the identity NAME or replace its roles."""
     _check(delete, roles)
@@ -93,7 +97,7 @@ def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) ->
 
 @access.command()
 @click.argument("identity")
-@asks
+@with_client
 def credential(client: Client, identity: str) -> None:
     """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
@@ -102,7 +106,7 @@ def credential(client: Client, identity: str) -> None:
 
 @access.command()
 @click.argument("credential")
-@asks
+@with_client
 def revoke(client: Client, credential: str) -> None:
     """Revoke CREDENTIAL. The part before the dot is enough."""
     _change(client, "credentials", credential.partition(".")[0], None)

@@ -41,7 +41,7 @@ class Authority:
         name = _name(f"raftcoord development {secrets.token_hex(4)}")
         usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
         builder = (
-            _begun(name, name, key.public_key(), begin, end)
+            _builder(name, name, key.public_key(), begin, end)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(x509.KeyUsage(**usage), critical=True)
         )
@@ -84,7 +84,7 @@ class Authority:
         usage = dict.fromkeys(_USAGES, False) | {"digital_signature": True}
         signer = self._key.public_key()
         certificate = (
-            _begun(_name(name), self.certificate.subject, key.public_key(), begin, end)
+            _builder(_name(name), self.certificate.subject, key.public_key(), begin, end)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.KeyUsage(**usage), critical=True)
@@ -108,7 +108,7 @@ _USAGES = (
 _BOTH_SIDES = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
 
 
-def _begun(
+def _builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,

@@ -16,11 +16,11 @@ from raftcoord.server.config.keys import host_problem, name_problem
 if TYPE_CHECKING:
     from raftcoord.cli.authority import Authority
 
-HERE: Final = ("localhost", "127.0.0.1", "::1")
+LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 """Names included in every node certificate."""
-LIFE: Final = 3650
+CA_DAYS: Final = 3650
 """Validity of the CA certificate in days."""
-EARLY: Final = timedelta(hours=1)
+BACKDATE: Final = timedelta(hours=1)
 """Certificates are backdated by this much, because other machines' clocks may be behind."""
 
 
@@ -39,7 +39,7 @@ def certs() -> None:
 @click.option("--host", "hosts", multiple=True, help="A name or address the nodes are reached by.")
 @click.option(
     "--days",
-    type=click.IntRange(1, LIFE),
+    type=click.IntRange(1, CA_DAYS),
     default=365,
     show_default=True,
     help="How long the certificates are valid.",
@@ -72,7 +72,7 @@ def _check(nodes: Names, clients: Names, hosts: Names) -> None:
             raise ConfigInvalid(f"--client: {problem or f'{client!r} is taken'}", field="client")
     for node in nodes:
         # Every node certificate contains LOCAL_HOSTS, so any node could claim such an id.
-        if (problem := name_problem(node)) or node in (*HERE, "ca"):
+        if (problem := name_problem(node)) or node in (*LOCAL_HOSTS, "ca"):
             raise ConfigInvalid(f"--node: {problem or f'{node!r} is taken'}", field="node")
     for host in hosts:
         if (problem := host_problem(host)) is not None:
@@ -90,24 +90,26 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
         for file in (folder / f"{name}.pem", folder / f"{name}.key"):
             if file.exists():
                 raise ConfigInvalid(f"{file} is there already, and stays as it is", field="folder")
-    others = _others(folder, nodes)
+    others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     now = datetime.now(UTC)
     authority = _authority(Authority, folder, now)
     end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
     # A node's id may appear only in its own certificate, even if it is also a host name.
-    names = dict.fromkeys((*HERE, *(host for host in hosts if host not in (*nodes, *others))))
+    names = dict.fromkeys(
+        (*LOCAL_HOSTS, *(host for host in hosts if host not in (*nodes, *others)))
+    )
     more: list[str] = []
     for node in dict.fromkeys(nodes):
-        made = authority.issue(node, names, now - EARLY, end)
-        _keep(folder, node, made)
-        more = [name for name in dns_names(made[0]) if name not in (node, *HERE)]
+        made = authority.issue(node, names, now - BACKDATE, end)
+        _write_pair(folder, node, made)
+        more = [name for name in dns_names(made[0]) if name not in (node, *LOCAL_HOSTS)]
     for client in dict.fromkeys(clients):
-        _keep(folder, client, authority.issue_client(client, now - EARLY, end))
+        _write_pair(folder, client, authority.issue_client(client, now - BACKDATE, end))
     return more
 
 
-def _others(folder: Path, nodes: Names) -> list[str]:
+def _existing_nodes(folder: Path, nodes: Names) -> list[str]:
     """Return the ids of the nodes that already have a certificate in the folder.
 
     Raises:
@@ -131,7 +133,7 @@ def _others(folder: Path, nodes: Names) -> list[str]:
     return others
 
 
-def _keep(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
+def _write_pair(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
     certificate, key = made
     _write(folder / f"{name}.key", key, 0o600)
     _write(folder / f"{name}.pem", certificate, 0o644)
@@ -146,7 +148,7 @@ def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
         except (ValueError, TypeError) as error:
             text = f"{certificate} and {key} are no authority that was made here: {error}"
             raise ConfigInvalid(text, field="folder") from error
-    made = kind.make(now - EARLY, now + timedelta(days=LIFE))
+    made = kind.make(now - BACKDATE, now + timedelta(days=CA_DAYS))
     for file, data, mode in zip((certificate, key), made.files(), (0o644, 0o600), strict=True):
         _write(file, data, mode)
     return made

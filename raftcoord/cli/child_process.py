@@ -16,20 +16,20 @@ from raftcoord.client.clock import now
 
 LOST = 76
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
-LOOK = 0.1
+POLL_INTERVAL = 0.1
 """Longest time in seconds between two checks of the lock and the command."""
-LAST = 0.5
+KILL_MARGIN = 0.5
 """Seconds before the lease expires at which the command is killed."""
-PATIENCE = 5.0
+TERM_GRACE = 5.0
 """Seconds between SIGTERM and SIGKILL if an operator released the lock by force."""
 _NOT_FORWARDED = frozenset(
     (signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGTSTP)
 )
 _STDIN = 0
-_NOT_ITS_TURN = (signal.SIGTTIN, signal.SIGTTOU)
-_GUARD = 'read -r group && { read -r _; kill -s KILL -- "-$group" 2> /dev/null; }'
+_BACKGROUND_IO = (signal.SIGTTIN, signal.SIGTTOU)
+_WATCHDOG = 'read -r group && { read -r _; kill -s KILL -- "-$group" 2> /dev/null; }'
 """Shell script that kills the command's process group when this process ends, even by SIGKILL."""
-_Told = Callable[[subprocess.Popen[bytes]], None]
+_Register = Callable[[subprocess.Popen[bytes]], None]
 
 
 def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
@@ -39,15 +39,15 @@ def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
     """
     environment = {**os.environ, "RAFTCOORD_LOCK": grant.name, "RAFTCOORD_TOKEN": str(grant.token)}
     # Set up both before starting the command, so that it never runs unprotected.
-    with _guarded() as guard, _passing_on() as pass_on:
+    with _watchdog() as watchdog, _forwarding_signals() as forward:
         try:
             process = subprocess.Popen(command, env=environment, process_group=0)
         except OSError as error:
             click.echo(f"raftcoord: {command[0]} cannot be run: {error.strerror}", err=True)
             return NOT_EXECUTABLE if isinstance(error, PermissionError) else NOT_FOUND
         try:
-            guard(process)
-            pass_on(process)
+            watchdog(process)
+            forward(process)
             with _Terminal(process, grant) as terminal:
                 lost = _watch(process, grant, ttl, terminal)
         finally:
@@ -67,20 +67,20 @@ def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal:
     """Wait for the command to exit. Return whether it was terminated because of a lost lock."""
     kill_at = 0.0
     while True:
-        left = grant.remaining() - LAST
+        left = grant.remaining() - KILL_MARGIN
         try:
-            process.wait(max(min(left, LOOK), 0.01))
+            process.wait(max(min(left, POLL_INTERVAL), 0.01))
         except subprocess.TimeoutExpired:
-            terminal.look()
+            terminal.follow_suspension()
         else:
             return kill_at > 0
         # After a forced release the lock is lost but its session is still alive.
-        is_taken = grant.lost.is_set() and grant._held.lease.over is None
+        is_forced = grant.lost.is_set() and grant._held.lease.over is None
         # Renewals are sent every third of the TTL, so with one third left two have failed.
-        if not kill_at and (is_taken or left < ttl / 3):
-            kill_at = now() + (PATIENCE if is_taken else max(left, 0.0))
+        if not kill_at and (is_forced or left < ttl / 3):
+            kill_at = now() + (TERM_GRACE if is_forced else max(left, 0.0))
             _signal(process, signal.SIGTERM)
-        if left <= 0 if not is_taken else now() >= kill_at:
+        if left <= 0 if not is_forced else now() >= kill_at:
             _signal(process, signal.SIGKILL)
             process.wait()
             return True
@@ -92,13 +92,13 @@ def _signal(process: subprocess.Popen[bytes], number: int) -> None:
 
 
 @contextmanager
-def _guarded() -> Iterator[_Told]:
+def _watchdog() -> Iterator[_Register]:
     """Start a watchdog that kills the command if this process dies and stops renewing the lock.
 
     Yields a function that registers the command.
     """
-    guard = subprocess.Popen(
-        ["/bin/sh", "-c", _GUARD],
+    watchdog = subprocess.Popen(
+        ["/bin/sh", "-c", _WATCHDOG],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -106,20 +106,20 @@ def _guarded() -> Iterator[_Told]:
         bufsize=0,
     )
 
-    def tell(process: subprocess.Popen[bytes]) -> None:
-        assert guard.stdin is not None
+    def register(process: subprocess.Popen[bytes]) -> None:
+        assert watchdog.stdin is not None
         with suppress(OSError):  # the watchdog was killed; continue without it
-            guard.stdin.write(b"%d\n" % process.pid)
+            watchdog.stdin.write(b"%d\n" % process.pid)
 
     try:
-        yield tell
+        yield register
     finally:
-        guard.kill()
-        guard.wait()
+        watchdog.kill()
+        watchdog.wait()
 
 
 @contextmanager
-def _passing_on() -> Iterator[_Told]:
+def _forwarding_signals() -> Iterator[_Register]:
     """Forward signals to the command, buffering any that arrive before it has started.
 
     Ignored signals stay ignored, here and in the command: `nohup` and shells that start a job in
@@ -128,13 +128,13 @@ def _passing_on() -> Iterator[_Told]:
     process: subprocess.Popen[bytes] | None = None
     early: list[int] = []
 
-    def pass_on(number: int, frame: FrameType | None) -> None:
+    def forward(number: int, frame: FrameType | None) -> None:
         if process is None:
             early.append(number)
         else:
             _signal(process, number)
 
-    def tell(command: subprocess.Popen[bytes]) -> None:
+    def register(command: subprocess.Popen[bytes]) -> None:
         nonlocal process
         process = command
         for number in early:
@@ -144,9 +144,9 @@ def _passing_on() -> Iterator[_Told]:
     for number in signal.valid_signals() - _NOT_FORWARDED:
         if signal.getsignal(number) is not signal.SIG_IGN:
             with suppress(OSError, ValueError):  # the C library reserves some signals
-                before[number] = signal.signal(number, pass_on)
+                before[number] = signal.signal(number, forward)
     try:
-        yield tell
+        yield register
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
@@ -164,29 +164,29 @@ class _Terminal:
         self._process = process
         self._grant = grant
         self._own = os.getpgrp()
-        self._is_there = os.isatty(_STDIN)
+        self._is_tty = os.isatty(_STDIN)
 
     def __enter__(self) -> _Terminal:
         self._ignored = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-        self._give(self._process.pid)
-        self._go_on_reading(os.WNOWAIT)
+        self._pass_foreground(self._process.pid)
+        self._is_suspended(os.WNOWAIT)
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._take()
+        self._reclaim_foreground()
         signal.signal(signal.SIGTTOU, self._ignored)
 
-    def look(self) -> None:
+    def follow_suspension(self) -> None:
         """Suspend this process if the command was suspended, and resume both together."""
-        if self._go_on_reading():
-            self._take()
+        if self._is_suspended():
+            self._reclaim_foreground()
             os.kill(0, signal.SIGSTOP)
             # Resumed by SIGCONT. The lease was not renewed in the meantime.
-            if self._grant.remaining() > LAST:
-                self._give(self._process.pid)
+            if self._grant.remaining() > KILL_MARGIN:
+                self._pass_foreground(self._process.pid)
                 _signal(self._process, signal.SIGCONT)
 
-    def _go_on_reading(self, flags: int = 0) -> bool:
+    def _is_suspended(self, flags: int = 0) -> bool:
         """Return whether the command is suspended.
 
         A command that stopped only because it used the terminal before it was in the foreground is
@@ -199,23 +199,26 @@ class _Terminal:
             flags |= os.WSTOPPED | os.WNOHANG
             stopped = os.waitid(os.P_PID, self._process.pid, flags)
             if stopped is not None:
-                if stopped.si_status not in _NOT_ITS_TURN or self._front() != self._process.pid:
+                if (
+                    stopped.si_status not in _BACKGROUND_IO
+                    or self._foreground() != self._process.pid
+                ):
                     return True
                 _signal(self._process, signal.SIGCONT)
         return False
 
-    def _front(self) -> int:
+    def _foreground(self) -> int:
         with suppress(OSError):
             return os.tcgetpgrp(_STDIN)
         return 0
 
-    def _give(self, group: int) -> None:
+    def _pass_foreground(self, group: int) -> None:
         # A background job must not change the foreground process group.
-        if self._is_there and self._front() == self._own:
+        if self._is_tty and self._foreground() == self._own:
             with suppress(OSError):
                 os.tcsetpgrp(_STDIN, group)
 
-    def _take(self) -> None:
-        if self._is_there and self._front() == self._process.pid:
+    def _reclaim_foreground(self) -> None:
+        if self._is_tty and self._foreground() == self._process.pid:
             with suppress(OSError):
                 os.tcsetpgrp(_STDIN, self._own)

@@ -41,7 +41,7 @@ def duration(low: float = 0.0, high: float | None = None) -> Callable[[Any], flo
     return seconds
 
 
-def _said(variable: str) -> Any:
+def _export_as(variable: str) -> Any:
     """Return an option callback that exports the value to this process and its children."""
 
     def keep(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
@@ -51,14 +51,14 @@ def _said(variable: str) -> Any:
     return keep
 
 
-def CA(command: Callable[..., Any]) -> Callable[..., Any]:
+def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options for https:// nodes: --ca, --cert and --key."""
     for option in (
         click.option(
             "--key",
             "own_key",  # `ring get` has an argument named "key"
             type=_FILE,
-            callback=_said(addresses.KEY),
+            callback=_export_as(addresses.KEY),
             expose_value=False,
             help="The key of --cert. Else that in RAFTCOORD_KEY.",
         ),
@@ -66,7 +66,7 @@ def CA(command: Callable[..., Any]) -> Callable[..., Any]:
             "--cert",
             "own_cert",
             type=_FILE,
-            callback=_said(addresses.CERT),
+            callback=_export_as(addresses.CERT),
             expose_value=False,
             help="A certificate that shows who asks: a PEM file. Else that in RAFTCOORD_CERT.",
         ),
@@ -183,11 +183,11 @@ def refuse_as_root(path: str) -> None:
     )
 
 
-def asks(command: Callable[..., None]) -> Callable[..., None]:
+def with_client(command: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command: add the connection options, pass a client, and report errors."""
 
     @NODES
-    @CA
+    @tls_options
     @functools.wraps(command)
     def run(nodes: str, ca: str | None, **options: Any) -> None:
         try:
@@ -224,21 +224,21 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
     for title in columns:
         table.add_column(title, overflow="fold")
     for record in records:
-        table.add_row(*[_text(of(record)) for of in columns.values()])
+        table.add_row(*[_text(getter(record)) for getter in columns.values()])
     # Do not wrap lines when writing to a pipe.
     console = Console(width=None if sys.stdout.isatty() else 10_000, highlight=False)
     console.print(table)
 
 
-def of(*fields: str) -> Callable[[Any], Any]:
+def getter(*fields: str) -> Callable[[Any], Any]:
     """Return a function that reads a nested field of a record, or None if it is missing."""
 
-    def look(record: Any) -> Any:
+    def get_field(record: Any) -> Any:
         for field in fields:
             record = None if record is None else record.get(field)
         return record
 
-    return look
+    return get_field
 
 
 def _text(value: object) -> str:
@@ -256,10 +256,10 @@ def _text(value: object) -> str:
 def pages(client: Client, name: str, **query: str | None) -> list[Any]:
     """Fetch all pages of an API list and return their entries."""
     entries: list[Any] = []
-    asked: dict[str, Any] = {word: value for word, value in query.items() if value}
+    parameters: dict[str, Any] = {word: value for word, value in query.items() if value}
     while True:
-        page = get(client, f"/v1/{name}?{urlencode({'limit': 1000, **asked})}")
+        page = get(client, f"/v1/{name}?{urlencode({'limit': 1000, **parameters})}")
         entries += page[name]
         if page["next"] is None:
             return entries
-        asked["after"] = page["next"]
+        parameters["after"] = page["next"]

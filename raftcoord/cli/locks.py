@@ -9,11 +9,22 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, CA, NODES, asks, duration, fail, get, of, pages, show
+from raftcoord.cli.common import (
+    AS_JSON,
+    NODES,
+    duration,
+    fail,
+    get,
+    getter,
+    pages,
+    show,
+    tls_options,
+    with_client,
+)
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import RaftcoordError
 
-NOT_FREE = 75
+LOCK_TIMEOUT = 75
 """Exit status if the lock was not acquired in time (sysexits: EX_TEMPFAIL)."""
 
 
@@ -25,7 +36,7 @@ def lock() -> None:
 @lock.command("ls")
 @click.argument("prefix", default="")
 @AS_JSON
-@asks
+@with_client
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
     """List locks that have holders or waiters."""
     show(pages(client, "locks", prefix=prefix), as_json, _COLUMNS)
@@ -34,7 +45,7 @@ def list_locks(client: Client, prefix: str, as_json: bool) -> None:
 @lock.command("get")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def get_lock(client: Client, name: str, as_json: bool) -> None:
     """Show the holders of a lock and the number of waiters."""
     found = get(client, f"/v1/locks/{quote(name, safe='')}")
@@ -48,7 +59,7 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
 @click.argument("name")
 @click.option("--token", type=int, help="Only the grant with this token.")
 @AS_JSON
-@asks
+@with_client
 def release(client: Client, name: str, token: int | None, as_json: bool) -> None:
     """Release a lock by force.
 
@@ -57,13 +68,13 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"
     found = client._core.ask("DELETE", target).value
-    show(found, as_json, {"name": of("name"), "ended tokens": of("tokens")})
+    show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
         click.echo(f"raftcoord: nobody has {name}{' under that token' if token else ''}", err=True)
         sys.exit(1)
 
 
-class _Running(click.Command):
+class _RunCommand(click.Command):
     """Command that stops parsing options at the child command, even without `--`."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
@@ -89,7 +100,7 @@ def _has_value(parameter: click.Parameter) -> bool:
     return isinstance(parameter, click.Option) and not parameter.is_flag
 
 
-@lock.command("run", cls=_Running)
+@lock.command("run", cls=_RunCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--ttl", type=duration(), default=15.0, show_default=True, help="The lease.")
@@ -103,7 +114,7 @@ def _has_value(parameter: click.Parameter) -> bool:
 @click.option("--for-ever", is_flag=True, help="Wait for as long as it takes.")
 @click.option("--at-least", type=duration(), help="Shortest time until others get the lock.")
 @NODES
-@CA
+@tls_options
 def run(
     name: str,
     command: tuple[str, ...],
@@ -135,23 +146,23 @@ def run(
             sys.exit(run_with(wanted.acquire(), ttl, command))
     except LockTimeout as error:
         click.echo(f"raftcoord: {error.detail}", err=True)
-        sys.exit(NOT_FREE)
+        sys.exit(LOCK_TIMEOUT)
     except RaftcoordError as error:
         fail(error)
 
 
 _COLUMNS = {
-    "name": of("name"),
+    "name": getter("name"),
     "holders": lambda record: [holder["owner"] for holder in record["holders"]],
     "tokens": lambda record: [holder["token"] for holder in record["holders"]],
-    "waiting": of("queue"),
+    "waiting": getter("queue"),
 }
 _HOLDER = {
-    "owner": of("owner"),
-    "token": of("token"),
-    "mode": of("mode"),
-    "held for (s)": of("held_for"),
-    "ends in (s)": of("expires_in"),
-    "session": of("session"),
-    "meta": of("meta"),
+    "owner": getter("owner"),
+    "token": getter("token"),
+    "mode": getter("mode"),
+    "held for (s)": getter("held_for"),
+    "ends in (s)": getter("expires_in"),
+    "session": getter("session"),
+    "meta": getter("meta"),
 }

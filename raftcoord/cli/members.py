@@ -12,11 +12,11 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, asks, get, of, show
+from raftcoord.cli.common import AS_JSON, get, getter, show, with_client
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 
-WRONG = 1
+HAS_PROBLEMS = 1
 _PATH = "/v1/cluster"
 
 
@@ -27,33 +27,33 @@ def cluster() -> None:
 
 @cluster.command("show")
 @AS_JSON
-@asks
+@with_client
 def show_cluster(client: Client, as_json: bool) -> None:
     """Show all members as the leader sees them, and every problem that any of them reports.
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem.
     """
     views = _views(client) or [get(client, _PATH)]
-    found = max(views, key=_knowledge)
+    found = max(views, key=_freshness)
     others = [view for view in views if view is not found]
     problems = [text for view in (found, *others) for text in view["problems"]]
     if found["leader"] is None:
-        problems += _unheard(found, {view["node"] for view in views})
+        problems += _unreachable(found, {view["node"] for view in views})
     found["problems"] = list(dict.fromkeys(problems))
     columns = {
-        "member": of("id"),
-        "role": of("role"),
-        "votes": of("voter"),
-        "connected": of("connected"),
-        "lag": of("lag"),
-        "level": of("knows_level"),
-        "callers": of("http"),
+        "member": getter("id"),
+        "role": getter("role"),
+        "votes": getter("voter"),
+        "connected": getter("connected"),
+        "lag": getter("lag"),
+        "level": getter("knows_level"),
+        "callers": getter("http"),
     }
     show(found if as_json else found["members"], as_json, columns)
     if found["problems"]:
         for problem in () if as_json else found["problems"]:
             click.echo(f"! {problem}")
-        sys.exit(WRONG)
+        sys.exit(HAS_PROBLEMS)
 
 
 def _views(client: Client) -> list[dict[str, Any]]:
@@ -89,12 +89,12 @@ def _view(client: Client, url: str) -> dict[str, Any] | None:
     return None
 
 
-def _knowledge(view: dict[str, Any]) -> tuple[bool, bool, int]:
+def _freshness(view: dict[str, Any]) -> tuple[bool, bool, int]:
     """Return a sort key that is highest for the current leader's view."""
     return view["leader"] == view["node"], view["leader"] is not None, view["term"]
 
 
-def _unheard(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
+def _unreachable(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
     """Yield a problem for each member that did not respond; used if no leader is known."""
     for member in found["members"]:
         if member["id"] not in answered:
@@ -103,7 +103,7 @@ def _unheard(found: dict[str, Any], answered: set[str]) -> Iterator[str]:
 
 @cluster.command("remove")
 @click.argument("member")
-@asks
+@with_client
 def remove(client: Client, member: str) -> None:
     """Remove a member permanently.
 
@@ -115,9 +115,9 @@ def remove(client: Client, member: str) -> None:
 @cluster.command("transfer")
 @click.argument("member", required=False)
 @AS_JSON
-@asks
+@with_client
 def transfer(client: Client, member: str | None, as_json: bool) -> None:
     """Transfer leadership to MEMBER or to the most up-to-date voter. Writes pause briefly."""
     body = {} if member is None else {"to": member}
     found = client._core.ask("POST", f"{_PATH}/transfer", body, once=member is None).value
-    show(found, as_json, {"leader": of("leader"), "term": of("term")})
+    show(found, as_json, {"leader": getter("leader"), "term": getter("term")})

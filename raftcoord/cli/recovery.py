@@ -20,9 +20,9 @@ from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import CANNOT_START, node_settings
 
-KNOCKING = 2.0
+PROBE_TIMEOUT = 2.0
 """Seconds to wait for another member to accept a connection."""
-_TOLD = """\
+_CONSEQUENCES = """\
 - Nobody holds a lock, a session or a place in a queue there; who did may believe so for his ttl.
 - What was acknowledged and had not come to {node} is lost.
 - Transactions that were open answer outcome-lost{doubtful}.
@@ -55,89 +55,89 @@ def recover(
     try:
         settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
         refuse_as_root(f"{settings.data}/journal")
-        remains = StoppedNodeData(RealEnvironment(), node_settings(settings, "normal"))
-        if remains.cluster == settings.cluster and [*remains.members.members] == [settings.id]:
+        data = StoppedNodeData(RealEnvironment(), node_settings(settings, "normal"))
+        if data.cluster == settings.cluster and [*data.members.members] == [settings.id]:
             click.echo(f"{settings.cluster} is a cluster of {settings.id} alone: start it as usual")
             return
-        if remains.cluster == settings.cluster:
+        if data.cluster == settings.cluster:
             raise ConfigInvalid(
-                f"{settings.data} is of {remains.cluster}, whose members may still be there: give"
+                f"{settings.data} is of {data.cluster}, whose members may still be there: give"
                 " the new cluster another cluster.name",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        _check(remains, settings, anyway=anyway)
-        _ask(remains, settings, yes=yes)
-        revision = fork_cluster(remains, since)
+        _check(data, settings, anyway=anyway)
+        _confirm(data, settings, yes=yes)
+        revision = fork_cluster(data, since)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
         click.echo(f"raftcoord: the data cannot be read or written: {error}", err=True)
         sys.exit(CANNOT_START)
     click.echo(
-        f"{settings.cluster} begins with {remains.cluster} as of revision {revision}: start"
+        f"{settings.cluster} begins with {data.cluster} as of revision {revision}: start"
         f" {settings.id} as usual, and the others empty, with `serve --join`"
     )
 
 
-def _check(remains: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
+def _check(data: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
     """Raise ConfigInvalid if recovery from this member is impossible or, without `force`, risky."""
-    if not remains.members.members:
+    if not data.members.members:
         raise ConfigInvalid(
-            f"{settings.id} had only begun to join {remains.cluster}, and has nothing of it: take"
+            f"{settings.id} had only begun to join {data.cluster}, and has nothing of it: take"
             " another member, or a backup (`raftcoord snapshot restore`)",
             field="node.data",
         )
-    doubts = [
+    warnings = [
         f"{name} answers at {address}: stop it, or let it help to bring a majority back"
-        for name, address in _answering(remains, settings.id)
+        for name, address in _reachable_members(data, settings.id)
     ]
-    if not remains.votes:
-        doubts.insert(
+    if not data.votes:
+        warnings.insert(
             0,
-            f"{settings.id} had no vote in {remains.cluster}, and may have only a part of what was"
+            f"{settings.id} had no vote in {data.cluster}, and may have only a part of what was"
             " decided: take a member that had one",
         )
-    for doubt in doubts:
+    for warning in warnings:
         if not anyway:
-            raise ConfigInvalid(f"{doubt}; or say --anyway", field="anyway")
-        click.echo(f"! {doubt}")
+            raise ConfigInvalid(f"{warning}; or say --anyway", field="anyway")
+        click.echo(f"! {warning}")
 
 
-def _answering(remains: StoppedNodeData, me: str) -> list[tuple[str, str]]:
+def _reachable_members(data: StoppedNodeData, me: str) -> list[tuple[str, str]]:
     """Return (id, address) for each address of another member that accepts connections."""
-    places = others(remains.members, me).items()
+    places = others(data.members, me).items()
     calls = [(name, address) for name, addresses in places for address in addresses]
     with ThreadPoolExecutor(max_workers=max(1, len(calls))) as workers:
-        taken = workers.map(_answers, [address for _, address in calls])
+        taken = workers.map(_is_reachable, [address for _, address in calls])
         return [call for call, answers in zip(calls, taken, strict=True) if answers]
 
 
-def _answers(address: str) -> bool:
+def _is_reachable(address: str) -> bool:
     place = PeerAddress.read(address)
     try:
-        with socket.create_connection((place.host, place.port), timeout=KNOCKING):
+        with socket.create_connection((place.host, place.port), timeout=PROBE_TIMEOUT):
             return True
     except OSError:
         return False
 
 
-def _ask(remains: StoppedNodeData, settings: Config, *, yes: bool) -> None:
+def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     """Print the consequences of the recovery and require confirmation."""
-    members = ", ".join(remains.members.members)
+    members = ", ".join(data.members.members)
     click.echo(
-        f"{settings.data} is {settings.id}'s, of {remains.cluster} ({members}); its log ends with"
-        f" term {remains.term}, entry {remains.last}."
+        f"{settings.data} is {settings.id}'s, of {data.cluster} ({members}); its log ends with"
+        f" term {data.term}, entry {data.last}."
     )
-    if remains.cut:
+    if data.cut:
         click.echo("! The end of that log was damaged: what was acknowledged last may be missing.")
-    last = remains.last - remains.commit
+    last = data.last - data.commit
     doubtful = (
         f"; so do those decided in the last {last} entries, in doubt themselves" if last else ""
     )
     click.echo(f"It becomes the beginning of a new cluster, {settings.cluster}:")
-    told = {"node": settings.id, "cluster": remains.cluster, "data": settings.data}
-    click.echo(_TOLD.format(doubtful=doubtful, **told))
+    names = {"node": settings.id, "cluster": data.cluster, "data": settings.data}
+    click.echo(_CONSEQUENCES.format(doubtful=doubtful, **names))
     if yes:
         return
     if not sys.stdin.isatty():
@@ -145,7 +145,7 @@ def _ask(remains: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     click.confirm(f"Let {settings.cluster} begin?", abort=True)
 
 
-def fork_cluster(remains: StoppedNodeData, since: Sequence[str] = ()) -> int:
+def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
     """Write the new cluster's initial data and return the old cluster's last included revision.
 
     Args:
@@ -155,10 +155,10 @@ def fork_cluster(remains: StoppedNodeData, since: Sequence[str] = ()) -> int:
         DataDamaged, CannotApply, OSError: the data cannot be read, applied or written.
     """
     certain, whole = Successor(), Successor()
-    remains.restore(certain)
+    data.restore(certain)
     whole.restore(certain.pack())
-    remains.go_on(whole)
+    data.go_on(whole)
     revision = whole.revision
-    first = whole.begin_after((remains.cluster, *since), certain)
-    remains.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
+    first = whole.begin_after((data.cluster, *since), certain)
+    data.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
     return revision

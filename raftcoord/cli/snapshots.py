@@ -15,16 +15,16 @@ import click
 
 from raftcoord.cli.common import (
     AS_JSON,
-    CA,
     NODES,
     OFFLINE,
     PLAINTEXT,
     SINCE,
     fail,
-    of,
+    getter,
     refuse_as_root,
     require_new_name,
     show,
+    tls_options,
 )
 from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.client.errors import Unavailable
@@ -41,9 +41,9 @@ from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import node_settings
 
-CONNECTING: Final = 3.0
+CONNECT_TIMEOUT: Final = 3.0
 BACKUP: Final = "application/octet-stream"
-SILENT: Final = 60.0
+READ_TIMEOUT: Final = 60.0
 """Seconds to wait for data: a node serializes its state before it sends the first byte."""
 _FILE = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
@@ -56,7 +56,7 @@ def snapshot() -> None:
 @snapshot.command()
 @_FILE
 @NODES
-@CA
+@tls_options
 @AS_JSON
 def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
     """Save a backup to FILE.
@@ -64,17 +64,17 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
     replaced atomically after the backup has been verified.
     """
-    aside = file.with_name(f"{file.name}.{os.getpid()}.part")
+    temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision = _from_any(urls_of(nodes), ca, aside)
-        os.replace(aside, file)
+        found, revision = _from_any(urls_of(nodes), ca, temporary)
+        os.replace(temporary, file)
         _sync_folder(file.parent)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
         fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
     finally:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     _show(file, found, revision, {}, as_json)
 
 
@@ -172,7 +172,7 @@ def _show(file: Path, found: Backup, revision: int, counts: dict[str, int], as_j
         "bytes": found.size,
         **counts,
     }
-    show(record, as_json, {field: of(field) for field in record})
+    show(record, as_json, {field: getter(field) for field in record})
 
 
 def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int]:
@@ -197,7 +197,9 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
 
 
 async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECTING, sock_read=SILENT)
+    timeout = aiohttp.ClientTimeout(
+        total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
+    )
     credential = checked(os.environ.get(CREDENTIAL))
     headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
     async with (
@@ -205,10 +207,10 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
         http.get(f"{url}/v1/snapshot", ssl=tls or True) as answer,
     ):
         if answer.content_type != BACKUP:
-            said = node_answer(answer.status, answer.headers, await answer.read())
-            if said is None:
+            message = node_answer(answer.status, answer.headers, await answer.read())
+            if message is None:
                 raise not_from_node(answer.status, answer.headers)
-            raise error_of(said)
+            raise error_of(message)
         with _private(file) as out:
             async for data in answer.content.iter_chunked(1 << 20):
                 out.write(data)

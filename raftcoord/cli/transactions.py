@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import click
 
-from raftcoord.cli.common import AS_JSON, asks, duration, get, of, pages, show
+from raftcoord.cli.common import AS_JSON, duration, get, getter, pages, show, with_client
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 
@@ -23,13 +23,13 @@ def tx() -> None:
 
 
 _TRANSACTION = {
-    "id": of("id"),
-    "state": of("state"),
-    "decision": of("decision"),
-    "reason": of("reason"),
+    "id": getter("id"),
+    "state": getter("state"),
+    "decision": getter("decision"),
+    "reason": getter("reason"),
     "participants": lambda record: [
-        f"{name}: {said['vote'] or 'no vote'}{', done' if said['acked'] else ''}"
-        for name, said in record["participants"].items()
+        f"{name}: {part['vote'] or 'no vote'}{', done' if part['acked'] else ''}"
+        for name, part in record["participants"].items()
     ],
 }
 
@@ -39,7 +39,7 @@ _TRANSACTION = {
     "--state", type=click.Choice(["open", "committed", "aborted", "finished"]), help="Only these."
 )
 @AS_JSON
-@asks
+@with_client
 def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
     """List transactions by id.
 
@@ -51,7 +51,7 @@ def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
 @tx.command("show")
 @click.argument("number", type=int)
 @AS_JSON
-@asks
+@with_client
 def show_transaction(client: Client, number: int, as_json: bool) -> None:
     """Show one transaction."""
     show(get(client, f"/v1/transactions/{number}"), as_json, _TRANSACTION)
@@ -61,7 +61,7 @@ def show_transaction(client: Client, number: int, as_json: bool) -> None:
 @click.argument("number", type=int)
 @click.argument("what", type=click.Choice(["commit", "rollback", "retry", "forget"]))
 @AS_JSON
-@asks
+@with_client
 def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
     """Commit or roll back a transaction, retry its callbacks, or forget a committed one.
 
@@ -69,7 +69,7 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
     """
     target = f"/v1/transactions/{number}/{what}"
     found = client._core.ask("POST", target, key=client._core.agents.word()).value
-    columns = {"id": of("id"), "state": of("state"), "decision": of("decision")}
+    columns = {"id": getter("id"), "state": getter("state"), "decision": getter("decision")}
     show(found, as_json, columns)
 
 
@@ -77,7 +77,7 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
 @click.option("--dsn", required=True, help="The database: a URL, or libpq's words.")
 @click.option("--every", type=duration(low=0.1), help="Repeat it, with this pause between.")
 @AS_JSON
-@asks
+@with_client
 def recover(client: Client, dsn: str, every: float | None, as_json: bool) -> None:
     """Finish prepared parts of decided transactions in a PostgreSQL database.
 
@@ -88,7 +88,7 @@ def recover(client: Client, dsn: str, every: float | None, as_json: bool) -> Non
 
         from raftcoord.contrib import postgres
     except ImportError:
-        _end("this needs psycopg: pip install 'psycopg[binary]'", NO_PACKAGE)
+        _exit("this needs psycopg: pip install 'psycopg[binary]'", NO_PACKAGE)
     while True:
         try:
             with psycopg.connect(dsn) as connection:
@@ -96,19 +96,19 @@ def recover(client: Client, dsn: str, every: float | None, as_json: bool) -> Non
         except (psycopg.Error, RaftcoordError) as error:
             if every is None and isinstance(error, RaftcoordError):
                 raise
-            said = " ".join(str(error).split())
+            message = " ".join(str(error).split())
             if every is None:
-                _end(f"recovery failed: {said}", NO_DATABASE)
-            click.echo(f"raftcoord: {said}", err=True)
+                _exit(f"recovery failed: {message}", NO_DATABASE)
+            click.echo(f"raftcoord: {message}", err=True)
         else:
             if found or every is None:
                 records = [part._asdict() for part in found]
-                show(records, as_json, {field: of(field) for field in postgres.Part._fields})
+                show(records, as_json, {field: getter(field) for field in postgres.Part._fields})
             if every is None:
                 sys.exit(NEEDS_HELP if any(part.needs_help for part in found) else 0)
         time.sleep(every)
 
 
-def _end(said: str, status: int) -> NoReturn:
-    click.echo(f"raftcoord: {said}", err=True)
+def _exit(message: str, status: int) -> NoReturn:
+    click.echo(f"raftcoord: {message}", err=True)
     sys.exit(status)

@@ -10,7 +10,17 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, CA, NODES, asks, fail, get, of, pages, show
+from raftcoord.cli.common import (
+    AS_JSON,
+    NODES,
+    fail,
+    get,
+    getter,
+    pages,
+    show,
+    tls_options,
+    with_client,
+)
 from raftcoord.client import Client
 from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.errors import CallerError, RaftcoordError
@@ -18,7 +28,7 @@ from raftcoord.errors import CallerError, RaftcoordError
 
 @click.command()
 @NODES
-@CA
+@tls_options
 @AS_JSON
 def status(nodes: str, ca: str | None, as_json: bool) -> None:
     """Show each node's role, leader, revision and problems."""
@@ -44,12 +54,12 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
                 if refused and code:
                     code = error.exit_code
     columns = {
-        "node": of("node"),
-        "role": of("role"),
-        "leader": of("leader"),
-        "term": of("term"),
-        "revision": of("revision"),
-        "ready": of("ready"),
+        "node": getter("node"),
+        "role": getter("role"),
+        "leader": getter("leader"),
+        "term": getter("term"),
+        "revision": getter("revision"),
+        "ready": getter("ready"),
         "alarms": lambda record: len(record.get("alarms", ())),
         "problem": _problem,
     }
@@ -72,18 +82,18 @@ def election() -> None:
 
 
 _ELECTION = {
-    "name": of("name"),
-    "leader": of("leader", "owner"),
-    "token": of("leader", "token"),
-    "waiting": of("queue"),
-    "value": of("value"),
+    "name": getter("name"),
+    "leader": getter("leader", "owner"),
+    "token": getter("leader", "token"),
+    "waiting": getter("queue"),
+    "value": getter("value"),
 }
 
 
 @election.command("ls")
 @click.argument("prefix", default="")
 @AS_JSON
-@asks
+@with_client
 def list_elections(client: Client, prefix: str, as_json: bool) -> None:
     """List elections by name."""
     show(pages(client, "elections", prefix=prefix), as_json, _ELECTION)
@@ -92,7 +102,7 @@ def list_elections(client: Client, prefix: str, as_json: bool) -> None:
 @election.command("get")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def get_election(client: Client, name: str, as_json: bool) -> None:
     """Show the leader and value of an election."""
     show(get(client, f"/v1/elections/{quote(name, safe='')}"), as_json, _ELECTION)
@@ -105,22 +115,22 @@ def ring() -> None:
 
 @ring.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_rings(client: Client, as_json: bool) -> None:
     """List all rings."""
-    columns = {"name": of("name"), "version": of("version"), "hash": of("hash")}
+    columns = {"name": getter("name"), "version": getter("version"), "hash": getter("hash")}
     show(pages(client, "rings"), as_json, columns)
 
 
 @ring.command("members")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def members(client: Client, name: str, as_json: bool) -> None:
     """List the members of a ring."""
     found = get(client, f"/v1/rings/{quote(name, safe='')}")["members"]
     fields = ("id", "weight", "state", "zone", "address", "session")
-    show(found, as_json, {field: of(field) for field in fields})
+    show(found, as_json, {field: getter(field) for field in fields})
 
 
 @ring.command("get")
@@ -128,12 +138,12 @@ def members(client: Client, name: str, as_json: bool) -> None:
 @click.argument("key")
 @click.option("-n", "count", type=int, help="So many members.")
 @AS_JSON
-@asks
+@with_client
 def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool) -> None:
     """Show the members responsible for a key, primary first."""
     more = "" if count is None else f"&n={count}"
     target = f"/v1/rings/{quote(name, safe='')}/lookup?key={quote(key, safe='')}{more}"
-    columns = {"members": of("members"), "version": of("version"), "state": of("state")}
+    columns = {"members": getter("members"), "version": getter("version"), "state": getter("state")}
     show(get(client, target), as_json, columns)
 
 
@@ -142,12 +152,12 @@ def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool
 @click.argument("before", type=int)
 @click.argument("after", type=int, required=False)
 @AS_JSON
-@asks
+@with_client
 def plan(client: Client, name: str, before: int, after: int | None, as_json: bool) -> None:
     """Show the ranges that move between versions BEFORE and AFTER (default: current)."""
     to = "" if after is None else f"&to={after}"
     found = get(client, f"/v1/rings/{quote(name, safe='')}/plan?from={before}{to}&limit=1000")
-    columns = {"from": of("from"), "to": of("to"), "share": lambda r: f"{r['share']:.3%}"}
+    columns = {"from": getter("from"), "to": getter("to"), "share": lambda r: f"{r['share']:.3%}"}
     show(found if as_json else found["ranges"], as_json, columns)
 
 
@@ -158,21 +168,21 @@ def session() -> None:
 
 @session.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_sessions(client: Client, as_json: bool) -> None:
     """List sessions by id."""
     columns = {
-        "id": of("id"),
-        "ttl (s)": of("ttl"),
-        "ends in (s)": of("expires_in"),
-        "meta": of("meta"),
+        "id": getter("id"),
+        "ttl (s)": getter("ttl"),
+        "ends in (s)": getter("expires_in"),
+        "meta": getter("meta"),
     }
     show(pages(client, "sessions"), as_json, columns)
 
 
 @session.command("end")
 @click.argument("number", type=int)
-@asks
+@with_client
 def end(client: Client, number: int) -> None:
     """End a session and release everything it holds."""
     client._core.ask("DELETE", f"/v1/sessions/{number}", key=client._core.agents.word())
@@ -182,7 +192,7 @@ def end(client: Client, number: int) -> None:
 @click.argument("prefix", default="")
 @click.option("--since", type=int, help="From behind this revision on, not from now.")
 @AS_JSON
-@asks
+@with_client
 def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
     """Stream the changes under a path: raftcoord watch locks/orders"""
     for change in client.watch(prefix, since=since):

@@ -5,7 +5,7 @@ from functools import lru_cache
 
 
 @lru_cache(maxsize=4_096)
-def normal(host: str) -> str:
+def normalize(host: str) -> str:
     """Return the canonical form of a host name or IP address.
 
     Names are lowercased and lose their trailing dot. A server on `::` sees IPv4 clients as
@@ -24,6 +24,6 @@ def normal(host: str) -> str:
 def host_of(authority: str) -> str:
     """Return the normalized host of `host`, `host:port` or `[host]:port`."""
     if authority.startswith("["):
-        return normal(authority[1:].partition("]")[0])
+        return normalize(authority[1:].partition("]")[0])
     host, colon, rest = authority.partition(":")
-    return normal(authority if colon and ":" in rest else host)
+    return normalize(authority if colon and ":" in rest else host)

@@ -22,7 +22,7 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
 from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import Addresses, HttpSender, Sender
+from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, Sender
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure
@@ -48,17 +48,17 @@ _log = logging.getLogger("raftcoord.process")
 
 Start = Literal["normal", "init", "join"]
 
-RETRY, AGAIN = 1.0, 60.0
+CERTIFICATE_POLL, WARNING_INTERVAL = 1.0, 60.0
 """Seconds between checks of a certificate that is not valid yet, and between warnings about it."""
-STOP_PATIENCE = 2.0
+DRAIN_TIMEOUT = 2.0
 """Seconds to wait for in-flight requests at shutdown."""
-HAND_OVER = 1.0
+TRANSFER_TIMEOUT = 1.0
 """Seconds to wait for the leadership transfer at shutdown."""
 DEFERRAL = 0.02
 """Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
 """File descriptors reserved for the journal, snapshots and peer connections."""
-MOST_FILES = 65_536
+MAX_FILES = 65_536
 CANNOT_START = 74
 """Exit code for operating-system errors (sysexits: EX_IOERR)."""
 NOT_PERMITTED = 77
@@ -72,16 +72,18 @@ def run(config: Config, start: Start) -> int:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, start))
     except RaftcoordError as error:
-        sys.stderr.write(f"raftcoord: {error.detail}{_way_out(config, error)}\n")
+        sys.stderr.write(f"raftcoord: {error.detail}{_recovery_hint(config, error)}\n")
         return error.exit_code
     except OSError as error:
-        sys.stderr.write(f"raftcoord: {config.id} cannot go on: {error}{_room(config, error)}\n")
+        sys.stderr.write(
+            f"raftcoord: {config.id} cannot go on: {error}{_disk_space_hint(config, error)}\n"
+        )
         lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
         return NOT_PERMITTED if lacks_permission else CANNOT_START
     return 0
 
 
-def _room(config: Config, error: OSError) -> str:
+def _disk_space_hint(config: Config, error: OSError) -> str:
     """Return a hint for a full disk: a new node needs one journal file and one preallocated."""
     if error.errno not in (errno.ENOSPC, errno.EDQUOT):
         return ""
@@ -89,7 +91,7 @@ def _room(config: Config, error: OSError) -> str:
     return f"; a new node needs {needed:g} MiB in {config.data}, and more with what it keeps"
 
 
-def _way_out(config: Config, error: RaftcoordError) -> str:
+def _recovery_hint(config: Config, error: RaftcoordError) -> str:
     missing = isinstance(error, DataMissing) and "file" in error.fields
     if not isinstance(error, DataDamaged) and not missing:
         return ""
@@ -153,7 +155,7 @@ async def _serve(config: Config, start: Start) -> None:
         loop.add_signal_handler(signal.SIGINT, stop.set)
     # Bind first: a node that cannot get its port should not touch the data.
     with _bind(config.http.host, config.http.port) as listener:
-        process = await _make(config, start, stop)
+        process = await _create_process(config, start, stop)
         if process is None:
             return
         with loading():
@@ -179,23 +181,23 @@ def loading() -> Iterator[None]:
         gc.enable()
 
 
-async def _make(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":
+async def _create_process(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":
     """Create the node once its certificate is valid; return None if it is stopped first.
 
     Some machines boot with a clock that is years behind, until the network sets it.
     """
-    told = -AGAIN
+    warned_at = -WARNING_INTERVAL
     while not stop.is_set():
         try:
             return Process(config, start, RealEnvironment())
         except NotValidNow as error:
             if not error.early:
                 raise
-            if time.monotonic() - told >= AGAIN:
-                told = time.monotonic()
+            if time.monotonic() - warned_at >= WARNING_INTERVAL:
+                warned_at = time.monotonic()
                 _log.warning("%s waits: %s", config.id, error.detail)
         with suppress(TimeoutError):
-            async with asyncio.timeout(RETRY):
+            async with asyncio.timeout(CERTIFICATE_POLL):
                 await stop.wait()
     return None
 
@@ -215,8 +217,8 @@ class Process:
         self,
         config: Config,
         start: Start,
-        edges: Environment,
-        outside: Sender | None = None,
+        environment: Environment,
+        sender: Sender | None = None,
         levels: Levels = LEVELS,
     ) -> None:
         self.config = config
@@ -229,44 +231,44 @@ class Process:
             max_in_flight=limits.commands,
             max_waiting=limits.waiting,
             max_watches=limits.watches,
-            patience=limits.patience,
+            target_latency=limits.patience,
         )
         self.node = Node(
             node_settings(config, start, levels, self.traces),
             self.machine,
-            edges,
+            environment,
             on_applied=self._applied,
             on_installed=self._installed,
             on_leader=self._leader_changed,
             tls=self.certificates,
             has_waiters=self.gateway.has_waiters,
         )
-        told = config.callbacks
-        allowed = AllowList(told.allow)
-        self.telling = DecisionNotifier(
+        callbacks = config.callbacks
+        allowed = AllowList(callbacks.allow)
+        self.notifier = DecisionNotifier(
             self.machine,
             self.node,
             self.gateway,
-            outside or HttpSender(Addresses(told.private)),
+            sender or HttpSender(AddressPolicy(callbacks.private)),
             allowed,
-            edges.random,
+            environment.random,
             cluster=config.cluster,
-            secret=told.secret,
+            secret=callbacks.secret,
         )
         self.members = Members(self.node, self.gateway)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
-        self.door: HttpApp = build(
+        self.app: HttpApp = build(
             AppContext(
                 self.gateway,
                 self.node.status,
                 allowed,
                 self.node.snapshot,
                 self.members,
-                RequestMetrics(edges.monotonic),
+                RequestMetrics(environment.monotonic),
                 Auth(config.peers.secret, config.http.simple_identity),
-                _quotas(limits, edges.monotonic),
+                _quotas(limits, environment.monotonic),
                 self.audit,
                 slow=config.log.slow,
                 held_up=self.node.held_up,
@@ -274,7 +276,7 @@ class Process:
                 worries=list if self.certificates is None else self.certificates.problems,
             ),
             revision=lambda: self.node.applied,
-            incident=lambda: edges.random_bytes(6).hex(),
+            incident=lambda: environment.random_bytes(6).hex(),
             hosts=_host_names(config),
             simple_protocol=config.http.simple,
         )
@@ -282,18 +284,18 @@ class Process:
     def _installed(self) -> None:
         self.gateway.resync()
         if self.audit is not None:
-            self.audit.passed_over(self.node.applied)
+            self.audit.snapshot_installed(self.node.applied)
 
     def _applied(self, revision: int, applied: Applied) -> None:
         if self.audit is not None:
             for one in applied.each():
                 self.audit.applied(one.revision, one)
         self.gateway.on_applied(revision, applied)
-        self.telling.applied(applied.events)
+        self.notifier.applied(applied.events)
 
     def _leader_changed(self) -> None:
         self.gateway.leader_changed()
-        self.telling.leader_changed()
+        self.notifier.leader_changed()
 
     async def start(self, listener: socket.socket) -> None:
         """Load the data, start consensus, and serve clients on `listener`.
@@ -308,13 +310,13 @@ class Process:
         name, boot = _gateway_name(self.node), self.node.boot
         if self.audit is not None:
             self.audit.gateway, self.audit.boot = name, boot
-            self.audit.called = self.gateway.called
+            self.audit.client_request_id = self.gateway.client_request_id
         self.gateway.open(self.node, name, boot)
-        self.telling.open()
-        limits, most = self.config.limits, _connection_limit()
+        self.notifier.open()
+        limits, available = self.config.limits, _connection_limit()
         self.manager = HttpServer(
-            self.door,
-            limit=min(limits.connections or most, most),
+            self.app,
+            limit=min(limits.connections or available, available),
             of_one=limits.connections_per_address,
         )
         loop = asyncio.get_running_loop()
@@ -323,7 +325,7 @@ class Process:
         if self.certificates is None:
             self.server = await loop.create_server(self.manager, sock=listener, backlog=1_024)
         else:
-            self.server = SecureListener(listener, self.manager, self.certificates.door)
+            self.server = SecureListener(listener, self.manager, self.certificates.http_context)
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
         _log.info("%s: answers at %s://%s:%d", self.config.id, url, _bracketed(host), port)
@@ -333,15 +335,15 @@ class Process:
         # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
         # detect the loss (measured on a busy two-core machine).
         with suppress(RaftcoordError, TimeoutError):
-            async with asyncio.timeout(HAND_OVER):
+            async with asyncio.timeout(TRANSFER_TIMEOUT):
                 await self.members.transfer(None)
         self.server.close()
         if self.certificates is not None:
             self.certificates.close()
-        await self.telling.close()
+        await self.notifier.close()
         self.gateway.close()
         self.manager.pre_shutdown()
-        await self.door.drained(STOP_PATIENCE)
+        await self.app.drained(DRAIN_TIMEOUT)
         self.gateway.abort()
         await self.manager.shutdown(0.5)
         await self.node.stop()
@@ -415,11 +417,11 @@ def _connection_limit() -> int:
     import resource  # not available on Windows
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MOST_FILES if hard == resource.RLIM_INFINITY else min(hard, MOST_FILES)
+    wanted = MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
         soft = wanted
-    return max(64, (MOST_FILES if soft == resource.RLIM_INFINITY else soft) - RESERVED_FILES)
+    return max(64, (MAX_FILES if soft == resource.RLIM_INFINITY else soft) - RESERVED_FILES)
 
 
 def _bracketed(host: str) -> str:

@@ -45,14 +45,14 @@ def test_a_node_that_refuses_is_not_said_to_be_down(
 ) -> None:
     assert "leader" in run("status")
     monkeypatch.delenv("RAFTCOORD_CREDENTIAL")
-    said = run("status", code=77)
-    assert "refuses" in said
-    assert "does not answer" not in said
+    message = run("status", code=77)
+    assert "refuses" in message
+    assert "does not answer" not in message
 
 
 def test_a_backup_is_asked_for_with_the_credential(address: str, tmp_path: Path) -> None:
-    said = run("snapshot", "save", str(tmp_path / "backup"), code=69)
-    assert "in memory alone and has no backups" in said, "it was let in"
+    message = run("snapshot", "save", str(tmp_path / "backup"), code=69)
+    assert "in memory alone and has no backups" in message, "it was let in"
 
 
 def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -85,7 +85,7 @@ def test_a_client_is_no_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         ([], "say for whom"),
         (["--client", "ca"], "'ca' is taken"),
@@ -95,8 +95,8 @@ def test_a_client_is_no_node(tmp_path: Path) -> None:
         (["--node", "n1", "--host", "*.example"], "is no host"),
     ],
 )
-def test_names_that_cannot_be(tmp_path: Path, arguments: list[str], said: str) -> None:
+def test_names_that_cannot_be(tmp_path: Path, arguments: list[str], message: str) -> None:
     refused = init(tmp_path / "tls", *arguments)
     assert refused.exit_code == 78
-    assert said in refused.output
+    assert message in refused.output
     assert not (tmp_path / "tls").exists()

@@ -31,7 +31,7 @@ while True:
     print(time.monotonic(), flush=True)
     time.sleep(0.02)
 """
-HEARS = """
+EXITS_ON_SIGNAL = """
 import signal, sys, time
 signal.signal(signal.SIGUSR1, lambda *_: sys.exit(9))
 print('runs', flush=True)
@@ -47,7 +47,7 @@ def here() -> Iterator[Site]:
         yield opened
 
 
-def begun(here: Site, *words: str) -> subprocess.Popen[str]:
+def lock_run(here: Site, *words: str) -> subprocess.Popen[str]:
     """Start `lock run a` with further arguments."""
     return subprocess.Popen(
         [sys.executable, "-m", "raftcoord", "lock", "run", "a", "--nodes", here.address, *words],
@@ -61,14 +61,14 @@ def begun(here: Site, *words: str) -> subprocess.Popen[str]:
 
 def test_the_command_knows_its_token_and_its_status_is_ours(here: Site) -> None:
     code = "import os, sys; print(os.environ['RAFTCOORD_LOCK'], os.environ['RAFTCOORD_TOKEN'])"
-    with begun(here, "--", sys.executable, "-c", f"{code}; sys.exit(5)") as process:
+    with lock_run(here, "--", sys.executable, "-c", f"{code}; sys.exit(5)") as process:
         assert process.communicate(timeout=PATIENCE)[0] == "a 1\n"
     assert process.returncode == 5
     assert here.holders("a") == []
 
 
 def test_signals_are_passed_on(here: Site) -> None:
-    with begun(here, "--", sys.executable, "-c", HEARS) as process:
+    with lock_run(here, "--", sys.executable, "-c", EXITS_ON_SIGNAL) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "runs\n"
         process.send_signal(signal.SIGUSR1)
@@ -78,7 +78,6 @@ def test_signals_are_passed_on(here: Site) -> None:
 STOPPED_AT_ONCE = """
 import os, signal, subprocess, sys
 from raftcoord.cli import main
-from raftcoord.cli import child_process as running
 
 def start(command, **how):
     process = begin(command, **how)
@@ -133,7 +132,7 @@ def test_the_command_runs_whole_if_standard_streams_are_closed(
 FAILS = """
 import sys
 from raftcoord.cli import main
-from raftcoord.cli import child_process as running
+from raftcoord.cli import child_process
 
 def fail(*_):
     raise RuntimeError("a fault in lock run")
@@ -156,27 +155,27 @@ def test_a_lost_lock_ends_the_command_even_where_it_does_not_want_to(here: Site)
     lived = [0.0]
     while not 1 < lived[-1] < 4:
         assert len(lived) < 6, lived
-        with begun(here, "--ttl", "4", "--", sys.executable, "-c", STUBBORN) as process:
+        with lock_run(here, "--ttl", "4", "--", sys.executable, "-c", STUBBORN) as process:
             assert process.stdout is not None
             process.stdout.readline()
             here.stop_leading()
             since = time.monotonic()
-            told, said = process.communicate(timeout=PATIENCE)
-            lived.append(float(told.splitlines()[-1]) - since)
+            stdout, message = process.communicate(timeout=PATIENCE)
+            lived.append(float(stdout.splitlines()[-1]) - since)
         assert process.returncode == 76
-        assert "lock a was lost" in said
+        assert "lock a was lost" in message
         here.lead_again()
         here.advance(5)
 
 
 def test_who_has_it_is_told_and_nothing_is_run(here: Site) -> None:
-    with begun(here, "--", sys.executable, "-c", SLEEP) as holder:
+    with lock_run(here, "--", sys.executable, "-c", SLEEP) as holder:
         assert holder.stdout is not None
         holder.stdout.readline()
-        with begun(here, "--wait", "0", "--", "true") as late:
-            _, said = late.communicate(timeout=PATIENCE)
+        with lock_run(here, "--wait", "0", "--", "true") as late:
+            _, message = late.communicate(timeout=PATIENCE)
         assert late.returncode == 75
-        assert "lock a is held by" in said
+        assert "lock a is held by" in message
         holder.terminate()
         assert holder.wait(PATIENCE) == 128 + signal.SIGTERM
 
@@ -190,7 +189,7 @@ def test_who_has_it_is_told_and_nothing_is_run(here: Site) -> None:
     ],
 )
 def test_what_cannot_be_run(here: Site, command: list[str], code: int, words: str) -> None:
-    with begun(here, "--", *command) as process:
+    with lock_run(here, "--", *command) as process:
         assert words in process.communicate(timeout=PATIENCE)[1]
     assert process.returncode == code
 
@@ -260,7 +259,7 @@ def test_a_job_can_be_stopped_and_goes_on(here: Site, shell: Shell) -> None:
 
 def test_who_is_killed_takes_the_command_along(here: Site) -> None:
     loop = "trap 'echo $$' USR1; echo runs; while :; do sleep 0.02; done"
-    with begun(here, "--", "sh", "-c", loop) as process:
+    with lock_run(here, "--", "sh", "-c", loop) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "runs\n"
         process.send_signal(signal.SIGUSR1)  # forwarded only after setup is complete
@@ -273,7 +272,7 @@ def test_who_is_killed_takes_the_command_along(here: Site) -> None:
 
 
 def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
-    with begun(here, "--ttl", "2", "--", "sleep", "60") as process:
+    with lock_run(here, "--ttl", "2", "--", "sleep", "60") as process:
         here.until(lambda house: len(house.machine.locks.get("a").holders) == 1)
         with Client(here.address) as operator:
             operator._core.ask("DELETE", "/v1/locks/a")
@@ -282,17 +281,17 @@ def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "message"),
     [
         (["a", "echo", "--wait", "5", "x"], "--wait 5 x\n"),
         (["--wait", "3", "a", "--ttl", "9", "echo", "-n", "--", "x"], "-- x"),
         (["a", "--", "echo", "--ttl"], "--ttl\n"),
     ],
 )
-def test_the_commands_own_options_are_its_own(here: Site, words: list[str], said: str) -> None:
+def test_the_commands_own_options_are_its_own(here: Site, words: list[str], message: str) -> None:
     command = [sys.executable, "-m", "raftcoord", "lock", "run", "--nodes", here.address, *words]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE)
-    assert (done.returncode, done.stdout) == (0, said)
+    assert (done.returncode, done.stdout) == (0, message)
 
 
 def test_a_stop_that_comes_before_the_terminal_does_is_not_undone() -> None:

@@ -74,7 +74,7 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
 
 @pytest.mark.parametrize("flags", [(), ("--allow-plaintext",)])
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("words", "code", "message"),
     [
         (("access", "operator"), 0, "operator."),
         (("snapshot", "restore", "none.snap"), 66, "there is no snapshot none.snap"),
@@ -82,7 +82,7 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
     ],
 )
 def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
-    tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, said: str
+    tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, message: str
 ) -> None:
     """`serve` would reject this configuration, but these commands open no port."""
     config = tmp_path / "n1.toml"
@@ -90,7 +90,7 @@ def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
     text = CONFIG.format(ports=range(8081, 8087))
     config.write_text(text.replace("[http]", '[http]\nhost = "0.0.0.0"'))
     done = CliRunner().invoke(main, [*words, "--config", str(config), *flags])
-    assert (done.exit_code, said in done.output) == (code, True), done.output
+    assert (done.exit_code, message in done.output) == (code, True), done.output
 
 
 def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:

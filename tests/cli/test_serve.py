@@ -28,7 +28,7 @@ def serve(*arguments: str) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["--config", "nowhere.toml"], "nowhere.toml"),
         (["--dev", "--port", "many"], "http.port"),
@@ -40,11 +40,11 @@ def serve(*arguments: str) -> Any:
     ],
 )
 def test_a_wrong_configuration_is_one_sentence(
-    ran: list[tuple[Config, str]], arguments: list[str], said: str
+    ran: list[tuple[Config, str]], arguments: list[str], message: str
 ) -> None:
     result = serve(*arguments)
     assert result.exit_code == 78
-    assert said in result.output
+    assert message in result.output
     assert len(result.output.strip().splitlines()) == 1
     assert ran == []
 
@@ -91,6 +91,6 @@ def test_a_member_starts_as_it_is_told(
 
 
 def test_help_names_every_key() -> None:
-    said = serve("--help").output
+    message = serve("--help").output
     for flag in ("--config", "--init", "--join", "--dev", "--http-port", "--raft-heartbeat"):
-        assert flag in said
+        assert flag in message

@@ -14,7 +14,7 @@ from raftcoord.client import Client
 from tests.client.site import Site, site
 
 
-class Screen:
+class Cli:
     """Runner of commands against one server."""
 
     def __init__(self, here: Site) -> None:
@@ -32,7 +32,7 @@ class Screen:
 
 
 @pytest.fixture
-def screen() -> Iterator[Screen]:
+def cli() -> Iterator[Cli]:
     """Yield a runner for a server with a held lock, an election, a ring and a transaction."""
     with site() as here, Client(here.address) as client:
         client.lock("orders/42", meta={"for": "ship"}).acquire()
@@ -40,12 +40,12 @@ def screen() -> Iterator[Screen]:
         client._core.ask("PUT", "/v1/rings/cache/members/m1", {"zone": "a"})
         with client.transaction(["db"]) as transaction:
             transaction.vote("db")
-        yield Screen(here)
+        yield Cli(here)
 
 
-def test_status(screen: Screen) -> None:
-    assert "n1" in screen.run("status")
-    assert screen.json("status")[0]["role"] == "leader"
+def test_status(cli: Cli) -> None:
+    assert "n1" in cli.run("status")
+    assert cli.json("status")[0]["role"] == "leader"
 
 
 def test_a_malformed_credential_is_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,14 +57,14 @@ def test_a_malformed_credential_is_one_sentence(monkeypatch: pytest.MonkeyPatch)
     )
 
 
-def test_durations_and_names_that_cannot_be_are_one_sentence(screen: Screen) -> None:
+def test_durations_and_names_that_cannot_be_are_one_sentence(cli: Cli) -> None:
     for option in ("--ttl", "--wait", "--at-least"):
         for value in ("10s", "nan", "-1"):
-            told = screen.run("lock", "run", "a", f"{option}={value}", "true", code=64)
-            assert f"Invalid value for '{option}': it is '{value}'; allowed: 0 or more" in told
+            stdout = cli.run("lock", "run", "a", f"{option}={value}", "true", code=64)
+            assert f"Invalid value for '{option}': it is '{value}'; allowed: 0 or more" in stdout
     name = "t\udce4glich"  # from an argument in Latin-1
     for words in (("lock", "get", name), ("ring", "get", "cache", name), ("watch", name)):
-        assert screen.run(*words, code=64) == f"raftcoord: {WRONG[words[0]]}"
+        assert cli.run(*words, code=64) == f"raftcoord: {WRONG[words[0]]}"
 
 
 WRONG = {
@@ -74,37 +74,37 @@ WRONG = {
 }
 
 
-def test_locks(screen: Screen) -> None:
-    assert "orders/42" in screen.run("lock", "ls")
-    assert screen.json("lock", "ls", "none/") == []
-    (holder,) = screen.json("lock", "get", "orders/42")["holders"]
+def test_locks(cli: Cli) -> None:
+    assert "orders/42" in cli.run("lock", "ls")
+    assert cli.json("lock", "ls", "none/") == []
+    (holder,) = cli.json("lock", "get", "orders/42")["holders"]
     assert holder["meta"] == {"for": "ship"}
-    assert str(holder["token"]) in screen.run("lock", "get", "orders/42")
-    screen.run("lock", "release", "orders/42")
-    assert screen.json("lock", "get", "orders/42")["holders"] == []
-    assert "orders/42" in screen.run("lock", "get", "orders/42")
+    assert str(holder["token"]) in cli.run("lock", "get", "orders/42")
+    cli.run("lock", "release", "orders/42")
+    assert cli.json("lock", "get", "orders/42")["holders"] == []
+    assert "orders/42" in cli.run("lock", "get", "orders/42")
 
 
-def test_elections_rings_and_sessions(screen: Screen) -> None:
-    assert screen.json("election", "get", "mailer")["value"] == 7
-    assert "mailer" in screen.run("election", "ls")
-    assert screen.json("ring", "ls")[0]["name"] == "cache"
-    assert "m1" in screen.run("ring", "members", "cache")
-    assert screen.json("ring", "get", "cache", "user:7")["members"] == ["m1"]
-    assert screen.json("ring", "plan", "cache", "1")["ranges"] == []
-    (session,) = screen.json("session", "ls")
-    screen.run("session", "end", str(session["id"]))
-    assert screen.json("session", "ls") == []
+def test_elections_rings_and_sessions(cli: Cli) -> None:
+    assert cli.json("election", "get", "mailer")["value"] == 7
+    assert "mailer" in cli.run("election", "ls")
+    assert cli.json("ring", "ls")[0]["name"] == "cache"
+    assert "m1" in cli.run("ring", "members", "cache")
+    assert cli.json("ring", "get", "cache", "user:7")["members"] == ["m1"]
+    assert cli.json("ring", "plan", "cache", "1")["ranges"] == []
+    (session,) = cli.json("session", "ls")
+    cli.run("session", "end", str(session["id"]))
+    assert cli.json("session", "ls") == []
 
 
-def test_transactions(screen: Screen) -> None:
-    (shown,) = screen.json("tx", "ls", "--state", "committed")
-    assert "db: commit" in screen.run("tx", "show", str(shown["id"]))
-    screen.run("tx", "resolve", str(shown["id"]), "forget")
-    assert screen.json("tx", "show", str(shown["id"]))["state"] == "finished"
+def test_transactions(cli: Cli) -> None:
+    (shown,) = cli.json("tx", "ls", "--state", "committed")
+    assert "db: commit" in cli.run("tx", "show", str(shown["id"]))
+    cli.run("tx", "resolve", str(shown["id"]), "forget")
+    assert cli.json("tx", "show", str(shown["id"]))["state"] == "finished"
 
 
-def test_errors_are_one_sentence_with_the_exit_status_of_their_kind(screen: Screen) -> None:
-    assert screen.run("ring", "members", "none", code=1).startswith("raftcoord: ")
+def test_errors_are_one_sentence_with_the_exit_status_of_their_kind(cli: Cli) -> None:
+    assert cli.run("ring", "members", "none", code=1).startswith("raftcoord: ")
     done = CliRunner().invoke(main, ["lock", "ls", "--nodes", "a/b"])
     assert (done.exit_code, done.output.count("\n")) == (64, 1)

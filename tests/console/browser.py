@@ -17,7 +17,7 @@ QUIET = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--disable-dev-shm-usage"),
 )
-PATIENCE = 30_000
+TIMEOUT = 30_000
 """Milliseconds to wait for an expected element, allowing for a busy machine."""
 
 
@@ -48,16 +48,16 @@ class Window:
 
     def __init__(self, made: Browser, **options: Any) -> None:
         self.context = made.new_context(**{"locale": "en-US", **options})
-        self.context.set_default_timeout(PATIENCE)
+        self.context.set_default_timeout(TIMEOUT)
         self.page: Page = self.context.new_page()
-        self.complaints: list[str] = []
-        self.asked: list[Request] = []
-        self.page.on("console", self._said)
-        self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        self.page.on("dialog", lambda dialog: self.complaints.append(f"alert: {dialog.message}"))
-        self.page.on("request", self.asked.append)
+        self.errors: list[str] = []
+        self.requests: list[Request] = []
+        self.page.on("console", self._on_console)
+        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
+        self.page.on("dialog", lambda dialog: self.errors.append(f"alert: {dialog.message}"))
+        self.page.on("request", self.requests.append)
 
-    def _said(self, message: Any) -> None:
+    def _on_console(self, message: Any) -> None:
         # The browser also logs error responses, some of which are expected.
         if message.type in ("error", "warning") and "Failed to load resource" not in message.text:
-            self.complaints.append(message.text)
+            self.errors.append(message.text)

@@ -32,4 +32,4 @@ def window(chromium: Browser) -> Iterator[Callable[..., Window]]:
     yield opened
     for one in windows:
         one.context.close()
-        assert one.complaints == []
+        assert one.errors == []

@@ -10,9 +10,9 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.cluster.harness import CALM, LocalCluster
-from tests.console.browser import PATIENCE, Window
+from tests.console.browser import TIMEOUT, Window
 
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT)
 
 
 @pytest.fixture

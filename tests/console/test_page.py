@@ -14,13 +14,13 @@ from playwright.sync_api import Page, Route, expect
 from raftcoord.commands import AcquireLocks, Envelope, encode
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.house import InMemory
-from tests.console.browser import PATIENCE, Window
+from tests.console.browser import TIMEOUT, Window
 
 Open = Callable[..., Window]
 HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
 SECTIONS = ("", "locks", "elections", "rings", "transactions", "sessions")
 
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT)
 
 
 class Caller:
@@ -54,22 +54,22 @@ def visit(window: Window, cluster: MemoryCluster, section: str = "") -> Page:
     return window.page
 
 
-def populate(ask: Caller) -> None:
+def populate(api: Caller) -> None:
     """Create one resource of each kind, with names that look like markup."""
-    ask.acquire(HOSTILE, owner=HOSTILE)
+    api.acquire(HOSTILE, owner=HOSTILE)
     campaign = {"owner": HOSTILE, "ttl": 600, "value": [HOSTILE], "meta": {HOSTILE: HOSTILE}}
-    ask("POST", "elections", "x" * 250, "campaign", body=campaign)
+    api("POST", "elections", "x" * 250, "campaign", body=campaign)
     for member in ("a", "b", HOSTILE):
-        ask("PUT", "rings", HOSTILE, "members", member, body={})
-    ask("POST", "transactions", body={"participants": [HOSTILE, "y" * 250], "timeout": 600})
-    ask("POST", "sessions", body={"ttl": 600, "meta": {"host": HOSTILE}})
+        api("PUT", "rings", HOSTILE, "members", member, body={})
+    api("POST", "transactions", body={"participants": [HOSTILE, "y" * 250], "timeout": 600})
+    api("POST", "sessions", body={"ttl": 600, "meta": {"host": HOSTILE}})
 
 
 def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    ask = Caller(raftcoord_cluster)
+    api = Caller(raftcoord_cluster)
     page = visit(window(), raftcoord_cluster, "locks")
     expect(page.get_by_text("Nobody holds a lock")).to_be_visible()
-    token = ask.acquire("orders/42")
+    token = api.acquire("orders/42")
     row = page.get_by_role("row", name="orders/42")
     expect(row).to_contain_text(f"worker-1{token}")
     button = page.get_by_role("button", name="Release: orders/42")
@@ -85,14 +85,14 @@ def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: Memor
     expect(question.get_by_role("button", name="Leave it as it is")).to_be_focused()
     page.keyboard.press("Enter")
     expect(question).to_be_hidden()
-    assert ask("GET", "locks", "orders/42")["holders"]
+    assert api("GET", "locks", "orders/42")["holders"]
     expect(button).to_be_focused()
     page.keyboard.press("Enter")
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     expect(page.get_by_role("status")).to_have_text("orders/42 was taken from its holder.")
     expect(row).to_have_count(0)
-    assert ask("GET", "locks", "orders/42")["holders"] == []
+    assert api("GET", "locks", "orders/42")["holders"] == []
 
 
 def test_names_are_text_and_stay_within_the_page(
@@ -169,7 +169,7 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
     expect(page.get_by_text("worker-1 got the lock shop/2")).to_be_visible()
     assert page.get_by_text("secret").count() == 0
 
-    assert not [request for request in opened.asked if credential in request.url]
+    assert not [request for request in opened.requests if credential in request.url]
     with page.expect_event("load"):
         page.get_by_role("button", name="Sign out").click()
     sign_in(page, begun["credential"])
@@ -220,9 +220,9 @@ def test_many_locks_are_leafed_through(window: Open, raftcoord_cluster: MemoryCl
 def test_a_ring_is_drawn_and_a_member_drained(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
-    ask = Caller(raftcoord_cluster)
+    api = Caller(raftcoord_cluster)
     for member in ("a", "b", "c"):
-        ask("PUT", "rings", "cache", "members", member, body={"zone": f"z-{member}"})
+        api("PUT", "rings", "cache", "members", member, body={"zone": f"z-{member}"})
     page = visit(window(), raftcoord_cluster, "rings")
     card = page.get_by_role("article", name="cache")
     expect(card.locator(".share")).to_have_count(3)
@@ -231,18 +231,18 @@ def test_a_ring_is_drawn_and_a_member_drained(
     page.get_by_role("dialog").get_by_role("button", name="Drain").click()
     expect(card.locator(".share")).to_have_count(2)
     expect(card).to_contain_text("c drains;")
-    members = {member["id"]: member for member in ask("GET", "rings", "cache")["members"]}
+    members = {member["id"]: member for member in api("GET", "rings", "cache")["members"]}
     assert members["c"] == {"id": "c", "weight": 1.0, "state": "draining", "zone": "z-c"}
 
 
 def test_a_transaction_is_rolled_back(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    ask = Caller(raftcoord_cluster)
-    number = ask("POST", "transactions", body={"participants": ["a", "b"], "timeout": 600})["id"]
+    api = Caller(raftcoord_cluster)
+    number = api("POST", "transactions", body={"participants": ["a", "b"], "timeout": 600})["id"]
     page = visit(window(), raftcoord_cluster, "transactions")
     page.get_by_role("button", name=f"Roll back: {number}").click()
     page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     expect(page.get_by_text("No transaction is open")).to_be_visible()
-    assert ask("GET", "transactions", str(number))["reason"] == "rollback"
+    assert api("GET", "transactions", str(number))["reason"] == "rollback"
 
 
 def test_the_api_can_be_tried(window: Open, raftcoord_cluster: MemoryCluster) -> None:

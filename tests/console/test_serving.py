@@ -16,12 +16,12 @@ LINK = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch
 async def test_a_browser_gets_a_page_and_a_program_the_way() -> None:
     async with served() as house:
         page = await house.get("/", BROWSER)
-        told = await house.get("/")
+        index = await house.get("/")
     assert page.headers["content-type"] == "text/html; charset=utf-8"
     assert page.body == FILES["console.html"].data
-    assert page.headers["vary"] == told.headers["vary"] == "Accept"
-    assert told.json()["leader"] == "n1"
-    assert "/v1/status" in told.json()["see"]
+    assert page.headers["vary"] == index.headers["vary"] == "Accept"
+    assert index.json()["leader"] == "n1"
+    assert "/v1/status" in index.json()["see"]
 
 
 @in_loop

@@ -32,7 +32,7 @@ def texts(language: str) -> dict[str, str]:
     return found
 
 
-def places(text: str) -> set[str]:
+def placeholders(text: str) -> set[str]:
     """Return the placeholder names in a text."""
     return {place.partition("|")[0] for place in re.findall(r"{([^}]+)}", text)}
 
@@ -42,25 +42,25 @@ def test_both_languages_have_the_same_texts_with_the_same_values() -> None:
     assert english.keys() == chinese.keys()
     for key, text in english.items():
         assert text, key
-        assert places(text) == places(chinese[key]), key
+        assert placeholders(text) == placeholders(chinese[key]), key
 
 
 def test_no_text_is_missing_and_none_is_left_over() -> None:
     known = texts("en")
     source = "\n".join(SCRIPTS.values())
-    asked = set(re.findall(r'\b(?:t|say|has)\(\s*"([^"]+)"', source))
-    assert asked <= known.keys()
+    used = set(re.findall(r'\b(?:t|say|has)\(\s*"([^"]+)"', source))
+    assert used <= known.keys()
     # Other keys are computed: `state.${state}`, and names of sections and actions.
     begun = tuple(re.findall(r"`([\w-]+\.)\$\{", source))
     ended = tuple(re.findall(r"\$\{what\}(-\w+)`", source))
-    for key in known.keys() - asked:
+    for key in known.keys() - used:
         assert key.startswith(begun) or key.endswith(ended) or f'"{key}"' in source, key
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_every_event_that_is_told_has_its_sentence(language: str) -> None:
-    told = {f"event.{kind}" for kind, shown in SHOWN.items() if shown is not None}
-    assert {key for key in texts(language) if key.startswith("event.")} == told
+    expected = {f"event.{kind}" for kind, shown in SHOWN.items() if shown is not None}
+    assert {key for key in texts(language) if key.startswith("event.")} == expected
 
 
 def test_every_sentence_about_the_cluster_s_health_is_known() -> None:

@@ -38,23 +38,23 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
 from raftcoord.server.callbacks.sender import NotDelivered, Sender
-from raftcoord.server.callbacks.urls import AllowList, Unfit, receiver
+from raftcoord.server.callbacks.urls import AllowList, InvalidUrl, receiver
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 
 _log = logging.getLogger("raftcoord.callbacks")
 
-ITSELF = Caller(OPERATOR)
+CLUSTER_CALLER = Caller(OPERATOR)
 """Caller of the commands that the cluster issues itself, which need no role."""
-AT_ONCE = 128
+MAX_CONCURRENT = 128
 """Maximum number of concurrent requests."""
-AT_ONE = 16
+MAX_PER_RECEIVER = 16
 """Maximum number of concurrent requests to one receiver."""
-FIRST_PAUSE = 1.0
-LONGEST_PAUSE = 300.0
+MIN_BACKOFF = 1.0
+MAX_BACKOFF = 300.0
 """Bounds of the retry backoff in seconds."""
-GATHER = 1.0
+NOTE_DELAY = 1.0
 """Seconds for which failures are collected into one log entry."""
-PLANNED = 200
+PLAN_CHUNK = 200
 """Callbacks that a new leader schedules per event-loop iteration."""
 
 TIMESTAMP = "Raftcoord-Timestamp"
@@ -112,7 +112,7 @@ class Log(Protocol):
     async def submit(self, command: AnyCommand, *, caller: Caller) -> CommandResult:
         """Execute a command and return the state machine's reply."""
 
-    def send(self, command: AnyCommand, told: OnDone) -> object:
+    def send(self, command: AnyCommand, on_done: OnDone) -> object:
         """Execute a command and pass its outcome to `on_done`."""
 
 
@@ -148,7 +148,7 @@ class DecisionNotifier:
         machine: Machine,
         node: Leader,
         log: Log,
-        outside: Sender,
+        sender: Sender,
         allowed: AllowList,
         random: Callable[[], float],
         *,
@@ -158,13 +158,13 @@ class DecisionNotifier:
         self._machine = machine
         self._node = node
         self._log = log
-        self._outside = outside
+        self._sender = sender
         self._allowed = allowed
         self._random = random
         self._cluster = cluster
         self._secret = secret
         self._opened = False
-        self._on = False
+        self._active = False
         self._clear()
 
     def _clear(self) -> None:
@@ -172,7 +172,7 @@ class DecisionNotifier:
         self._due: list[tuple[float, int, Key]] = []
         self._count = 0
         self._ready: dict[str, deque[Key]] = {}
-        self._under_way: dict[asyncio.Task[None], str] = {}
+        self._in_flight: dict[asyncio.Task[None], str] = {}
         self._problems: dict[Key, str] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
@@ -187,15 +187,15 @@ class DecisionNotifier:
     def leader_changed(self) -> None:
         """Start delivery if this node became the leader; stop if it lost leadership."""
         leads = self._opened and self._node.leads
-        if leads and not self._on:
-            self._on = True
+        if leads and not self._active:
+            self._active = True
             self._plan_all(iter(list(self._machine.transactions.callbacks.table.rows)))
-        elif self._on and not leads:
-            self._end()
+        elif self._active and not leads:
+            self._stop()
 
     def applied(self, events: tuple[Event, ...]) -> None:
         """Schedule the callbacks triggered by the events of an applied entry."""
-        if not self._on or not self._machine.transactions.callbacks.table.rows:
+        if not self._active or not self._machine.transactions.callbacks.table.rows:
             return
         for event in events:
             if event.kind == "transaction.decided":
@@ -209,11 +209,11 @@ class DecisionNotifier:
         """Stop delivery and close the sender."""
         self._opened = False
         self.leader_changed()
-        await self._outside.close()
+        await self._sender.close()
 
-    def _end(self) -> None:
-        self._on = False
-        tasks, timers = list(self._under_way), list(self._timers.values())
+    def _stop(self) -> None:
+        self._active = False
+        tasks, timers = list(self._in_flight), list(self._timers.values())
         self._clear()
         for timer in timers:
             timer.cancel()
@@ -224,7 +224,7 @@ class DecisionNotifier:
 
     def _plan_all(self, keys: Iterator[Key]) -> None:
         """Schedule the callbacks left by the previous leader, one chunk per loop iteration."""
-        some = list(islice(keys, PLANNED))
+        some = list(islice(keys, PLAN_CHUNK))
         for key in some:
             self._plan(key)
         if some:
@@ -272,29 +272,29 @@ class DecisionNotifier:
             plan.number = 0
             self._ready.setdefault(receiver(callback.url), deque()).append(key)
         self._arm()
-        self._begin()
+        self._start_ready()
 
-    def _begin(self) -> None:
+    def _start_ready(self) -> None:
         """Start due callbacks, round robin over the receivers, up to the concurrency limits."""
-        busy = list(self._under_way.values())
-        for whom in list(self._ready):
-            for _ in range(AT_ONE - busy.count(whom)):
-                if len(self._under_way) >= AT_ONCE or whom not in self._ready:
+        busy = list(self._in_flight.values())
+        for origin in list(self._ready):
+            for _ in range(MAX_PER_RECEIVER - busy.count(origin)):
+                if len(self._in_flight) >= MAX_CONCURRENT or origin not in self._ready:
                     break
-                waiting = self._ready.pop(whom)
-                task = self._loop.create_task(self._tell(waiting.popleft()))
-                self._under_way[task] = whom
-                task.add_done_callback(self._told)
+                waiting = self._ready.pop(origin)
+                task = self._loop.create_task(self._deliver(waiting.popleft()))
+                self._in_flight[task] = origin
+                task.add_done_callback(self._on_task_done)
                 if waiting:
-                    self._ready[whom] = waiting  # move to the back
+                    self._ready[origin] = waiting  # move to the back
 
-    def _told(self, task: asyncio.Task[None]) -> None:
-        if self._under_way.pop(task, None) is not None and not task.cancelled():
-            self._begin()
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        if self._in_flight.pop(task, None) is not None and not task.cancelled():
+            self._start_ready()
 
     # Delivery.
 
-    async def _tell(self, key: Key) -> None:
+    async def _deliver(self, key: Key) -> None:
         try:
             problem = await self._try(key)
         except NotDelivered as error:
@@ -323,7 +323,7 @@ class DecisionNotifier:
         try:
             if not self._allowed.allows(callback.url):
                 return "callbacks.allow does not allow the URL any more"
-        except Unfit as error:
+        except InvalidUrl as error:
             return f"the URL {error}"
         number, name = key
         vote = next(item.vote for item in record.participants if item.name == name)
@@ -333,31 +333,31 @@ class DecisionNotifier:
         headers = {
             "Content-Type": "application/json",
             "User-Agent": "raftcoord",
-            **sign(self._secret, int(self._outside.time()), body),
+            **sign(self._secret, int(self._sender.time()), body),
         }
-        status = await self._outside.post(callback.url, headers, body)
+        status = await self._sender.post(callback.url, headers, body)
         if not 200 <= status < 300:
             return f"the answer was {status}"
         command = AcknowledgeTransaction(number, name, record.decision)
-        await self._log.submit(command, caller=ITSELF)
+        await self._log.submit(command, caller=CLUSTER_CALLER)
         left = self._machine.transactions.callbacks.table.get(key)
         return None if left is None else "it was told, and that could not be written down"
 
     def _failed(self, key: Key, problem: str) -> None:
         plan = self._plans[key]
         plan.attempts += 1
-        pause = min(FIRST_PAUSE * 2.0 ** min(plan.attempts - 1, 16), LONGEST_PAUSE)
+        pause = min(MIN_BACKOFF * 2.0 ** min(plan.attempts - 1, 16), MAX_BACKOFF)
         pause *= 0.75 + 0.5 * self._random()
         self._plan_in(pause, key, plan)
-        self._problem(key, problem)
+        self._queue_note(key, problem)
 
-    def _problem(self, key: Key, problem: str) -> None:
+    def _queue_note(self, key: Key, problem: str) -> None:
         """Queue a failure for the next `NoteCallbacks` command."""
         self._problems[key] = problem
         if "notes" not in self._timers:
-            self._timers["notes"] = self._loop.call_later(GATHER, self._note)
+            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
-    def _note(self) -> None:
+    def _write_notes(self) -> None:
         """Write the queued failures to the log; queue them again if that fails."""
         del self._timers["notes"]
         now, notes = self._loop.time(), []
@@ -367,15 +367,15 @@ class DecisionNotifier:
                 pause = max(round((plan.when - now) * 1000), 0)
                 notes.append(CallbackNote(*key, plan.attempts, pause, problem))
         if self._problems:
-            self._timers["notes"] = self._loop.call_later(GATHER, self._note)
+            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
-        def told(ended: CommandOutcome) -> None:
-            if not isinstance(ended, CommandResult) and self._on:
+        def on_done(outcome: CommandOutcome) -> None:
+            if not isinstance(outcome, CommandResult) and self._active:
                 for note in notes:
                     key = (note.id, note.participant)
-                    self._problem(key, self._problems.get(key, note.error))
+                    self._queue_note(key, self._problems.get(key, note.error))
 
         try:
-            self._log.send(NoteCallbacks(tuple(notes)), told)
+            self._log.send(NoteCallbacks(tuple(notes)), on_done)
         except RaftcoordError as error:
-            told(error)
+            on_done(error)

@@ -10,13 +10,13 @@ from typing import Any, Protocol
 from aiohttp import ClientError, ClientSession, ClientTimeout, DummyCookieJar, TCPConnector
 from yarl import URL
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """Seconds allowed for one whole attempt."""
-_TRANSLATED = ip_network("64:ff9b::/96")
+_NAT64 = ip_network("64:ff9b::/96")
 """Prefix of IPv4 addresses behind a NAT64 translator (RFC 6052)."""
 
 
-class Addresses:
+class AddressPolicy:
     """Policy that restricts callbacks to public IP addresses and explicitly allowed networks.
 
     The sender checks the address that it is about to connect to, so a host name cannot bypass the
@@ -29,15 +29,15 @@ class Addresses:
     def __init__(self, networks: Iterable[str]) -> None:
         self._networks = [ip_network(network) for network in networks]
 
-    def allow(self, text: str) -> bool:
+    def allows(self, text: str) -> bool:
         """Return whether a callback may connect to this IP address."""
-        address = _meant(ip_address(text.partition("%")[0]))
+        address = _unwrap_ipv4(ip_address(text.partition("%")[0]))
         if any(address in network for network in self._networks):
             return True
         return address.is_global and not address.is_multicast
 
 
-def _meant(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
     """Return the IPv4 address embedded in an IPv6 address, or else the address itself."""
     if isinstance(address, IPv4Address):
         return address
@@ -45,7 +45,7 @@ def _meant(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
         return address.ipv4_mapped
     if address.sixtofour is not None:
         return address.sixtofour
-    return IPv4Address(int(address) & 0xFFFFFFFF) if address in _TRANSLATED else address
+    return IPv4Address(int(address) & 0xFFFFFFFF) if address in _NAT64 else address
 
 
 class NotDelivered(Exception):
@@ -68,7 +68,7 @@ class Sender(Protocol):
 class HttpSender:
     """Sender that connects only to allowed addresses, without redirects, proxies or cookies."""
 
-    def __init__(self, addresses: Addresses) -> None:
+    def __init__(self, addresses: AddressPolicy) -> None:
         self._addresses = addresses
         self._session: ClientSession | None = None
 
@@ -84,7 +84,7 @@ class HttpSender:
             ) as response:
                 return response.status
         except TimeoutError:
-            raise NotDelivered(f"no answer within {PATIENCE:g} s") from None
+            raise NotDelivered(f"no answer within {TIMEOUT:g} s") from None
         except (ClientError, OSError, ValueError) as error:
             raise NotDelivered(str(error) or type(error).__name__) from error
 
@@ -99,17 +99,17 @@ class HttpSender:
         connector = TCPConnector(limit=0, force_close=True, socket_factory=self._socket)
         return ClientSession(
             connector=connector,
-            timeout=ClientTimeout(total=PATIENCE),
+            timeout=ClientTimeout(total=TIMEOUT),
             cookie_jar=DummyCookieJar(),
             trust_env=False,
         )
 
     def _socket(self, address: Any) -> socket.socket:
         """Create a socket for a resolved address, after checking it against the policy."""
-        family, kind, protocol, _, where = address
-        if not self._addresses.allow(str(where[0])):
-            text = f"{where[0]} is not public, and callbacks.private does not allow it"
+        family, kind, protocol, _, sockaddr = address
+        if not self._addresses.allows(str(sockaddr[0])):
+            text = f"{sockaddr[0]} is not public, and callbacks.private does not allow it"
             raise OSError(errno.EACCES, text)
-        made = socket.socket(family, kind, protocol)
-        made.setblocking(False)
-        return made
+        sock = socket.socket(family, kind, protocol)
+        sock.setblocking(False)
+        return sock

@@ -11,28 +11,28 @@ from yarl import URL
 PORTS = {"http": 80, "https": 443}
 
 
-class Unfit(ValueError):
+class InvalidUrl(ValueError):
     """The text is not a usable callback URL; the message gives the reason."""
 
 
-def read(text: str) -> URL:
+def parse(text: str) -> URL:
     """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
-        raise Unfit("has characters that a URL writes in percent encoding")
+        raise InvalidUrl("has characters that a URL writes in percent encoding")
     try:
         url = URL(text)
         port = url.port
     except ValueError as error:
-        raise Unfit(f"is no URL: {error}") from error
+        raise InvalidUrl(f"is no URL: {error}") from error
     if url.scheme not in PORTS or not url.host or not port:
-        raise Unfit("is no http or https URL")
+        raise InvalidUrl("is no http or https URL")
     if url.user is not None or url.password is not None:
-        raise Unfit("carries a user")
+        raise InvalidUrl("carries a user")
     if url.raw_fragment or "#" in text:
-        raise Unfit("has a fragment")
+        raise InvalidUrl("has a fragment")
     # The receiving server may decode the path and then follow `..` out of the allowed prefix.
     if ".." in text or "%2e" in text.lower() or "%2f" in text.lower() or "%5c" in text.lower():
-        raise Unfit("has a path that can lead elsewhere")
+        raise InvalidUrl("has a path that can lead elsewhere")
     return url
 
 
@@ -43,16 +43,16 @@ class AllowList:
         prefixes: URLs, each of which allows itself and all paths below it, with any query.
     """
 
-    def __init__(self, beginnings: Iterable[str]) -> None:
-        self._all = [read(text) for text in beginnings]
+    def __init__(self, prefixes: Iterable[str]) -> None:
+        self._all = [parse(text) for text in prefixes]
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
         """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
-        url = read(text)
-        return any(_begins(url, beginning) for beginning in self._all)
+        url = parse(text)
+        return any(_has_prefix(url, prefix) for prefix in self._all)
 
 
 def receiver(text: str) -> str:
@@ -60,12 +60,12 @@ def receiver(text: str) -> str:
     return str(URL(text).origin())
 
 
-def _place(url: URL) -> tuple[str, str, int | None]:
+def _origin(url: URL) -> tuple[str, str, int | None]:
     return url.scheme, (url.host or "").lower(), url.port
 
 
-def _begins(url: URL, beginning: URL) -> bool:
-    if _place(url) != _place(beginning):
+def _has_prefix(url: URL, prefix: URL) -> bool:
+    if _origin(url) != _origin(prefix):
         return False
-    path, allowed = url.raw_path, beginning.raw_path
+    path, allowed = url.raw_path, prefix.raw_path
     return path == allowed or path.startswith(allowed if allowed.endswith("/") else f"{allowed}/")

@@ -203,8 +203,8 @@ def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
 
     The variables can disable tracing for all programs, even for a node with an endpoint.
     """
-    said = environment.get("OTEL_TRACES_EXPORTER", "").lower().split(",")
-    exporters = {name.strip() for name in said} - {""}
+    listed = environment.get("OTEL_TRACES_EXPORTER", "").lower().split(",")
+    exporters = {name.strip() for name in listed} - {""}
     is_disabled = environment.get("OTEL_SDK_DISABLED", "").strip().lower() == "true"
     if is_disabled or exporters == {"none"}:
         return None
@@ -214,7 +214,7 @@ def _spans(endpoint: str | None, environment: Mapping[str, str]) -> str | None:
     return "" if wanted else None
 
 
-_OF_CLUSTER = ("node.id", "cluster.name", "peers.host", "peers.port", "peers.secret_file")
+_CLUSTER_ONLY = ("node.id", "cluster.name", "peers.host", "peers.port", "peers.secret_file")
 """Keys that do not apply to `serve --dev`."""
 
 
@@ -232,7 +232,7 @@ def development(
     Raises:
         ConfigInvalid: a value is invalid, or a flag applies only to larger clusters.
     """
-    for name in _OF_CLUSTER:
+    for name in _CLUSTER_ONLY:
         if name in (flags or {}):
             raise ConfigInvalid(f"{name} does not go with --dev", field=name)
     found = {"node.data": Setting(data, "--dev"), "http.port": Setting(port, "--dev")}

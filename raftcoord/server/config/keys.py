@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
-from raftcoord.server.addresses import normal
+from raftcoord.server.addresses import normalize
 from raftcoord.server.callbacks import urls
 from raftcoord.server.config.logs import FORMATS, LEVELS
 
@@ -102,10 +102,10 @@ class Key:
             return [part for part in re.split(r"[\s,]+", text) if part]
         return text
 
-    def normal(self, value: Any) -> Any:
+    def normalize(self, value: Any) -> Any:
         """Return the canonical form of a value: `::1` for `[::1]`, `info` for `INFO`."""
         if isinstance(value, list | tuple):
-            return tuple(map(self.normal, value))
+            return tuple(map(self.normalize, value))
         if not isinstance(value, str):
             return value
         if self.kind in ("host", "names") and value.startswith("[") and value.endswith("]"):
@@ -222,8 +222,8 @@ def _network_problem(network: str) -> str | None:
 
 def _url_problem(url: str) -> str | None:
     try:
-        urls.read(url)
-    except urls.Unfit as error:
+        urls.parse(url)
+    except urls.InvalidUrl as error:
         return str(error)
     return None
 
@@ -239,7 +239,7 @@ LISTS: dict[Kind, tuple[Callable[[str], str | None], str]] = {
 def is_loopback(host: str) -> bool:
     """Return whether the host is reachable only from this machine."""
     try:
-        return ipaddress.ip_address(normal(host)).is_loopback
+        return ipaddress.ip_address(normalize(host)).is_loopback
     except ValueError:
         return host == "localhost"
 

@@ -14,7 +14,7 @@ FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")
 
 
-class _Lines(logging.Formatter):
+class _TextFormatter(logging.Formatter):
     """Text format: `2025-01-01T12:00:00.123Z INFO raftcoord.node: message key=value`."""
 
     converter = staticmethod(time.gmtime)
@@ -26,11 +26,11 @@ class _Lines(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Return the line with its structured fields appended."""
-        facts = [f"{key}={_word(value)}" for key, value in _about(record).items()]
-        return " ".join((super().formatMessage(record), *facts))
+        fields = [f"{key}={_quoted(value)}" for key, value in _about(record).items()]
+        return " ".join((super().formatMessage(record), *fields))
 
 
-class _Objects(_Lines):
+class _JsonFormatter(_TextFormatter):
     """JSON format: `{"time":"2025-01-01T12:00:00.123Z","level":"info","node":"n1",…}`."""
 
     def __init__(self, node: str) -> None:
@@ -57,14 +57,14 @@ def _about(record: logging.LogRecord) -> dict[str, Any]:
     return about
 
 
-def _word(value: Any) -> str:
+def _quoted(value: Any) -> str:
     """Format a field value, quoting it if necessary."""
     text = str(value)
     plain = text.isascii() and text.isprintable() and not set(text) & set(' "=\\')
     return text if plain and text else json.dumps(text)
 
 
-def configure(level: str = "info", shape: str = "text", node: str = "") -> None:
+def configure(level: str = "info", log_format: str = "text", node: str = "") -> None:
     """Send all logs of this process to stderr.
 
     Args:
@@ -73,7 +73,7 @@ def configure(level: str = "info", shape: str = "text", node: str = "") -> None:
         node: node id, included in JSON lines so that aggregated logs can be told apart.
     """
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Objects(node) if shape == "json" else _Lines())
+    handler.setFormatter(_JsonFormatter(node) if log_format == "json" else _TextFormatter())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)

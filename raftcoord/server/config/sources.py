@@ -20,7 +20,7 @@ from raftcoord.server.config.keys import (
 )
 
 PREFIX = "RAFTCOORD_"
-_ODD: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
+_LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
 """Unicode categories of spaces, invisible characters, dashes and curly quotes."""
 
 
@@ -45,11 +45,11 @@ def read_file(path: str | None) -> dict[str, Any]:
     except UnicodeDecodeError as error:
         raise ConfigInvalid(f"{path} is not UTF-8: {error}", field="config") from error
     except tomllib.TOMLDecodeError as error:
-        text = f"{path} is not TOML: {error}{_odd_character(path, str(error))}"
+        text = f"{path} is not TOML: {error}{_lookalike_hint(path, str(error))}"
         raise ConfigInvalid(text, field="config") from error
 
 
-def _odd_character(path: str, error: str) -> str:
+def _lookalike_hint(path: str, error: str) -> str:
     """Return a hint if the line of a syntax error has a character that only looks like ASCII.
 
     Such characters are common in text copied from web pages.
@@ -58,7 +58,9 @@ def _odd_character(path: str, error: str) -> str:
     if found is None:
         return ""
     line = _text(Path(path).read_bytes()).split("\n")[int(found[1]) - 1]
-    odd = next((one for one in line if one > "~" and unicodedata.category(one) in _ODD), None)
+    odd = next(
+        (one for one in line if one > "~" and unicodedata.category(one) in _LOOKALIKES), None
+    )
     return "" if odd is None else f"; the line contains a {unicodedata.name(odd, repr(odd))}"
 
 
@@ -153,7 +155,7 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
     # Upper case comes last, so it overrides the same variable in lower case.
     for variable, text in sorted(environment.items(), reverse=True):
         key = by_variable.get(variable.upper())
-        if is_of_service(variable, text):
+        if is_service_variable(variable, text):
             continue
         if key is not None:
             if not text.strip() and key.kind not in LISTS:
@@ -174,13 +176,13 @@ def from_flags(flags: Mapping[str, Any]) -> dict[str, Setting]:
     return found
 
 
-_OF_SERVICE = re.compile(
+_SERVICE_VARIABLE = re.compile(
     r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 )
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
 
 
-def is_of_service(variable: str, text: str) -> bool:
+def is_service_variable(variable: str, text: str) -> bool:
     """Return whether Kubernetes set this variable for a Service.
 
     Every container gets variables for all Services of its namespace. With a Service named
@@ -188,11 +190,11 @@ def is_of_service(variable: str, text: str) -> bool:
     """
     if variable.endswith("_PORT") and _SERVICE_URL.match(text):
         return True
-    return _OF_SERVICE.fullmatch(variable) is not None
+    return _SERVICE_VARIABLE.fullmatch(variable) is not None
 
 
 def _check(key: Key, value: Any, source: str) -> Any:
-    value = key.normal(value)
+    value = key.normalize(value)
     if (problem := key.problem(value)) is not None:
         raise invalid(str(key), source, problem, key.allowed)
     return value

@@ -18,17 +18,17 @@ Zhou et al.: Overload Control for Scaling WeChat Microservices (SoCC 2018), for 
 
 from typing import Final
 
-PATIENCE: Final = 0.025
+TARGET_LATENCY: Final = 0.025
 """Default latency in seconds below which a request never counts as late."""
 RETRY_AFTER: Final = 0.25
 """Seconds a rejected client should wait; by then the current backlog has cleared."""
-FEW: Final = 8
+LIGHT_LOAD: Final = 8
 """Number of concurrent requests up to which they do not delay each other."""
-SLOWER: Final = 3
+MAX_SLOWDOWN: Final = 3
 """A request may take this multiple of the baseline latency."""
-LEAST: Final = 64
+MIN_LIMIT: Final = 64
 """Lowest limit. It shrinks proportionally if the target latency is below the default."""
-FORGOTTEN: Final = 1.0
+MEASUREMENT_TTL: Final = 1.0
 """Seconds after which a measurement is stale and the limit is reset."""
 
 
@@ -50,81 +50,81 @@ class ConcurrencyLimiter:
     __slots__ = (
         "_began",
         "_done",
-        "_few",
         "_late",
-        "_least",
-        "_looked",
-        "_most",
-        "_patience",
+        "_light_load",
+        "_max_limit",
+        "_measured_at",
+        "_min_limit",
+        "_target_latency",
+        "baseline",
         "limit",
-        "look_at",
         "refused",
-        "timed",
-        "usual",
+        "sample_at",
+        "sampled",
     )
 
-    def __init__(self, most: int, patience: float) -> None:
-        self._most = most
-        self._patience = patience
-        self._least = max(FEW, int(LEAST * min(patience / PATIENCE, 1)))
-        self._began = self._looked = 0.0
+    def __init__(self, max_limit: int, target_latency: float) -> None:
+        self._max_limit = max_limit
+        self._target_latency = target_latency
+        self._min_limit = max(LIGHT_LOAD, int(MIN_LIMIT * min(target_latency / TARGET_LATENCY, 1)))
+        self._began = self._measured_at = 0.0
         self._done = 0
-        self._few = self._late = False
-        self.usual = 0.0
-        self.limit = most
-        self.look_at = 0.0
-        self.timed: object | None = None
+        self._light_load = self._late = False
+        self.baseline = 0.0
+        self.limit = max_limit
+        self.sample_at = 0.0
+        self.sampled: object | None = None
         self.refused = 0
 
     @property
-    def _allowed(self) -> float:
-        return max(self._patience, SLOWER * self.usual)
+    def _allowed_latency(self) -> float:
+        return max(self._target_latency, MAX_SLOWDOWN * self.baseline)
 
-    def look(self, request: object, load: int, done: int, now: float) -> None:
+    def sample(self, request: object, load: int, done: int, now: float) -> None:
         """Start timing this request, or adjust the limit if the current sample is overdue.
 
         Args:
             load: number of pending requests, including this one.
             done: total number of completed requests.
         """
-        if self.timed is None:
-            if now - self._looked > FORGOTTEN:
-                self.limit = self._most
-            self.timed, self._few = request, load <= FEW
-            self._began = self._looked = now
+        if self.sampled is None:
+            if now - self._measured_at > MEASUREMENT_TTL:
+                self.limit = self._max_limit
+            self.sampled, self._light_load = request, load <= LIGHT_LOAD
+            self._began = self._measured_at = now
             self._done = done
-            self.look_at = now + self._allowed
+            self.sample_at = now + self._allowed_latency
         else:
             self._measure(done, now)
 
-    def forget(self) -> None:
+    def discard_sample(self) -> None:
         """Drop the current sample: latency says nothing about load while consensus is stalled."""
-        self.timed, self.look_at, self._late = None, 0.0, False
+        self.sampled, self.sample_at, self._late = None, 0.0, False
 
     def end(self, done: int, now: float) -> None:
         """Record that the sampled request has completed."""
         took = now - self._began
         # A reduced limit means that the sample may have waited behind the end of a burst.
-        if self._few and self.limit == self._most:
-            self.usual += (took - self.usual) / 8 if self.usual else took
-        if took > self._allowed:
+        if self._light_load and self.limit == self._max_limit:
+            self.baseline += (took - self.baseline) / 8 if self.baseline else took
+        if took > self._allowed_latency:
             self._measure(done, now)
         else:
             self._late = False
-            self.limit = min(self._most, self.limit + self.limit // 16 + 1)
-        self.timed, self.look_at = None, 0.0
+            self.limit = min(self._max_limit, self.limit + self.limit // 16 + 1)
+        self.sampled, self.sample_at = None, 0.0
 
     def _measure(self, done: int, now: float) -> None:
         """Handle a late sample: lower the limit if it is late again while others complete."""
-        allowed = self._allowed
-        passed, moved = now - self._looked, done - self._done
-        if passed < allowed / 4:
+        allowed = self._allowed_latency
+        elapsed, completed = now - self._measured_at, done - self._done
+        if elapsed < allowed / 4:
             return
-        if self._late and moved:
-            self.limit = min(self.limit, max(self._least, int(moved / passed * allowed)))
+        if self._late and completed:
+            self.limit = min(self.limit, max(self._min_limit, int(completed / elapsed * allowed)))
         self._late = True
-        self._looked, self._done = now, done
-        self.look_at = now + allowed / 2
+        self._measured_at, self._done = now, done
+        self.sample_at = now + allowed / 2
 
     def is_full(self, load: int) -> bool:
         """Return whether to reject a request while `load` are pending, and count the rejection."""

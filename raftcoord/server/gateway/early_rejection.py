@@ -19,11 +19,11 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.machine import Machine
 
-_STANDS = (ModeConflict, LimitMismatch)
+_WITHOUT_EXPIRY = (ModeConflict, LimitMismatch)
 """Errors that do not say how long they remain true; such acquires go through the log."""
 
 
-def contended(machine: Machine, command: AcquireLock | AcquireLocks | SimpleLock) -> bool:
+def is_contended(machine: Machine, command: AcquireLock | AcquireLocks | SimpleLock) -> bool:
     """Return whether this is a non-waiting acquire that the local state might reject."""
     if isinstance(command, SimpleLock):
         return command.key in machine.locks.table.rows
@@ -36,7 +36,7 @@ def refusal(
     machine: Machine,
     command: AcquireLock | AcquireLocks | SimpleLock,
     identity: str,
-    passed: int,
+    elapsed: int,
 ) -> RaftcoordError | None:
     """Return the error for a non-waiting acquire, or None if it must go through the log.
 
@@ -50,16 +50,16 @@ def refusal(
         error = machine.bundles.refusal(command, identity)
     else:
         error = machine.locks.refusal(command, identity)
-    return None if error is None or isinstance(error, _STANDS) else _later(error, passed)
+    return None if error is None or isinstance(error, _WITHOUT_EXPIRY) else _aged(error, elapsed)
 
 
-def _later(error: RaftcoordError, passed: int) -> RaftcoordError | None:
+def _aged(error: RaftcoordError, elapsed: int) -> RaftcoordError | None:
     """Return the error as of `elapsed` milliseconds later; None if the lease is over by then."""
     fields: dict[str, Any] = dict(error.fields)
     if isinstance(error, LockHeld):
         leases = fields["holders"] = [dict(holder) for holder in fields["holders"]]
         if fields["reason"] == "delayed" or not leases:
-            fields["retry_after"] = round(fields["retry_after"] - passed / 1000, 3)
+            fields["retry_after"] = round(fields["retry_after"] - elapsed / 1000, 3)
             if "opens_in" in fields:
                 fields["opens_in"] = fields["retry_after"]
             return refuse(type(error), **fields) if fields["retry_after"] > 0 else None
@@ -69,12 +69,12 @@ def _later(error: RaftcoordError, passed: int) -> RaftcoordError | None:
     else:
         return error
     for lease in leases:
-        left = round(lease["expires_in"] * 1000) - passed
+        left = round(lease["expires_in"] * 1000) - elapsed
         if left <= 0:
             return None
         lease["expires_in"] = left / 1000
         if "held_for" in lease:
-            lease["held_for"] = round(lease["held_for"] + passed / 1000, 3)
+            lease["held_for"] = round(lease["held_for"] + elapsed / 1000, 3)
         if "retry_after" in fields:
             fields["retry_after"] = min(fields["retry_after"], left / 1000)
     return refuse(type(error), **fields)

@@ -11,15 +11,15 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import NotReady, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.gateway.concurrency_limit import PATIENCE
+from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
 from raftcoord.server.gateway.in_flight import (
-    AnswerGroup,
+    OnGroupDone,
     PlainCommand,
     PlainGroup,
     Proposer,
     Submission,
 )
-from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, telling
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
@@ -30,19 +30,19 @@ _log = logging.getLogger("raftcoord.gateway")
 SUBMIT_TIMEOUT = 5.0
 MAX_IN_FLIGHT = 4_096
 MAX_WAITING = 16_384
-GATHER = 0.05
+KEEPALIVE_DELAY = 0.05
 """Maximum seconds for which keepalives are collected."""
-GATHERED = 1_024
+MAX_KEEPALIVES = 1_024
 """Maximum number of keepalives in one command."""
-LOOKED_AT = 100
+AGES_SCANNED = 100
 """Transactions examined per state, oldest first; a stuck one is among them."""
-ROOM = 1_000
+AGES_SLACK = 1_000
 """Timestamps kept in addition to those of unfinished transactions."""
 
 _T = TypeVar("_T")
 
 
-Kept = Callable[[int | None, int, RaftcoordError | None], None]
+OnKeptAlive = Callable[[int | None, int, RaftcoordError | None], None]
 """Callback with (remaining milliseconds or None if the session is gone, revision, error)."""
 
 
@@ -72,16 +72,16 @@ class Gateway:
         max_in_flight: int = MAX_IN_FLIGHT,
         max_waiting: int = MAX_WAITING,
         max_watches: int = MAX_WATCHES,
-        patience: float = PATIENCE,
+        target_latency: float = TARGET_LATENCY,
     ) -> None:
         self.machine = machine
         self.decisions = DecisionWaiters(max_waiting)
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
         self._max_watches = max_watches
-        self._patience = patience
-        self._gathered: list[tuple[int, Kept]] = []
-        self._gathering: asyncio.TimerHandle | None = None
+        self._target_latency = target_latency
+        self._keepalives: list[tuple[int, OnKeptAlive]] = []
+        self._keepalive_timer: asyncio.TimerHandle | None = None
         self._closed = False
         self._opened = False
 
@@ -94,14 +94,18 @@ class Gateway:
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
-        most, patience = self._max_in_flight, self._patience
-        self.submissions = PendingCommands(node, name, boot, most, self.machine, patience)
-        self.reading = ReadBatcher(node, self._max_waiting, patience)
+        limit, target_latency = self._max_in_flight, self._target_latency
+        self.submissions = PendingCommands(node, name, boot, limit, self.machine, target_latency)
+        self.reads = ReadBatcher(node, self._max_waiting, target_latency)
         self.acquires = LockWaiters(
-            self.machine, self.submissions, self._max_waiting, self.reading.check, self.behind
+            self.machine,
+            self.submissions,
+            self._max_waiting,
+            self.reads.after_barrier,
+            self.clock_lag,
         )
         self.watches = Watches(self.machine, self._max_watches)
-        self.ages = Ages(self.machine, self._loop.time)
+        self.ages = TransactionAges(self.machine, self._loop.time)
         self.submissions.before_batch = self._join_batch
         node.before_turn = self._begin_turn
         self._opened = True
@@ -109,7 +113,7 @@ class Gateway:
     def _begin_turn(self) -> None:
         """Pass the requests since the last turn to consensus. Errors must not stop the node."""
         try:
-            self.reading.send()
+            self.reads.send()
             self.submissions.send_gathered()
         except Exception:  # noqa: BLE001
             _log.exception("requests of a turn were not sent; they end when their time is over")
@@ -118,10 +122,10 @@ class Gateway:
         """Run `callback` after consensus has sent this turn's messages."""
         self._node.after_turn(callback)
 
-    def called(self, seq: int) -> str:
+    def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent command or a waiting acquire, or "" if it has
         none."""
-        return self.submissions.mark(seq) or self.acquires.mark(seq)
+        return self.submissions.client_request_id(seq) or self.acquires.client_request_id(seq)
 
     # Commands.
 
@@ -133,7 +137,7 @@ class Gateway:
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
-        begun: Callable[[Submission], None] | None = None,
+        on_start: Callable[[Submission], None] | None = None,
     ) -> CommandResult:
         """Execute a command and return the state machine's reply, which may be an error.
 
@@ -149,16 +153,16 @@ class Gateway:
             OutcomeUnknown: the command may have been executed.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
-        told = telling(future)
-        submission = self.send(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
-        if begun is not None:
-            begun(submission)
+        on_done = resolve_future(future)
+        submission = self.send(command, on_done, key=key, caller=caller, timeout=timeout, mark=mark)
+        if on_start is not None:
+            on_start(submission)
         return await future
 
     def send(
         self,
         command: AnyCommand,
-        told: OnDone,
+        on_done: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -174,11 +178,11 @@ class Gateway:
             NotReady, Overloaded, Malformed: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
-        submission = self.submissions.prepare(command, told, timeout, key, caller, mark)
+        submission = self.submissions.prepare(command, on_done, timeout, key, caller, mark)
         submission.propose()
         return submission
 
-    def send_plain(self, plain: PlainCommand, answer: AnswerGroup) -> PlainGroup | None:
+    def send_plain(self, plain: PlainCommand, on_group_done: OnGroupDone) -> PlainGroup | None:
         """Send a plain acquire or release together with the others of this turn.
 
         Args:
@@ -198,7 +202,7 @@ class Gateway:
             command.wait or command.name in self.machine.locks.table.rows or self.acquires.is_full()
         ):
             return None
-        return self.submissions.join(plain, answer, SUBMIT_TIMEOUT)
+        return self.submissions.join(plain, on_group_done, SUBMIT_TIMEOUT)
 
     async def acquire(
         self,
@@ -208,7 +212,7 @@ class Gateway:
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
-        begun: Callable[[AcquireWait], None] | None = None,
+        on_start: Callable[[AcquireWait], None] | None = None,
     ) -> CommandResult:
         """Execute an acquire, wait in the lock's queue if requested, and return the result.
 
@@ -219,10 +223,12 @@ class Gateway:
                 after this method has returned.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
-        told = telling(future)
-        wait = self.send_acquire(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
-        if begun is not None:
-            begun(wait)
+        on_done = resolve_future(future)
+        wait = self.send_acquire(
+            command, on_done, key=key, caller=caller, timeout=timeout, mark=mark
+        )
+        if on_start is not None:
+            on_start(wait)
         try:
             return await future
         except asyncio.CancelledError:
@@ -232,7 +238,7 @@ class Gateway:
     def send_acquire(
         self,
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -244,7 +250,7 @@ class Gateway:
         Pass the returned wait to `acquires.abandon` if the client disconnects.
         """
         self._check_open()
-        return self.acquires.begin(command, told, timeout, key, caller, mark)
+        return self.acquires.begin(command, on_done, timeout, key, caller, mark)
 
     async def keep_alive(self, session: int) -> tuple[int | None, int]:
         """Renew a session. Raises the same errors as `submit`.
@@ -254,7 +260,7 @@ class Gateway:
         """
         future: asyncio.Future[tuple[int | None, int]] = self._loop.create_future()
 
-        def told(left: int | None, revision: int, error: RaftcoordError | None) -> None:
+        def on_done(left: int | None, revision: int, error: RaftcoordError | None) -> None:
             if future.done():
                 return
             if error is None:
@@ -262,51 +268,51 @@ class Gateway:
             else:
                 future.set_exception(error)
 
-        self.send_keep_alive(session, told)
+        self.send_keep_alive(session, on_done)
         return await future
 
-    def send_keep_alive(self, session: int, told: Kept) -> None:
+    def send_keep_alive(self, session: int, on_done: OnKeptAlive) -> None:
         """Renew a session like `keep_alive`, but with a callback.
 
         Raises:
             NotReady: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
-        self._gathered.append((session, told))
-        if len(self._gathered) >= GATHERED:
-            self._send_gathered()
-        elif self._gathering is None:
-            self._gathering = self._loop.call_later(GATHER, self._send_gathered)
+        self._keepalives.append((session, on_done))
+        if len(self._keepalives) >= MAX_KEEPALIVES:
+            self._send_keepalives()
+        elif self._keepalive_timer is None:
+            self._keepalive_timer = self._loop.call_later(KEEPALIVE_DELAY, self._send_keepalives)
 
     def _join_batch(self) -> None:
         """Add the collected keepalives to the batch that is about to be sent."""
-        if self._gathered:
-            self._send_gathered(alone=False)
+        if self._keepalives:
+            self._send_keepalives(alone=False)
 
-    def _send_gathered(self, *, alone: bool = True) -> None:
-        if self._gathering is not None:
-            self._gathering.cancel()
-            self._gathering = None
-        gathered, self._gathered = self._gathered, []
-        if not gathered:
+    def _send_keepalives(self, *, alone: bool = True) -> None:
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
+            self._keepalive_timer = None
+        keepalives, self._keepalives = self._keepalives, []
+        if not keepalives:
             return
 
-        def told(ended: CommandOutcome) -> None:
-            if isinstance(ended, CommandResult) and isinstance(ended.reply, KeptAlive):
-                left = dict(zip(ended.reply.ids, ended.reply.expires_in, strict=True))
-                for session, kept in gathered:
-                    kept(left[session], ended.revision, None)
+        def on_done(outcome: CommandOutcome) -> None:
+            if isinstance(outcome, CommandResult) and isinstance(outcome.reply, KeptAlive):
+                left = dict(zip(outcome.reply.ids, outcome.reply.expires_in, strict=True))
+                for session, on_kept_alive in keepalives:
+                    on_kept_alive(left[session], outcome.revision, None)
                 return
-            error = ended.reply if isinstance(ended, CommandResult) else ended
+            error = outcome.reply if isinstance(outcome, CommandResult) else outcome
             assert isinstance(error, RaftcoordError)
-            for _, kept in gathered:
-                kept(None, 0, error)
+            for _, on_kept_alive in keepalives:
+                on_kept_alive(None, 0, error)
 
-        command = KeepAlive(tuple([session for session, _ in gathered]))
+        command = KeepAlive(tuple([session for session, _ in keepalives]))
         try:
-            submission = self.submissions.prepare(command, told, SUBMIT_TIMEOUT, alone=alone)
+            submission = self.submissions.prepare(command, on_done, SUBMIT_TIMEOUT, alone=alone)
         except RaftcoordError as error:
-            told(error)
+            on_done(error)
         else:
             submission.propose()
 
@@ -327,12 +333,12 @@ class Gateway:
         """
         self._check_open()
         if min_revision:
-            await self.reading.reach(min_revision, SUBMIT_TIMEOUT)
+            await self.reads.wait_for_revision(min_revision, SUBMIT_TIMEOUT)
         if stale:
-            return self.reading.stale(query)
-        return await self.reading.linearizable(query)
+            return self.reads.stale(query)
+        return await self.reads.linearizable(query)
 
-    def behind(self) -> int:
+    def clock_lag(self) -> int:
         """Return the estimated milliseconds by which the state machine's clock is behind.
 
         Remaining durations read from the state are too long by this amount.
@@ -344,7 +350,7 @@ class Gateway:
         if not self._opened:
             return False
         waiters = self.submissions or self.acquires or self.decisions or self.watches
-        return bool(waiters) or self.reading.awaits_revision()
+        return bool(waiters) or self.reads.awaits_revision()
 
     # Notifications from the node.
 
@@ -355,7 +361,7 @@ class Gateway:
         """
         if not self._opened:
             return
-        self.reading.reached(revision)
+        self.reads.reached(revision)
         self.watches.applied(revision, applied)
         waiting = len(self.acquires) > 0  # does not count plain acquires
         for number, event in enumerate(applied.events):
@@ -368,9 +374,9 @@ class Gateway:
             elif kind == "lock.wait-ended":
                 self.acquires.event(event.data.requests, event.data.error, applied, number)
             elif kind == "transaction.begun":
-                self.ages.changed(event.key)
+                self.ages.record(event.key)
             elif kind == "transaction.decided":
-                self.ages.changed(event.key)
+                self.ages.record(event.key)
                 self.decisions.decided(event.key)
             elif kind == "alarm":
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)
@@ -378,16 +384,16 @@ class Gateway:
     def resync(self) -> None:
         """Catch up on the entries that were skipped by installing a snapshot."""
         if self._opened:
-            self.acquires.look_up(self._node.applied)
-            self.decisions.look_up()
-            self.reading.reached(self._node.applied)
-            self.watches.passed_over(self._node.applied)
+            self.acquires.resync(self._node.applied)
+            self.decisions.wake_all()
+            self.reads.reached(self._node.applied)
+            self.watches.snapshot_installed(self._node.applied)
 
     def leader_changed(self) -> None:
         """Retry parked commands and reads if a leader is now known."""
         if self._opened and self._node.has_leader:
             self.submissions.leader_known()
-            self.reading.leader_known()
+            self.reads.leader_known()
 
     # Shutdown.
 
@@ -404,9 +410,9 @@ class Gateway:
     def close(self) -> None:
         """Reject new requests and end all waits. Commands already sent continue."""
         self._closed = True
-        self._send_gathered()
+        self._send_keepalives()
         self.acquires.close()
-        self.decisions.look_up()
+        self.decisions.wake_all()
         self.watches.close()
 
     def abort(self) -> None:
@@ -414,7 +420,7 @@ class Gateway:
         self.submissions.close(NotReady("this node stops", reason="stopping"))
 
 
-class Ages:
+class TransactionAges:
     """Time that transactions have spent in their current state, for metrics.
 
     The replicated state has only deadlines, so this node records when it saw each transaction begin
@@ -429,9 +435,9 @@ class Ages:
         self._now = now
         self._began = now()
         self._since: dict[int, float] = {}
-        self._limit = ROOM
+        self._limit = AGES_SLACK
 
-    def changed(self, key: str) -> None:
+    def record(self, key: str) -> None:
         """Record that a transaction has just begun or been decided."""
         self._since[int(key)] = self._now()
         if len(self._since) > self._limit:
@@ -439,7 +445,7 @@ class Ages:
 
     def longest(self, state: TransactionState) -> float:
         """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
-        numbers = islice(self._machine.transactions.listed(state), LOOKED_AT)
+        numbers = islice(self._machine.transactions.listed(state), AGES_SCANNED)
         since = min((self._since.get(number, self._began) for number in numbers), default=None)
         return 0.0 if since is None else self._now() - since
 
@@ -451,4 +457,4 @@ class Ages:
             record = table.get(number)
             if record is not None and record.state in LISTED:
                 self._since[number] = when
-        self._limit = 2 * len(self._since) + ROOM
+        self._limit = 2 * len(self._since) + AGES_SLACK

@@ -69,7 +69,7 @@ class GroupCommit:
         self.reset()
         self._previous = batch
 
-    def ended(self, batch: object, pending: int) -> None:
+    def completed(self, batch: object, pending: int) -> None:
         """Record that a proposal has its outcome.
 
         Args:

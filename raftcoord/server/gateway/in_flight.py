@@ -12,8 +12,8 @@ from raftcoord.server.gateway.outcomes import (
     CommandOutcome,
     GroupResult,
     OnDone,
-    outcome,
     outcome_unknown,
+    to_outcome,
 )
 from raftcoord.server.gateway.request_ids import joined_marks
 
@@ -50,20 +50,20 @@ class Owner(Protocol):
     """The part of `PendingCommands` that this module uses; the methods are documented there."""
 
     proposer: Proposer
-    pace: ConcurrencyLimiter
+    limiter: ConcurrencyLimiter
     prefix: str
     now: Callable[[], float]
 
     def send(self, submission: "Submission") -> None: ...
-    def end(self, submission: "Submission", ended: CommandOutcome) -> None: ...
+    def end(self, submission: "Submission", outcome: CommandOutcome) -> None: ...
     def drop(self, submission: "Submission") -> None: ...
     def park(self, entry: "SentEntry") -> None: ...
-    def calm(self) -> None: ...
+    def reset_backoff(self) -> None: ...
     def entry_of(self, batch: "list[Submission]") -> "SentEntry": ...
     def attempt_ended(self, entry: "SentEntry") -> None: ...
 
 
-def ignore(ended: CommandOutcome) -> None:
+def ignore(outcome: CommandOutcome) -> None:
     """Discard the outcome of a dropped command."""
 
 
@@ -83,17 +83,17 @@ class Submission:
 
     __slots__ = (
         "_owner",
+        "deadline",
         "encoded",
         "entry",
+        "finished",
         "gather",
         "key",
         "mark",
-        "over",
+        "on_done",
         "priority",
         "seq",
         "size",
-        "told",
-        "until",
     )
 
     def __init__(
@@ -101,10 +101,10 @@ class Submission:
         owner: Owner,
         seq: int,
         encoded: EncodedPart | bytes | None,
-        told: OnDone,
+        on_done: OnDone,
         priority: bool,
         gather: bool,
-        until: float,
+        deadline: float,
         key: str | None,
         mark: str,
     ) -> None:
@@ -113,13 +113,13 @@ class Submission:
         self.mark = mark
         self.seq = seq
         self.encoded = encoded
-        self.told = told
+        self.on_done = on_done
         self.priority = priority
         self.gather = gather
-        self.until = until
+        self.deadline = deadline
         self.size = 1
         self.entry: SentEntry | None = None
-        self.over = False
+        self.finished = False
 
     def propose(self) -> None:
         """Send the command to the log, alone or in this turn's batch."""
@@ -144,24 +144,24 @@ class Submission:
         Args:
             unsure: whether an earlier attempt may have been executed.
         """
-        if not self.over:
-            self._owner.end(self, outcome(reply, revision, unsure=unsure, key=self.key))
+        if not self.finished:
+            self._owner.end(self, to_outcome(reply, revision, unsure=unsure, key=self.key))
 
-    def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
+    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
         """Complete the command with the reply at `offset` in a batch."""
-        self.settle(replies.replies[place], replies.first + place, unsure=unsure)
+        self.settle(replies.replies[offset], replies.first + offset, unsure=unsure)
 
-    def run_out(self) -> None:
+    def time_out(self) -> None:
         """Fail the command because its deadline has passed."""
-        self._owner.pace.forget()
-        if self.is_doubtful():
-            said = "no answer in time: it may have been executed, or may be yet"
-            error: RaftcoordError = outcome_unknown(said, "timeout", self.key)
+        self._owner.limiter.discard_sample()
+        if self.may_have_executed():
+            message = "no answer in time: it may have been executed, or may be yet"
+            error: RaftcoordError = outcome_unknown(message, "timeout", self.key)
         else:
             error = NoLeader("no leader was found in time; nothing was executed", retry_after=1)
         self._owner.end(self, error)
 
-    def is_doubtful(self) -> bool:
+    def may_have_executed(self) -> bool:
         """Return whether an attempt may have been executed or may still be."""
         return self.entry is not None and (self.entry.in_flight or self.entry.unsure)
 
@@ -191,15 +191,15 @@ class PlainGroup(Submission):
         on_group_done: called once with the commands and either their replies or one common outcome.
     """
 
-    __slots__ = ("answer", "commands")
+    __slots__ = ("commands", "on_group_done")
 
     def __init__(
-        self, owner: Owner, seq: int, answer: "AnswerGroup", priority: bool, until: float
+        self, owner: Owner, seq: int, on_group_done: "OnGroupDone", priority: bool, deadline: float
     ) -> None:
-        super().__init__(owner, seq, None, self._answer_all, priority, False, until, None, "")
+        super().__init__(owner, seq, None, self._complete_all, priority, False, deadline, None, "")
         self.size = 0
         self.commands: list[PlainCommand] = []
-        self.answer = answer
+        self.on_group_done = on_group_done
 
     def parts(self) -> list[Part]:
         """Return the commands as parts of a batch."""
@@ -208,24 +208,24 @@ class PlainGroup(Submission):
             for one in self.commands
         ]
 
-    def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
+    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
         """Complete the commands with the replies from `offset` onwards."""
-        if not self.over:
+        if not self.finished:
             own = replies.replies
-            if place or len(own) != self.size:
-                own = own[place : place + self.size]
+            if offset or len(own) != self.size:
+                own = own[offset : offset + self.size]
             self._owner.drop(self)
-            self._answer_all(GroupResult(own, replies.first + place, unsure))
+            self._complete_all(GroupResult(own, replies.first + offset, unsure))
 
-    def _answer_all(self, ended: CommandOutcome | GroupResult) -> None:
+    def _complete_all(self, outcome: CommandOutcome | GroupResult) -> None:
         commands, self.commands = self.commands, []  # break the reference cycle
-        self.answer(commands, ended)
+        self.on_group_done(commands, outcome)
 
 
-AnswerGroup = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
+OnGroupDone = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
 
 
-class Member(NamedTuple):
+class GroupMember(NamedTuple):
     """One command of a group, as seen by the request log."""
 
     group: PlainGroup
@@ -283,15 +283,15 @@ class SentEntry:
                 marks += [""] * submission.size
         return joined_marks(marks)
 
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Return whether all commands of the entry are finished."""
-        return all(submission.over for submission in self.submissions)
+        return all(submission.finished for submission in self.submissions)
 
     def park(self, now: float) -> None:
         """Start waiting for the next attempt."""
         self._parked -= now
 
-    def go_on(self, now: float) -> None:
+    def resume(self, now: float) -> None:
         """Stop waiting and propose the entry again."""
         self._parked += now
         self.propose()
@@ -304,7 +304,7 @@ class SentEntry:
         self.in_flight = False
         self._owner.attempt_ended(self)
         if outcome.kind == "applied":
-            self._owner.calm()
+            self._owner.reset_backoff()
             self._settle(outcome.reply, outcome.revision)
             return
         if outcome.kind == "unknown":
@@ -313,35 +313,35 @@ class SentEntry:
             assert outcome.error is not None
             self._refused(outcome.error)
             return
-        if not self.is_over():
+        if not self.is_finished():
             self._owner.park(self)
 
     def _settle(self, reply: Reply | RaftcoordError, revision: int) -> None:
-        submissions = self._let_go()
-        place, failure = 0, None
+        submissions = self._detach()
+        offset, failure = 0, None
         for submission in submissions:
             try:
                 if isinstance(reply, BatchDone):
-                    submission.settle_in_batch(reply, place, unsure=self.unsure)
+                    submission.settle_in_batch(reply, offset, unsure=self.unsure)
                 else:
                     submission.settle(reply, revision, unsure=self.unsure)
             except Exception as error:  # noqa: BLE001  # the others get their outcomes all the same
                 failure = error
-            place += submission.size
+            offset += submission.size
         if failure is not None:
             raise failure
 
-    def _let_go(self) -> list[Submission]:
+    def _detach(self) -> list[Submission]:
         """Remove and return the commands, leaving no reference cycle for the garbage collector."""
         submissions, self.submissions = self.submissions, []
         return submissions
 
     def _refused(self, error: RaftcoordError) -> None:
         """Fail the commands of an entry that was not executed and never will be."""
-        submissions = self._let_go()
+        submissions = self._detach()
         # Priority commands have reserved capacity, but only in an entry without other commands.
         retries = isinstance(error, Overloaded) and not submissions[-1].priority
-        urgent = [one for one in submissions if retries and one.priority and not one.over]
+        urgent = [one for one in submissions if retries and one.priority and not one.finished]
         for submission in submissions:
             if not (retries and submission.priority):
                 self._owner.end(submission, error)

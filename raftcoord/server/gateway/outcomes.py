@@ -42,10 +42,10 @@ class GroupResult(NamedTuple):
 
     def one(self, number: int) -> CommandOutcome:
         """Return the outcome of a single command."""
-        return outcome(self.replies[number], self.first + number, unsure=self.unsure)
+        return to_outcome(self.replies[number], self.first + number, unsure=self.unsure)
 
 
-def outcome(
+def to_outcome(
     reply: Reply | RaftcoordError, revision: int, *, unsure: bool, key: str | None = None
 ) -> CommandOutcome:
     """Convert a reply of the state machine to an outcome.
@@ -56,14 +56,14 @@ def outcome(
     """
     if isinstance(reply, Stale) and unsure:
         # An earlier attempt was executed, and its stored reply has been discarded.
-        said = "an earlier attempt was settled and its answer is gone"
-        return outcome_unknown(said, "stale", key)
+        message = "an earlier attempt was settled and its answer is gone"
+        return outcome_unknown(message, "stale", key)
     if isinstance(reply, Replayed):
         return CommandResult(decode_reply(reply.answer), revision, replayed=True)
     return CommandResult(reply, revision)
 
 
-def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
+def outcome_unknown(message: str, reason: str, key: str | None) -> OutcomeUnknown:
     """Return the error for a command that may have been executed, with advice on retrying.
 
     Args:
@@ -71,12 +71,12 @@ def outcome_unknown(said: str, reason: str, key: str | None) -> OutcomeUnknown:
         key: idempotency key with which the request can be retried safely.
     """
     if key is None:
-        then = (
+        advice = (
             "ask for the state before repeating it; under an Idempotency-Key it could be sent again"
         )
     else:
-        then = "it is safe to repeat it under the same Idempotency-Key"
-    return OutcomeUnknown(f"{said}; {then}", reason=reason, idempotency_key=key)
+        advice = "it is safe to repeat it under the same Idempotency-Key"
+    return OutcomeUnknown(f"{message}; {advice}", reason=reason, idempotency_key=key)
 
 
 def too_many() -> Overloaded:
@@ -84,18 +84,18 @@ def too_many() -> Overloaded:
     return Overloaded("too many requests wait at this node; try again", retry_after=RETRY_AFTER)
 
 
-def telling(future: asyncio.Future[CommandResult]) -> OnDone:
+def resolve_future(future: asyncio.Future[CommandResult]) -> OnDone:
     """Return a callback that resolves a future.
 
     An error reply of the state machine becomes the result; any other error becomes the exception.
     """
 
-    def told(ended: CommandOutcome) -> None:
+    def on_done(outcome: CommandOutcome) -> None:
         if future.done():
             return
-        if isinstance(ended, CommandResult):
-            future.set_result(ended)
+        if isinstance(outcome, CommandResult):
+            future.set_result(outcome)
         else:
-            future.set_exception(ended)
+            future.set_exception(outcome)
 
-    return told
+    return on_done

@@ -37,10 +37,10 @@ from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
-from raftcoord.server.gateway.concurrency_limit import PATIENCE, ConcurrencyLimiter
+from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY, ConcurrencyLimiter
 from raftcoord.server.gateway.group_commit import GroupCommit
 from raftcoord.server.gateway.in_flight import (
-    AnswerGroup,
+    OnGroupDone,
     PlainCommand,
     PlainGroup,
     Proposer,
@@ -51,8 +51,8 @@ from raftcoord.server.gateway.in_flight import (
 from raftcoord.server.gateway.outcomes import CommandOutcome, OnDone, too_many
 from raftcoord.server.gateway.request_ids import HEADER
 
-FIRST_PAUSE = 0.005
-LONGEST_PAUSE = 0.1
+MIN_BACKOFF = 0.005
+MAX_BACKOFF = 0.1
 WINDOW = bounds.STORED_ANSWERS - 64
 """Sequence numbers that may be assigned above `low`; the state machine stores no more replies."""
 BATCH = 256
@@ -74,7 +74,7 @@ class _Deadlines:
         self._loop = loop
         self._lanes: dict[float, deque[Submission]] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._rings_at = math.inf
+        self._fires_at = math.inf
 
     def add(self, submission: Submission, timeout: float) -> None:
         """Track a new submission that expires in `timeout` seconds."""
@@ -82,35 +82,37 @@ class _Deadlines:
         if lane is None:
             lane = self._lanes[timeout] = deque()
         lane.append(submission)
-        while lane[0].over:
+        while lane[0].finished:
             lane.popleft()
-        if submission.until < self._rings_at:
-            self._ring_at(submission.until)
+        if submission.deadline < self._fires_at:
+            self._schedule(submission.deadline)
 
-    def _ring_at(self, when: float) -> None:
+    def _schedule(self, when: float) -> None:
         self.close()
-        self._rings_at = when
-        self._timer = self._loop.call_at(when, self._ring)
+        self._fires_at = when
+        self._timer = self._loop.call_at(when, self._expire)
 
-    def _ring(self) -> None:
-        self._rings_at = math.inf
+    def _expire(self) -> None:
+        self._fires_at = math.inf
         now = self._loop.time()
         try:
             for timeout, lane in list(self._lanes.items()):
-                while lane and (lane[0].over or lane[0].until <= now):
+                while lane and (lane[0].finished or lane[0].deadline <= now):
                     submission = lane.popleft()
-                    if not submission.over:
-                        submission.run_out()
+                    if not submission.finished:
+                        submission.time_out()
                 if not lane:
                     del self._lanes[timeout]
         finally:
-            first = min((lane[0].until for lane in self._lanes.values() if lane), default=math.inf)
-            if first < self._rings_at:
-                self._ring_at(first)
+            first = min(
+                (lane[0].deadline for lane in self._lanes.values() if lane), default=math.inf
+            )
+            if first < self._fires_at:
+                self._schedule(first)
 
     def close(self) -> None:
         """Cancel the timer."""
-        self._rings_at = math.inf
+        self._fires_at = math.inf
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -138,19 +140,19 @@ class PendingCommands:
         boot: int,
         limit: int,
         machine: Machine,
-        patience: float = PATIENCE,
+        target_latency: float = TARGET_LATENCY,
     ) -> None:
         self.proposer = proposer
         self.gateway = gateway
         self.boot = boot
         self._limit = limit
         self._machine = machine
-        self.pace = ConcurrencyLimiter(2 * limit, patience)
+        self.limiter = ConcurrencyLimiter(2 * limit, target_latency)
         self._loop = asyncio.get_running_loop()
         self._open: OrderedDict[int, Submission] = OrderedDict()  # by ascending seq
         self._begun = self._done = 0
         self._groups: list[PlainGroup | None] = [None, None]
-        self._joining: set[type] = set()  # cache of `can_join` for this turn
+        self._joinable: set[type] = set()  # cache of `can_join` for this turn
         self._gathered: tuple[list[Submission], list[Submission]] = ([], [])
         self._group_commit = GroupCommit(self._loop, proposer.wake)
         self._last_batch = 0  # seq of the last batch
@@ -160,7 +162,7 @@ class PendingCommands:
         self._low = 1
         self._parked: list[SentEntry] = []
         self._retry: asyncio.TimerHandle | None = None
-        self._pause = FIRST_PAUSE
+        self._pause = MIN_BACKOFF
         self._deadlines = _Deadlines(self._loop)
         self.now = self._loop.time
         self.prefix = f"{gateway}-{boot}-"
@@ -173,7 +175,7 @@ class PendingCommands:
     def prepare(
         self,
         command: AnyCommand,
-        told: OnDone,
+        on_done: OnDone,
         timeout: float,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -195,7 +197,7 @@ class PendingCommands:
             Malformed: the command cannot be encoded.
         """
         low, priority, now = self._lowest(), command.priority, self._loop.time()
-        self._check_room(priority, self._next - low)
+        self._check_capacity(priority, self._next - low)
         seq = self._next
         levels, level = self._machine.levels, self._machine.level
         version = levels.version(command, level)
@@ -218,30 +220,30 @@ class PendingCommands:
             )
             encoded = encode(envelope, levels)
         self._next = seq + 1
-        until = now + timeout
+        deadline = now + timeout
         gather = command.gather and key is None  # a merged entry would lose the idempotency key
-        submission = Submission(self, seq, encoded, told, priority, gather, until, key, mark)
+        submission = Submission(self, seq, encoded, on_done, priority, gather, deadline, key, mark)
         self._open[seq] = submission
         self._begun += 1
         if mark:
             self._note_mark(seq, mark)
-        if now >= self.pace.look_at and not priority:
-            self.pace.look(submission, len(self), self._done, now)
+        if now >= self.limiter.sample_at and not priority:
+            self.limiter.sample(submission, len(self), self._done, now)
         self._load[priority] += 1
         self._deadlines.add(submission, timeout)
         return submission
 
     def can_join(self, command: Command) -> bool:
         """Return whether a plain command can be sent in a batch as version 1."""
-        if type(command) in self._joining:
+        if type(command) in self._joinable:
             return True
         levels, level = self._machine.levels, self._machine.level
         if level < BATCHED or levels.version(command, level) != 1:
             return False
-        self._joining.add(type(command))
+        self._joinable.add(type(command))
         return True
 
-    def join(self, plain: PlainCommand, answer: AnswerGroup, timeout: float) -> PlainGroup:
+    def join(self, plain: PlainCommand, on_group_done: OnGroupDone, timeout: float) -> PlainGroup:
         """Add a plain command to this turn's group and return the group.
 
         Args:
@@ -253,10 +255,15 @@ class PendingCommands:
             Overloaded: too many commands are pending.
         """
         priority = plain.command.priority
-        self._check_room(priority, self._next - self._low)
+        self._check_capacity(priority, self._next - self._low)
         group = self._groups[priority]
-        if group is None or group.answer is not answer or group.size == BATCH or group.over:
-            group = self._begin_group(answer, priority, timeout)
+        if (
+            group is None
+            or group.on_group_done is not on_group_done
+            or group.size == BATCH
+            or group.finished
+        ):
+            group = self._begin_group(on_group_done, priority, timeout)
         plain.seq = self._next
         self._next += 1
         self._begun += 1
@@ -267,10 +274,12 @@ class PendingCommands:
             self.proposer.wake()
         return group
 
-    def _begin_group(self, answer: AnswerGroup, priority: bool, timeout: float) -> PlainGroup:
+    def _begin_group(
+        self, on_group_done: OnGroupDone, priority: bool, timeout: float
+    ) -> PlainGroup:
         self._lowest()
-        until = self._loop.time() + timeout
-        group = PlainGroup(self, self._next, answer, priority, until)
+        deadline = self._loop.time() + timeout
+        group = PlainGroup(self, self._next, on_group_done, priority, deadline)
         self._open[group.seq] = group
         self._deadlines.add(group, timeout)
         self.send(group)
@@ -293,7 +302,7 @@ class PendingCommands:
 
     def attempt_ended(self, entry: SentEntry) -> None:
         """Record that a proposal has its outcome, before its commands get theirs."""
-        self._group_commit.ended(entry, len(self))
+        self._group_commit.completed(entry, len(self))
 
     def send_gathered(self) -> None:
         """Propose the collected commands, priority commands first."""
@@ -303,11 +312,11 @@ class PendingCommands:
         urgent, others = self._gathered
         self._gathered = ([], [])
         self._groups = [None, None]
-        self._joining.clear()  # the cluster's feature level may rise
+        self._joinable.clear()  # the cluster's feature level may rise
         batch: list[Submission] = []
         count = size = 0
         for submission in (*urgent, *others):
-            if submission.over:
+            if submission.finished:
                 continue
             encoded = submission.encoded
             more = len(encoded.data) if isinstance(encoded, EncodedPart) else 0
@@ -330,19 +339,19 @@ class PendingCommands:
         for submission in batch:
             if isinstance(submission, PlainGroup):
                 parts += submission.parts()
-                self._time(submission)
+                self._sample(submission)
             else:
                 assert isinstance(submission.encoded, EncodedPart)
                 parts.append(submission.encoded)
         payload = encode_batch(self.gateway, self.boot, number, low, parts)
         return SentEntry(self, payload, batch)
 
-    def _time(self, submission: Submission) -> None:
+    def _sample(self, submission: Submission) -> None:
         now = self._loop.time()
-        if now >= self.pace.look_at and not submission.priority:
-            self.pace.look(submission, len(self), self._done, now)
+        if now >= self.limiter.sample_at and not submission.priority:
+            self.limiter.sample(submission, len(self), self._done, now)
 
-    def _check_room(self, priority: bool, span: int) -> None:
+    def _check_capacity(self, priority: bool, span: int) -> None:
         """Raise Overloaded if another command would exceed a limit.
 
         Args:
@@ -350,22 +359,22 @@ class PendingCommands:
         """
         is_full = self._load[priority] >= self._limit
         if not priority and not is_full:
-            is_full = self.is_crowded()
+            is_full = self.is_overloaded()
             span += WINDOW // RESERVED
         if is_full or span >= WINDOW:
             raise too_many()
 
-    def is_crowded(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Return whether the concurrency limit rejects a non-priority command."""
         pending = self._begun - self._done
-        return pending >= self.pace.limit and self.pace.is_full(pending)
+        return pending >= self.limiter.limit and self.limiter.is_full(pending)
 
     def _note_mark(self, seq: int, mark: str) -> None:
         if len(self._marks) >= WINDOW:
             del self._marks[next(iter(self._marks))]
         self._marks[seq] = mark
 
-    def mark(self, seq: int) -> str:
+    def client_request_id(self, seq: int) -> str:
         """Return the client's id for a recent request, or "" if it has none."""
         return self._marks.get(seq, "").partition(" ")[0]
 
@@ -374,67 +383,67 @@ class PendingCommands:
             self._low = next(iter(self._open), self._next)
         return self._low
 
-    def end(self, submission: Submission, ended: CommandOutcome) -> None:
+    def end(self, submission: Submission, outcome: CommandOutcome) -> None:
         """Finish a submission and deliver its outcome, unless it is already finished."""
-        if not submission.over:
-            told = submission.told
+        if not submission.finished:
+            on_done = submission.on_done
             self.drop(submission)
-            told(ended)
+            on_done(outcome)
 
     def drop(self, submission: Submission) -> None:
         """Finish a submission without delivering an outcome."""
-        if submission.over:
+        if submission.finished:
             return
-        submission.over = True
-        submission.told = ignore  # break the reference cycle with the callback's owner
+        submission.finished = True
+        submission.on_done = ignore  # break the reference cycle with the callback's owner
         del self._open[submission.seq]
         if submission.seq == self._low:
             self._lowest()
         self._load[submission.priority] -= submission.size
         self._done += submission.size
-        if submission is self.pace.timed:
-            self.pace.end(self._done, self._loop.time())
+        if submission is self.limiter.sampled:
+            self.limiter.end(self._done, self._loop.time())
 
     def park(self, entry: SentEntry) -> None:
         """Retry an entry after a backoff, or as soon as a leader is known."""
-        self.pace.forget()
+        self.limiter.discard_sample()
         entry.park(self.now())
         self._parked.append(entry)
-        self._arm()
+        self._schedule_retry()
 
-    def _arm(self) -> None:
+    def _schedule_retry(self) -> None:
         if self._retry is None:
-            self._retry = self._loop.call_later(self._pause, self._try_again)
-            self._pause = min(self._pause * 2, LONGEST_PAUSE)
+            self._retry = self._loop.call_later(self._pause, self._retry_parked)
+            self._pause = min(self._pause * 2, MAX_BACKOFF)
 
-    def calm(self) -> None:
+    def reset_backoff(self) -> None:
         """Reset the retry backoff after an entry was applied."""
-        self._pause = FIRST_PAUSE
+        self._pause = MIN_BACKOFF
 
     def leader_known(self) -> None:
         """Retry parked entries now instead of waiting for the backoff."""
         if self._parked:
-            self._try_again()
+            self._retry_parked()
 
-    def _try_again(self) -> None:
+    def _retry_parked(self) -> None:
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
         if not self.proposer.has_leader:
-            self._parked = [entry for entry in self._parked if not entry.is_over()]
+            self._parked = [entry for entry in self._parked if not entry.is_finished()]
             if self._parked:
-                self._arm()
+                self._schedule_retry()
             return
         parked, self._parked = self._parked, []
         for entry in parked:
-            if not entry.is_over():
-                entry.go_on(self.now())
+            if not entry.is_finished():
+                entry.resume(self.now())
 
     def close(self, error: RaftcoordError) -> None:
         """Fail all commands with `error`, or with OutcomeUnknown if they may have been executed."""
         for submission in list(self._open.values()):
-            if submission.is_doubtful():
-                submission.run_out()
+            if submission.may_have_executed():
+                submission.time_out()
             else:
                 self.end(submission, error)
         self._deadlines.close()

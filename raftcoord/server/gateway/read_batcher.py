@@ -10,12 +10,16 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from raftcoord.errors import NoLeader, Overloaded, RaftcoordError, RevisionNotReached
-from raftcoord.server.gateway.concurrency_limit import PATIENCE, RETRY_AFTER, ConcurrencyLimiter
+from raftcoord.server.gateway.concurrency_limit import (
+    RETRY_AFTER,
+    TARGET_LATENCY,
+    ConcurrencyLimiter,
+)
 
 _log = logging.getLogger("raftcoord.reading")
 
 READ_TIMEOUT = 5.0
-PAUSE = 0.05
+RETRY_PAUSE = 0.05
 _T = TypeVar("_T")
 
 
@@ -74,16 +78,18 @@ class _Batch:
         self.checks: list[Callable[[int | None], None]] = []
 
 
-AnswerReads = Callable[[list[Any], int | RaftcoordError | None], None]
+OnReadsDone = Callable[[list[Any], int | RaftcoordError | None], None]
 
 
 class _Group:
     """Reads of one turn that share a callback. See `ReadBatcher.join`."""
 
-    __slots__ = ("answer", "reads", "timer")
+    __slots__ = ("on_group_done", "reads", "timer")
 
-    def __init__(self, answer: AnswerReads, timer: asyncio.TimerHandle | None = None) -> None:
-        self.answer = answer
+    def __init__(
+        self, on_group_done: OnReadsDone, timer: asyncio.TimerHandle | None = None
+    ) -> None:
+        self.on_group_done = on_group_done
         self.reads: list[Any] = []
         self.timer = timer
 
@@ -96,16 +102,16 @@ class ReadBatcher:
         target_latency: see `ConcurrencyLimiter`.
     """
 
-    def __init__(self, reader: Reader, limit: int, patience: float = PATIENCE) -> None:
+    def __init__(self, reader: Reader, limit: int, target_latency: float = TARGET_LATENCY) -> None:
         self._reader = reader
         self._limit = limit
-        self.pace = ConcurrencyLimiter(limit, patience)
+        self.limiter = ConcurrencyLimiter(limit, target_latency)
         self._loop = asyncio.get_running_loop()
         self._batch: _Batch | None = None
         self._group: _Group | None = None
         self._parked: list[_Batch] = []
         self._retry: asyncio.TimerHandle | None = None
-        self._asking = self._asked = self._waiting = 0
+        self._in_flight = self._total = self._waiting = 0
         self._fresh_at: float | None = None
         self._reaching: dict[int, dict[asyncio.Future[None], bool]] = {}
 
@@ -116,25 +122,25 @@ class ReadBatcher:
             NoLeader: no barrier succeeded in time.
             Overloaded: too many reads are pending.
         """
-        pace, load, now = self.pace, self._asking, self._loop.time()
-        if pace.is_full(load):
+        limiter, load, now = self.limiter, self._in_flight, self._loop.time()
+        if limiter.is_full(load):
             raise _too_many()
         future: asyncio.Future[tuple[_T, int]] = self._loop.create_future()
-        if now >= pace.look_at:
-            pace.look(future, load + 1, self._asked - load, now)
-        timer = self._loop.call_later(READ_TIMEOUT, _give_up, future)
+        if now >= limiter.sample_at:
+            limiter.sample(future, load + 1, self._total - load, now)
+        timer = self._loop.call_later(READ_TIMEOUT, _time_out, future)
         self._next_batch().reads.append(_Read(query, future))
-        self._asking += 1
-        self._asked += 1
+        self._in_flight += 1
+        self._total += 1
         try:
             return await future
         finally:
-            self._asking -= 1
+            self._in_flight -= 1
             timer.cancel()
-            if future is pace.timed:
-                pace.end(self._asked - self._asking, self._loop.time())
+            if future is limiter.sampled:
+                limiter.end(self._total - self._in_flight, self._loop.time())
 
-    def join(self, read: Any, answer: AnswerReads) -> None:
+    def join(self, read: Any, on_group_done: OnReadsDone) -> None:
         """Add a read to this turn's group.
 
         Args:
@@ -146,19 +152,19 @@ class ReadBatcher:
         Raises:
             Overloaded: too many reads are pending.
         """
-        if self.pace.is_full(self._asking):
+        if self.limiter.is_full(self._in_flight):
             raise _too_many()
         group = self._group
         if group is None:
-            group = self._group = _Group(answer)
+            group = self._group = _Group(on_group_done)
             group.timer = self._loop.call_later(READ_TIMEOUT, self._end, group, _no_leader())
-            self.check(lambda revision: self._end(group, revision))
+            self.after_barrier(lambda revision: self._end(group, revision))
             now = self._loop.time()
-            if now >= self.pace.look_at:
-                self.pace.look(group, self._asking + 1, self._asked - self._asking, now)
+            if now >= self.limiter.sample_at:
+                self.limiter.sample(group, self._in_flight + 1, self._total - self._in_flight, now)
         group.reads.append(read)
-        self._asking += 1
-        self._asked += 1
+        self._in_flight += 1
+        self._total += 1
 
     def _end(self, group: _Group, outcome: int | RaftcoordError | None) -> None:
         reads, group.reads = group.reads, []
@@ -166,21 +172,21 @@ class ReadBatcher:
             return  # already timed out
         if group.timer is not None:
             group.timer.cancel()
-        self._asking -= len(reads)
-        if group is self.pace.timed:
-            self.pace.end(self._asked - self._asking, self._loop.time())
-        group.answer(reads, outcome)
+        self._in_flight -= len(reads)
+        if group is self.limiter.sampled:
+            self.limiter.end(self._total - self._in_flight, self._loop.time())
+        group.on_group_done(reads, outcome)
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         if self._waiting >= self._limit:
             raise _too_many()
 
-    def check(self, told: Callable[[int | None], None]) -> None:
+    def after_barrier(self, on_done: Callable[[int | None], None]) -> None:
         """Call `on_done` with the revision after the next barrier, or with None if it fails.
 
         The caller must limit the number of waiting callbacks.
         """
-        self._next_batch().checks.append(told)
+        self._next_batch().checks.append(on_done)
 
     def stale(self, query: Callable[[], _T]) -> tuple[_T, int]:
         """Evaluate a query on the local state now; return its value and the revision."""
@@ -201,7 +207,7 @@ class ReadBatcher:
             self._next_batch()
         return None if self._fresh_at is None else now - self._fresh_at
 
-    async def reach(self, revision: int, seconds: float) -> None:
+    async def wait_for_revision(self, revision: int, seconds: float) -> None:
         """Wait until the local state has reached `revision`.
 
         Raises:
@@ -210,7 +216,7 @@ class ReadBatcher:
         """
         if self._reader.applied >= revision:
             return
-        self._check_room()
+        self._check_capacity()
         future: asyncio.Future[None] = self._loop.create_future()
         waiting = self._reaching.setdefault(revision, {})
         waiting[future] = True
@@ -246,7 +252,7 @@ class ReadBatcher:
     def leader_known(self) -> None:
         """Retry failed barriers now that a leader is known."""
         if self._parked:
-            self._try_again()
+            self._retry_parked()
 
     def _next_batch(self) -> _Batch:
         if self._batch is None:
@@ -257,55 +263,55 @@ class ReadBatcher:
     def send(self) -> None:
         """Request one barrier for the reads that arrived since the last turn."""
         if self._batch is not None:
-            self._pass()
+            self._send_batch()
 
-    def _pass(self) -> None:
+    def _send_batch(self) -> None:
         batch, self._batch = self._batch, None
         self._group = None
         if batch is not None:
-            self._ask(batch)
+            self._request_barrier(batch)
 
-    def _ask(self, batch: _Batch) -> None:
+    def _request_barrier(self, batch: _Batch) -> None:
         def done(index: int | None) -> None:
             checks, batch.checks = batch.checks, []
             if index is None:
-                self._tell(checks, None)
+                self._run_checks(checks, None)
                 self._park(batch)
                 return
             self._fresh_at = batch.began
             revision = self._reader.applied
-            self._tell(checks, revision)
+            self._run_checks(checks, revision)
             for read in batch.reads:
                 read.evaluate(revision)
 
         self._reader.read_barrier(done)
 
-    def _tell(self, checks: list[Callable[[int | None], None]], revision: int | None) -> None:
-        for told in checks:
+    def _run_checks(self, checks: list[Callable[[int | None], None]], revision: int | None) -> None:
+        for on_done in checks:
             try:
-                told(revision)
+                on_done(revision)
             except Exception:  # noqa: BLE001  # the others shall have their answers
                 _log.exception("a check behind a barrier failed")
 
     def _park(self, batch: _Batch) -> None:
-        self.pace.forget()
+        self.limiter.discard_sample()
         batch.reads = [read for read in batch.reads if not read.future.done()]
         if batch.reads:
             self._parked.append(batch)
-            self._arm()
+            self._schedule_retry()
 
-    def _arm(self) -> None:
+    def _schedule_retry(self) -> None:
         if self._retry is None:
-            self._retry = self._loop.call_later(PAUSE, self._try_again)
+            self._retry = self._loop.call_later(RETRY_PAUSE, self._retry_parked)
 
-    def _try_again(self) -> None:
+    def _retry_parked(self) -> None:
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
         parked, self._parked = self._parked, []
         for batch in parked:
             if self._reader.has_leader:
-                self._ask(batch)
+                self._request_barrier(batch)
             else:
                 self._park(batch)
 
@@ -314,7 +320,7 @@ def _too_many() -> Overloaded:
     return Overloaded("too many reads wait at this node; try again", retry_after=RETRY_AFTER)
 
 
-def _give_up(future: asyncio.Future[Any]) -> None:
+def _time_out(future: asyncio.Future[Any]) -> None:
     if not future.done():
         future.set_exception(_no_leader())
 

@@ -38,7 +38,7 @@ from raftcoord.errors import (
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.gateway.early_rejection import contended, refusal
+from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, outcome_unknown
 from raftcoord.server.gateway.pending_commands import PendingCommands
@@ -86,24 +86,24 @@ class AcquireWait:
         "_owner",
         "abandoned",
         "caller",
+        "cancelling",
         "command",
-        "ended",
         "key",
+        "on_done",
+        "outcome",
         "queued",
         "replayed",
         "seq",
         "since",
         "submission",
-        "taken_back",
         "timer",
-        "told",
     )
 
     def __init__(
         self,
         owner: "LockWaiters",
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         timeout: float,
         key: str | None,
         caller: Caller,
@@ -111,36 +111,36 @@ class AcquireWait:
     ) -> None:
         self._owner = owner
         self.command = command
-        self.told = told
+        self.on_done = on_done
         self.key = key
         self.caller = caller
         self.replayed = False
         self.queued = False
         self.abandoned = False
-        self.taken_back = False
-        self.ended: CommandOutcome | None = None
+        self.cancelling = False
+        self.outcome: CommandOutcome | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.submission: Submission = owner.submissions.prepare(
             command, self._outcome, timeout, key, caller, mark
         )
         self.seq = self.submission.seq
 
-    def _outcome(self, ended: CommandOutcome) -> None:
+    def _outcome(self, outcome: CommandOutcome) -> None:
         """Start waiting if the command was queued; otherwise finish with its outcome."""
         if (
-            isinstance(ended, CommandResult)
-            and isinstance(ended.reply, Queued)
+            isinstance(outcome, CommandResult)
+            and isinstance(outcome.reply, Queued)
             and not self.abandoned
         ):
             self.queued = True
             self.since = self._owner.loop.time()
-            self.replayed = ended.replayed
-            overdue = ended.reply.ends_in / 1000 + GRACE
+            self.replayed = outcome.replayed
+            overdue = outcome.reply.ends_in / 1000 + GRACE
             self.timer = self._owner.loop.call_later(overdue, self._overdue)
             if self._owner.closing:
-                self._owner.take_back(self)
+                self._owner.cancel_for_shutdown(self)
         else:
-            self._owner.finish(self, ended)
+            self._owner.finish(self, outcome)
 
     def waited(self) -> float:
         """Return the seconds since the acquire was queued, or 0 if it was not."""
@@ -168,24 +168,24 @@ class LockWaiters:
         machine: Machine,
         submissions: PendingCommands,
         limit: int,
-        check: Callable[[Callable[[int | None], None]], None],
-        behind: Callable[[], int],
+        after_barrier: Callable[[Callable[[int | None], None]], None],
+        clock_lag: Callable[[], int],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.submissions = submissions
         self._machine = machine
         self._limit = limit
-        self._check = check
-        self._behind = behind
+        self._after_barrier = after_barrier
+        self._clock_lag = clock_lag
         self._waits: dict[int, AcquireWait] = {}
         self._lingering: dict[int, AcquireWait] = {}
         self.closing = False
-        self.giving_back = 0
+        self.cancel_retries = 0
 
     def __len__(self) -> int:
         return len(self._waits)
 
-    def mark(self, seq: int) -> str:
+    def client_request_id(self, seq: int) -> str:
         """Return the client's id for a waiting acquire, or "" if it has none."""
         wait = self._waits.get(seq) or self._lingering.get(seq)
         return "" if wait is None else wait.submission.mark.partition(" ")[0]
@@ -196,7 +196,7 @@ class LockWaiters:
     def begin(
         self,
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         timeout: float,
         key: str | None = None,
         caller: Caller = NOBODY,
@@ -208,10 +208,10 @@ class LockWaiters:
         """
         if self.is_full():
             raise _too_many_wait()
-        wait = AcquireWait(self, command, told, timeout, key, caller, mark)
+        wait = AcquireWait(self, command, on_done, timeout, key, caller, mark)
         self._waits[wait.seq] = wait
-        if contended(self._machine, command) and self._refusal(wait) is not None:
-            self._check(lambda revision: self._confirm(wait, revision))
+        if is_contended(self._machine, command) and self._refusal(wait) is not None:
+            self._after_barrier(lambda revision: self._confirm(wait, revision))
         else:
             wait.submission.propose()
         return wait
@@ -222,14 +222,14 @@ class LockWaiters:
             and self._machine.keys.find(wait.caller.identity, wait.key) is not None
         ):
             return None  # a retry: the lock may be held by this very request
-        return refusal(self._machine, wait.command, wait.caller.identity, self._behind())
+        return refusal(self._machine, wait.command, wait.caller.identity, self._clock_lag())
 
     def _confirm(self, wait: AcquireWait, revision: int | None) -> None:
         """Repeat the early rejection check after the barrier, then reject or propose.
 
         This must not run after an attempt, or the acquire could be rejected by its own grant.
         """
-        if wait.ended is not None:
+        if wait.outcome is not None:
             return
         if wait.abandoned:
             self.finish(wait, NoLeader("the caller went away before it was sent"))
@@ -240,26 +240,26 @@ class LockWaiters:
         else:
             self.finish(wait, CommandResult(error, revision))
 
-    def finish(self, wait: AcquireWait, ended: CommandOutcome) -> None:
+    def finish(self, wait: AcquireWait, outcome: CommandOutcome) -> None:
         """Finish an acquire and deliver its outcome, or undo it if the client cannot use it."""
         if self._waits.pop(wait.seq, None) is None:
             return
         self.submissions.drop(wait.submission)
         if wait.timer is not None:
             wait.timer.cancel()
-        if wait.replayed and isinstance(ended, CommandResult):
-            ended = ended._replace(replayed=True)
-        wait.ended = ended
+        if wait.replayed and isinstance(outcome, CommandResult):
+            outcome = outcome._replace(replayed=True)
+        wait.outcome = outcome
         if wait.abandoned:
-            self.give_back(wait, ended)
-        elif wait.queued and _may_hold(ended) and (error := self._is_over(wait)) is not None:
-            wait.ended = error
+            self.release_abandoned(wait, outcome)
+        elif wait.queued and _may_hold(outcome) and (error := self._access_error(wait)) is not None:
+            wait.outcome = error
             self.cancel(wait)
-            wait.told(error)
+            wait.on_done(error)
         else:
-            wait.told(ended)
+            wait.on_done(outcome)
 
-    def _is_over(self, wait: AcquireWait) -> RaftcoordError | None:
+    def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
         """Return an error if the waiter has lost access while it was queued.
 
         The queue checks the identity's permissions, but not whether the credential was revoked.
@@ -287,18 +287,18 @@ class LockWaiters:
 
     def _give_up(self, wait: AcquireWait) -> None:
         wait.abandoned = True
-        if wait.ended is not None:
-            self.give_back(wait, wait.ended)
+        if wait.outcome is not None:
+            self.release_abandoned(wait, wait.outcome)
         elif wait.queued:
             self.finish(wait, OutcomeUnknown("the caller went away"))
         # Otherwise wait for the outcome: a cancel that overtook the acquire would do nothing.
 
-    def give_back(self, acquire: SentAcquire, ended: CommandOutcome) -> None:
+    def release_abandoned(self, acquire: SentAcquire, outcome: CommandOutcome) -> None:
         """Cancel a disconnected client's acquire if it was or may have been granted or queued."""
-        if _may_hold(ended):
+        if _may_hold(outcome):
             self.cancel(acquire)
 
-    def cancel(self, wait: SentAcquire, told: OnDone = lambda ended: None) -> None:
+    def cancel(self, wait: SentAcquire, on_done: OnDone = lambda outcome: None) -> None:
         """Undo an acquire with a `CancelAcquire` command."""
         command, seq = wait.command, wait.seq
         gateway, boot = self.submissions.gateway, self.submissions.boot
@@ -307,26 +307,28 @@ class LockWaiters:
         else:
             (name, *others), owner = _names(command), command.owner
             cancel = CancelAcquire(name, owner, gateway, boot, seq, command.session, tuple(others))
-        self._send(cancel, wait.caller, told, self.loop.time() + CANCEL_TIMEOUT)
+        self._send(cancel, wait.caller, on_done, self.loop.time() + CANCEL_TIMEOUT)
 
-    def _send(self, cancel: CancelAcquire, caller: Caller, told: OnDone, until: float) -> None:
+    def _send(
+        self, cancel: CancelAcquire, caller: Caller, on_done: OnDone, deadline: float
+    ) -> None:
         """Send a cancel, retrying while the node is overloaded or its storage is full.
 
         The client does not know of the grant, which would otherwise last for the whole lease.
         """
 
-        def ended(ended: CommandOutcome) -> None:
-            why = ended.reply if isinstance(ended, CommandResult) else ended
-            no_room = isinstance(why, Overloaded | StorageFull)
-            if no_room and not self.closing and self.loop.time() + CANCEL_PAUSE < until:
-                self._send_later(cancel, caller, told, until, ended)
+        def attempted(outcome: CommandOutcome) -> None:
+            reply = outcome.reply if isinstance(outcome, CommandResult) else outcome
+            retryable = isinstance(reply, Overloaded | StorageFull)
+            if retryable and not self.closing and self.loop.time() + CANCEL_PAUSE < deadline:
+                self._send_later(cancel, caller, on_done, deadline, outcome)
             else:
-                told(ended)
+                on_done(outcome)
 
         try:
-            submission = self.submissions.prepare(cancel, ended, CANCEL_TIMEOUT, None, caller)
+            submission = self.submissions.prepare(cancel, attempted, CANCEL_TIMEOUT, None, caller)
         except Overloaded as error:
-            ended(error)
+            attempted(error)
         else:
             submission.propose()
 
@@ -334,23 +336,23 @@ class LockWaiters:
         self,
         cancel: CancelAcquire,
         caller: Caller,
-        told: OnDone,
-        until: float,
-        ended: CommandOutcome,
+        on_done: OnDone,
+        deadline: float,
+        outcome: CommandOutcome,
     ) -> None:
-        if self.giving_back >= self._limit:
-            told(ended)  # the wait will time out, or the lease will expire
+        if self.cancel_retries >= self._limit:
+            on_done(outcome)  # the wait will time out, or the lease will expire
             return
 
-        def again() -> None:
-            self.giving_back -= 1
+        def retry() -> None:
+            self.cancel_retries -= 1
             if self.closing:
-                told(ended)
+                on_done(outcome)
             else:
-                self._send(cancel, caller, told, until)
+                self._send(cancel, caller, on_done, deadline)
 
-        self.giving_back += 1
-        self.loop.call_later(CANCEL_PAUSE, again)
+        self.cancel_retries += 1
+        self.loop.call_later(CANCEL_PAUSE, retry)
 
     def event(
         self,
@@ -365,18 +367,18 @@ class LockWaiters:
                 request.boot == self.submissions.boot
             ):
                 wait = self._waits.get(request.seq)
-                if wait is not None and not wait.taken_back:
+                if wait is not None and not wait.cancelling:
                     self.finish(wait, CommandResult(reply, applied.revision_of(number)))
 
-    def look_up(self, revision: int) -> None:
+    def resync(self, revision: int) -> None:
         """Finish the waits that ended in entries skipped by a snapshot."""
         for wait in list(self._waits.values()):
-            if not wait.queued or wait.taken_back:
+            if not wait.queued or wait.cancelling:
                 continue
-            if (ended := self._found(wait, revision)) is not None:
-                self.finish(wait, ended)
+            if (outcome := self._outcome_from_tables(wait, revision)) is not None:
+                self.finish(wait, outcome)
 
-    def _found(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
+    def _outcome_from_tables(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
         """Return a wait's outcome according to the lock tables, or None if it is still queued."""
         command, locks = wait.command, self._machine.locks
         assert not isinstance(command, SimpleLock), "only the others are queued"
@@ -391,12 +393,14 @@ class LockWaiters:
         if len(grants) == len(names):
             left = min(locks.grants.expires_in(grant) for _, grant in grants.values())
             tokens = {name: token for name, (token, _) in grants.items()}
-            return CommandResult(_granted(command, tokens, max(left - self._behind(), 0)), revision)
+            return CommandResult(
+                _granted(command, tokens, max(left - self._clock_lag(), 0)), revision
+            )
         if command.session is not None and self._machine.sessions.live(command.session) is None:
             gone = SessionGone(f"session {command.session} has ended", session=command.session)
             return CommandResult(gone, revision)
-        said = "the wait ended in entries that this node was not shown; it holds nothing now"
-        return outcome_unknown(said, "snapshot", wait.key)
+        message = "the wait ended in entries that this node was not shown; it holds nothing now"
+        return outcome_unknown(message, "snapshot", wait.key)
 
     def close(self) -> None:
         """Cancel all waits because the node is stopping."""
@@ -405,24 +409,24 @@ class LockWaiters:
             self._linger_over(wait)
         for wait in list(self._waits.values()):
             if wait.queued:
-                self.take_back(wait)
+                self.cancel_for_shutdown(wait)
 
-    def take_back(self, wait: AcquireWait) -> None:
+    def cancel_for_shutdown(self, wait: AcquireWait) -> None:
         """Cancel a wait, then report the shutdown to the client.
 
         A grant that precedes the cancel is released by it, so it must not reach the client.
         """
-        wait.taken_back = True
+        wait.cancelling = True
 
-        def told(ended: CommandOutcome) -> None:
+        def on_done(outcome: CommandOutcome) -> None:
             error: RaftcoordError
-            if isinstance(ended, CommandResult) and isinstance(ended.reply, AcquireCancelled):
+            if isinstance(outcome, CommandResult) and isinstance(outcome.reply, AcquireCancelled):
                 error = NotReady("this node stops; the wait was cancelled", reason="stopping")
             else:
                 error = outcome_unknown("this node stops", "stopping", wait.key)
             self.finish(wait, error)
 
-        self.cancel(wait, told)
+        self.cancel(wait, on_done)
 
 
 def _names(command: AcquireLock | AcquireLocks) -> tuple[str, ...]:
@@ -437,11 +441,11 @@ def _granted(
     return Granted(command.name, tokens[command.name], command.owner, command.session, left)
 
 
-def _may_hold(ended: CommandOutcome) -> bool:
+def _may_hold(outcome: CommandOutcome) -> bool:
     """Return whether the acquire may hold the lock now or later."""
-    if isinstance(ended, CommandResult):
-        return isinstance(ended.reply, Granted | AllGranted | Queued)
-    return isinstance(ended, OutcomeUnknown)
+    if isinstance(outcome, CommandResult):
+        return isinstance(outcome.reply, Granted | AllGranted | Queued)
+    return isinstance(outcome, OutcomeUnknown)
 
 
 def _too_many_wait() -> Overloaded:
@@ -490,7 +494,7 @@ class DecisionWaiters:
             if not future.done():
                 future.set_result(None)
 
-    def look_up(self) -> None:
+    def wake_all(self) -> None:
         """Wake all waiters so that they read the state again."""
         for key in list(self._waits):
             self.decided(key)

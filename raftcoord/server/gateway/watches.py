@@ -46,7 +46,7 @@ class Watch:
             NotReady: the node is stopping.
         """
         while True:
-            await self._owner.turn()
+            await self._owner.wait_for_turn()
             self._owner.check_open()
             feed = self._owner.machine.feed
             if not feed.knows(self.seen):
@@ -56,11 +56,11 @@ class Watch:
             groups = feed.after(self.seen, self.prefix)
             self._owner.read += len(groups)
             if groups:
-                found = _told(groups)
+                found = _visible_changes(groups)
                 self.seen = groups[-1][0]
                 if found:
                     return found
-            elif not await self._owner.news(self, seconds):
+            elif not await self._owner.wait_for_events(self, seconds):
                 return []
 
     def close(self) -> None:
@@ -68,7 +68,7 @@ class Watch:
         self._owner.remove(self)
 
 
-def _told(groups: list[Happened]) -> list[Changes]:
+def _visible_changes(groups: list[Happened]) -> list[Changes]:
     found: list[Changes] = []
     for revision, events in groups:
         changes = [change for event in events if (change := shown(event)) is not None]
@@ -94,8 +94,8 @@ class Watches:
         self._lengths: Counter[int] = Counter()
         self._waiting: dict[str, dict[Watch, asyncio.Future[None]]] = {}
         self.read = 0
-        self._line: deque[asyncio.Future[None]] = deque()
-        self._calling = False
+        self._queue: deque[asyncio.Future[None]] = deque()
+        self._scheduled = False
 
     def __len__(self) -> int:
         return len(self._open)
@@ -126,36 +126,36 @@ class Watches:
             if not self._lengths[len(watch.prefix)]:
                 del self._lengths[len(watch.prefix)]
 
-    async def turn(self) -> None:
+    async def wait_for_turn(self) -> None:
         """Wait until a watch may read; immediate unless this iteration's budget is used up."""
-        loop, came = asyncio.get_running_loop(), True
-        while (came and self._line) or self.read >= READ_PER_TURN:
+        loop, is_new = asyncio.get_running_loop(), True
+        while (is_new and self._queue) or self.read >= READ_PER_TURN:
             future: asyncio.Future[None] = loop.create_future()
             # A watch that was woken but found the budget used up stays at the front.
-            (self._line.append if came else self._line.appendleft)(future)
-            if not self._calling:
-                self._calling = True
-                loop.call_soon(self._call)
+            (self._queue.append if is_new else self._queue.appendleft)(future)
+            if not self._scheduled:
+                self._scheduled = True
+                loop.call_soon(self._wake_queued)
             await future
-            came = False
+            is_new = False
 
-    def _call(self) -> None:
+    def _wake_queued(self) -> None:
         """Reset the budget and wake the next watches in the queue."""
         self.read = 0
-        for _ in range(min(len(self._line), READ_PER_TURN)):
-            future = self._line.popleft()
+        for _ in range(min(len(self._queue), READ_PER_TURN)):
+            future = self._queue.popleft()
             if not future.done():
                 future.set_result(None)
-        self._calling = bool(self._line)
-        if self._calling:
-            asyncio.get_running_loop().call_soon(self._call)
+        self._scheduled = bool(self._queue)
+        if self._scheduled:
+            asyncio.get_running_loop().call_soon(self._wake_queued)
 
     def check_open(self) -> None:
         """Raise NotReady if the node is stopping."""
         if self._closed:
             raise NotReady("this node stops; watch at another", reason="stopping")
 
-    async def news(self, watch: Watch, seconds: float) -> bool:
+    async def wait_for_events(self, watch: Watch, seconds: float) -> bool:
         """Wait for new events for a watch that has caught up. Return False on timeout."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(watch.prefix, {})[watch] = future
@@ -188,7 +188,7 @@ class Watches:
                         self._wake(self._waiting.pop(at[:length], None), applied.revision - 1)
         self.revision = revision
 
-    def passed_over(self, revision: int) -> None:
+    def snapshot_installed(self, revision: int) -> None:
         """Wake all watches after a snapshot moved the state to `revision`."""
         for prefix in list(self._waiting):
             self._wake(self._waiting.pop(prefix), self.revision)
@@ -203,7 +203,7 @@ class Watches:
     def close(self) -> None:
         """End all watches because the node is stopping."""
         self._closed = True
-        self.passed_over(self.revision)
+        self.snapshot_installed(self.revision)
 
 
 def forgotten(since: int, oldest: int) -> RevisionForgotten:

@@ -40,18 +40,18 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.access.rights import needed
 from raftcoord.machine.events import Event, RequestId
 from raftcoord.machine.machine import Applied
-from raftcoord.server.addresses import normal
+from raftcoord.server.addresses import normalize
 from raftcoord.server.api.request import Request
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Route
 from raftcoord.server.operations.audit_file import AuditFile
 from raftcoord.server.operations.request_metrics import PendingRequest
 
-_LEFT_OUT: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
+_NOT_AUDITED: Final = (AdvanceClock, RaiseLevel, NoteCallbacks, KeepAlive)
 _REFUSED: Final = (401, 403)
 _PUBLIC: Final = re.compile(r"(?i:bearer) +([0-9a-f]{16})\.[\w-]{43}")
 _V1: Final = "/v1/"
-_LONGEST: Final = 256
+_MAX_TEXT: Final = 256
 """Maximum length of untrusted text in a line, in characters."""
 
 _encode = msgspec.json.Encoder().encode
@@ -74,7 +74,7 @@ class Audit:
         self.file = file
         self._reads = reads
         self.gateway, self.boot = "", 0
-        self.called: Callable[[int], str] = lambda seq: ""
+        self.client_request_id: Callable[[int], str] = lambda seq: ""
 
     def applied(self, index: int, applied: Applied) -> None:
         """Record an applied command if this node accepted it, and any local waits that it ended."""
@@ -82,62 +82,66 @@ class Audit:
         own = 0
         if envelope is not None and (envelope.gateway, envelope.boot) == (self.gateway, self.boot):
             own, command = envelope.seq, envelope.command
-            if not isinstance(command, _LEFT_OUT):
-                self._tell(
+            if not isinstance(command, _NOT_AUDITED):
+                self._record(
                     identity=envelope.identity or None,
                     credential=envelope.credential or None,
                     what=str(command.__struct_config__.tag),
-                    resource=_touched(command, reply),
+                    resource=_command_resources(command, reply),
                     outcome=_outcome(reply),
                     revision=index,
-                    **self._names(own),
+                    **self._request_ids(own),
                     key=None if envelope.key is None else envelope.key.name,
                 )
         for event in applied.events:
-            if event.kind in _ENDS:
-                self._waited(index, event, own)
+            if event.kind in _WAIT_ENDING_EVENTS:
+                self._record_waits(index, event, own)
 
-    def _waited(self, index: int, event: Event, own: int) -> None:
+    def _record_waits(self, index: int, event: Event, own: int) -> None:
         """Record this node's waits that were ended by another command."""
         requests: tuple[RequestId, ...] = event.data.requests
         error = getattr(event.data, "error", None)
         for request in requests:
             if (request.gateway, request.boot) == (self.gateway, self.boot) and request.seq != own:
-                self._tell(
+                self._record(
                     what="lock.waited",
                     outcome=_outcome(error),
                     revision=index,
-                    **self._names(request.seq),
+                    **self._request_ids(request.seq),
                 )
 
     def withheld(
-        self, asked: PendingRequest, command: Command, caller: Caller, error: RaftcoordError
+        self, request: PendingRequest, command: Command, caller: Caller, error: RaftcoordError
     ) -> None:
         """Record that an acquire's rejection was withheld because the caller has lost access."""
-        self._tell(
+        self._record(
             identity=caller.identity or None,
             credential=caller.credential or None,
             what=str(command.__struct_config__.tag),
-            resource=_touched(command, error),
+            resource=_command_resources(command, error),
             outcome=error.slug,
-            **({} if asked.submission is None else self._names(asked.submission.seq)),
+            **({} if request.submission is None else self._request_ids(request.submission.seq)),
         )
 
-    def passed_over(self, revision: int) -> None:
+    def snapshot_installed(self, revision: int) -> None:
         """Record a gap: entries that a snapshot skipped are not audited on this node."""
-        self._tell(what="snapshot.installed", revision=revision)
+        self._record(what="snapshot.installed", revision=revision)
 
-    def _names(self, seq: int) -> dict[str, str]:
+    def _request_ids(self, seq: int) -> dict[str, str]:
         """Return the id from `X-Request-Id` and, if different, the command's id in the Raft log."""
         command = f"{self.gateway}-{self.boot}-{seq}"
-        called = self.called(seq)
-        return {"request": called, "command": command} if called else {"request": command}
+        client_request_id = self.client_request_id(seq)
+        return (
+            {"request": client_request_id, "command": command}
+            if client_request_id
+            else {"request": command}
+        )
 
     def answered(
         self,
         route: Route,
-        call: Request,
-        answer: Response,
+        request: Request,
+        response: Response,
         name: Callable[[Request], str],
         *,
         read: bool,
@@ -148,29 +152,29 @@ class Audit:
             name: returns the request's id.
             read: whether the request returns data without changing any.
         """
-        refused = answer.status in _REFUSED and not call.judged
+        refused = response.status in _REFUSED and not request.judged
         if refused or (self._reads and read) or is_unlogged(route):
-            slug = answer.value.get("type") if answer.problem else None
-            self._tell(
-                identity=call.caller.identity or None,
-                credential=call.caller.credential or _shown(call),
+            slug = response.value.get("type") if response.problem else None
+            self._record(
+                identity=request.caller.identity or None,
+                credential=request.caller.credential or _public_credential(request),
                 what=f"{route.method} {route.path}",
-                resource=_asked(route, call, answer),
-                outcome=slug or ("done" if answer.status < 400 else "unanswered"),
-                revision=answer.revision or None,
-                request=name(call),
-                address=_address(call),
+                resource=_request_resources(route, request, response),
+                outcome=slug or ("done" if response.status < 400 else "unanswered"),
+                revision=response.revision or None,
+                request=name(request),
+                address=_address(request),
             )
 
-    def _tell(self, **said: Any) -> None:
+    def _record(self, **fields: Any) -> None:
         now = time.time()
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now))
         line = {"time": f"{moment}.{int(now % 1 * 1000):03}Z"}
-        line.update({key: value for key, value in said.items() if value is not None})
+        line.update({key: value for key, value in fields.items() if value is not None})
         self.file.add(_encode(line))
 
 
-_ENDS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
+_WAIT_ENDING_EVENTS: Final = ("lock.granted", "lock.all-granted", "lock.wait-ended")
 
 
 def is_unlogged(route: Route) -> bool:
@@ -188,7 +192,7 @@ def _outcome(reply: Reply | RaftcoordError | None) -> str:
     return "replayed" if isinstance(reply, Replayed) else "done"
 
 
-def _touched(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
+def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
     """Return the paths of the resources that a command affects, in the form used by watches."""
     named = [f"{kind}/{name}" for verb, kind, name in needed(command) if name and verb != "read"]
     if named:
@@ -206,29 +210,29 @@ def _touched(command: Command, reply: Reply | RaftcoordError | None) -> list[str
     return [f"{kind}s" if number is None else f"{kind}s/{number}"]
 
 
-def _asked(route: Route, call: Request, answer: Response) -> list[str] | None:
+def _request_resources(route: Route, request: Request, response: Response) -> list[str] | None:
     """Return the resource path of a request that produced no command, if it names one."""
-    if answer.problem and "resource" in answer.value:  # set by the simple protocol
-        return [_plain(unquote(answer.value["resource"]).removeprefix(_V1))]
+    if response.problem and "resource" in response.value:  # set by the simple protocol
+        return [_sanitized(unquote(response.value["resource"]).removeprefix(_V1))]
     kind = route.path.removeprefix(_V1).partition("/")[0]
-    if not call.names:
+    if not request.names:
         return None
-    name = call.names[0]
+    name = request.names[0]
     # Drop the secret in case a client sent a whole credential instead of its public part.
-    return [_plain(f"{kind}/{name.partition('.')[0] if kind == 'credentials' else name}")]
+    return [_sanitized(f"{kind}/{name.partition('.')[0] if kind == 'credentials' else name}")]
 
 
-def _shown(call: Request) -> str | None:
+def _public_credential(request: Request) -> str | None:
     """Return the public part of an unknown or revoked credential, if it is well formed."""
-    found = _PUBLIC.fullmatch(call.request.headers.get("Authorization", ""))
+    found = _PUBLIC.fullmatch(request.request.headers.get("Authorization", ""))
     return None if found is None else found[1]
 
 
-def _plain(text: str) -> str:
-    return text[:_LONGEST].encode("utf-8", "replace").decode()
+def _sanitized(text: str) -> str:
+    return text[:_MAX_TEXT].encode("utf-8", "replace").decode()
 
 
-def _address(call: Request) -> str | None:
-    transport = call.request.transport
+def _address(request: Request) -> str | None:
+    transport = request.request.transport
     found = None if transport is None else transport.get_extra_info("peername")
-    return normal(str(found[0])) if isinstance(found, tuple) else None
+    return normalize(str(found[0])) if isinstance(found, tuple) else None

@@ -17,13 +17,13 @@ from raftcoord.errors import ConfigInvalid
 
 _log = logging.getLogger("raftcoord.audit")
 
-ROOM: Final = 4 << 20
+MAX_BUFFER: Final = 4 << 20
 """Maximum bytes of unwritten lines."""
-GATHER: Final = 0.05
+WRITE_DELAY: Final = 0.05
 """Seconds for which lines are collected for one write."""
 PAUSE: Final = 1.0
 """Seconds to wait after a failed write."""
-LAST_WORD: Final = 2.0
+CLOSE_TIMEOUT: Final = 2.0
 """Seconds to wait for the final write at shutdown."""
 STDERR: Final = "/dev/stderr"
 
@@ -51,7 +51,7 @@ class AuditFile:
             raise ConfigInvalid(text, field="audit.file") from error
         self.written = 0
         self.dropped = 0
-        self._said = 0
+        self._reported = 0
         self._lines: list[bytes] = []
         self._size = 0
         self._closing = False
@@ -62,7 +62,7 @@ class AuditFile:
     def add(self, line: bytes) -> None:
         """Queue a line, given without its newline. Never waits for the disk."""
         with self._changed:
-            if self._size + len(line) > ROOM:
+            if self._size + len(line) > MAX_BUFFER:
                 self.dropped += 1
                 return
             self._size += len(line) + 1
@@ -75,7 +75,7 @@ class AuditFile:
         with self._changed:
             self._closing = True
             self._changed.notify()
-        self._thread.join(LAST_WORD)
+        self._thread.join(CLOSE_TIMEOUT)
 
     def _run(self) -> None:
         while True:
@@ -83,9 +83,9 @@ class AuditFile:
                 while not self._lines and not self._closing:
                     self._changed.wait()
                 if not self._closing:
-                    self._changed.wait(GATHER)
+                    self._changed.wait(WRITE_DELAY)
                 lines, self._lines, self._size = self._lines, [], 0
-                missing, last = self.dropped - self._said, self._closing
+                missing, last = self.dropped - self._reported, self._closing
             if missing:
                 moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
                 lines.append(b'{"time":"%b","dropped":%d}' % (moment.encode(), missing))
@@ -97,7 +97,7 @@ class AuditFile:
     def _write(self, lines: list[bytes], missing: int) -> None:
         count = len(lines) - bool(missing)
         try:
-            self._reopen_where_moved()
+            self._reopen_if_moved()
             data = memoryview(b"\n".join(lines) + b"\n")
             while data:
                 data = data[os.write(self._file, data) :]
@@ -106,19 +106,19 @@ class AuditFile:
             with self._changed:
                 self.dropped += count
                 self._changed.wait_for(lambda: self._closing, PAUSE)
-            self._torn()
+            self._reopen()
         else:
             self.written += count
-            self._said += missing
+            self._reported += missing
 
-    def _torn(self) -> None:
+    def _reopen(self) -> None:
         """Reopen the file, which terminates a partly written last line."""
         with suppress(OSError):
             fresh = self._open()
             os.close(self._file)
             self._file = fresh
 
-    def _reopen_where_moved(self) -> None:
+    def _reopen_if_moved(self) -> None:
         if self._path == STDERR:
             return
         here = os.fstat(self._file)

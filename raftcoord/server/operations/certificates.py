@@ -18,9 +18,9 @@ from raftcoord.server.config.config import TlsConfig
 
 _log = logging.getLogger("raftcoord.tls")
 
-LOOK: Final = 2.0
+POLL_INTERVAL: Final = 2.0
 """Seconds between checks of the files."""
-SOON: Final = 7 * 86_400
+EXPIRY_WARNING: Final = 7 * 86_400
 """Seconds before expiry at which warnings start."""
 
 
@@ -37,7 +37,7 @@ class NotValidNow(ConfigInvalid):
     early = False
 
 
-class Made(NamedTuple):
+class TlsContexts(NamedTuple):
     """TLS contexts built from one version of the files.
 
     Attributes:
@@ -46,7 +46,7 @@ class Made(NamedTuple):
         called: for incoming peer connections.
     """
 
-    door: ssl.SSLContext
+    http: ssl.SSLContext
     calling: ssl.SSLContext
     called: ssl.SSLContext
 
@@ -64,65 +64,65 @@ class Certificates:
     def __init__(self, files: TlsConfig, node: str) -> None:
         self._files = files
         self._node = node
-        self._seen = _state(files)
-        self._made, self._end = _tried(files, node)
-        self._refused = ""
-        self._told = False
+        self._seen = _file_versions(files)
+        self._contexts, self._expires_at = _load_verified(files, node)
+        self._reload_error = ""
+        self._warned = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def door(self) -> ssl.SSLContext:
+    def http_context(self) -> ssl.SSLContext:
         """Return the current context for API clients."""
-        return self._made.door
+        return self._contexts.http
 
     @property
     def calling(self) -> ssl.SSLContext:
-        return self._made.calling
+        return self._contexts.calling
 
     @property
     def called(self) -> ssl.SSLContext:
-        return self._made.called
+        return self._contexts.called
 
     def problems(self) -> list[str]:
         """Return messages about a failed reload and an approaching expiry, if any."""
-        found = [self._refused] if self._refused else []
-        if time.time() > self._end - SOON:
-            ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._end))
+        found = [self._reload_error] if self._reload_error else []
+        if time.time() > self._expires_at - EXPIRY_WARNING:
+            ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires_at))
             found.append(f"the certificate of {self._node} ends at {ends}: renew it")
         return found
 
     def watch(self) -> None:
         """Poll the files for changes until `close` is called."""
-        self._timer = asyncio.get_running_loop().call_later(LOOK, self._look)
+        self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL, self._poll)
 
     def close(self) -> None:
         """Stop polling."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self.watch()
-        if not self._told and time.time() > self._end - SOON:
-            self._told = True
+        if not self._warned and time.time() > self._expires_at - EXPIRY_WARNING:
+            self._warned = True
             _log.warning("%s", self.problems()[-1])
-        seen = _state(self._files)
+        seen = _file_versions(self._files)
         if seen == self._seen:
             return
         self._seen = seen  # try and report each version of the files only once
         try:
-            self._made, self._end = _tried(self._files, self._node)
+            self._contexts, self._expires_at = _load_verified(self._files, self._node)
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
                 self._seen = []  # retry: the issuer's clock may be a few seconds ahead
             refused = f"{self._node}: {error.detail}; the one before stays in use"
-            if refused != self._refused:
+            if refused != self._reload_error:
                 _log.error("%s", refused)
-            self._refused = refused
+            self._reload_error = refused
         else:
-            self._refused, self._told = "", False
+            self._reload_error, self._warned = "", False
             _log.info("%s: new connections get the new certificate", self._node)
 
 
-def _state(files: TlsConfig) -> list[tuple[int, ...]]:
+def _file_versions(files: TlsConfig) -> list[tuple[int, ...]]:
     """Return file metadata that changes whenever one of the files does."""
     states: list[tuple[int, ...]] = []
     for path in filter(None, (files.cert, files.key, files.ca, files.clients)):
@@ -134,7 +134,7 @@ def _state(files: TlsConfig) -> list[tuple[int, ...]]:
     return states
 
 
-def make(files: TlsConfig) -> Made:
+def load_contexts(files: TlsConfig) -> TlsContexts:
     """Build the TLS contexts. Raises ConfigInvalid if the files are damaged or do not match."""
     paths = {"cert": files.cert, "key": files.key, "ca": files.ca}
     if files.clients is not None:
@@ -145,30 +145,30 @@ def make(files: TlsConfig) -> Made:
                 pass
         except OSError as error:
             raise _invalid(key, path, f"cannot be read: {error.strerror}") from error
-    door = _context(ssl.PROTOCOL_TLS_SERVER, files)
+    http = _context(ssl.PROTOCOL_TLS_SERVER, files)
     if files.clients is not None:
-        door.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
-        _let_sign(door, "clients_ca", files.clients)
+        http.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
+        _trust(http, "clients_ca", files.clients)
     members = (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER)
     calling, called = (_context(side, files) for side in members)
     for context in (calling, called):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # members are verified by id, not by address
         context.verify_mode = ssl.CERT_REQUIRED
-        _let_sign(context, "ca", files.ca)
+        _trust(context, "ca", files.ca)
     called.num_tickets = 0  # no resumption: every connection presents its certificate
-    return Made(door, calling, called)
+    return TlsContexts(http, calling, called)
 
 
-def _tried(files: TlsConfig, node: str) -> tuple[Made, float]:
+def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, float]:
     """Load the files and verify that other members would accept the certificate for `node`.
 
     Returns:
         The contexts, and the certificate's expiry as Unix time.
     """
-    made = make(files)
+    contexts = load_contexts(files)
     try:
-        shown = _shown(made)
+        certificate = _handshake(contexts)
     except ssl.SSLCertVerificationError as error:
         wrong = _invalid("cert", files.cert, f"the certificate {wrong_with(error)}")
         if error.verify_code in (NOT_YET_VALID, EXPIRED):
@@ -180,11 +180,11 @@ def _tried(files: TlsConfig, node: str) -> tuple[Made, float]:
         raise wrong from error
     except ssl.SSLError as error:
         raise _invalid("cert", files.cert, f"the certificate is of no use: {error}") from error
-    names = names_in(shown)
+    names = names_in(certificate)
     if node not in names:
         text = f"the certificate is for {', '.join(sorted(names)) or 'nobody'}, and not for {node}"
         raise _invalid("cert", files.cert, f"{text}: it needs the DNS name {node}")
-    return made, ssl.cert_time_to_seconds(shown["notAfter"])
+    return contexts, ssl.cert_time_to_seconds(certificate["notAfter"])
 
 
 def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
@@ -202,7 +202,7 @@ def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
     return context
 
 
-def _let_sign(context: ssl.SSLContext, key: str, path: str) -> None:
+def _trust(context: ssl.SSLContext, key: str, path: str) -> None:
     """Trust the CAs in the file at `path`."""
     try:
         context.load_verify_locations(path)
@@ -210,11 +210,11 @@ def _let_sign(context: ssl.SSLContext, key: str, path: str) -> None:
         raise _invalid(key, path, "holds no certificate in PEM") from error
 
 
-def _shown(made: Made) -> Any:
+def _handshake(contexts: TlsContexts) -> Any:
     """Return the certificate as a peer sees it. Raises SSLError if a peer would reject it."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    caller = made.calling.wrap_bio(back, there)
-    other = made.called.wrap_bio(there, back, server_side=True)
+    caller = contexts.calling.wrap_bio(back, there)
+    other = contexts.called.wrap_bio(there, back, server_side=True)
     for side in (caller, other, caller, other):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

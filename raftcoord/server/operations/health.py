@@ -15,26 +15,26 @@ LAGGING = 1_000
 """Lag in entries above which a member is reported. A learner with less is promoted to voter."""
 
 
-def problems_of(front: AppContext) -> list[str]:
+def problems_of(context: AppContext) -> list[str]:
     """Return all problems that this node knows of."""
-    return problems(front.status(), front.machine.alarms) + front.worries()
+    return problems(context.status(), context.machine.alarms) + context.worries()
 
 
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
     """Return the problems found in a node's status and the state machine's alarms."""
-    found = list(_of_this_node(status))
+    found = list(_node_problems(status))
     for name, member in members_of(status).items():
-        found += _of_member(status.id, name, member)
+        found += _member_problems(status.id, name, member)
     for name, configured in status.configured.items():
         member = members_of(status)[name]
         found += differences(status.id, name, configured, MemberAddress(member.peer, member.http))
-    found += _of_level(status)
+    found += _level_problems(status)
     for alarm in alarms:
         found.append(f"entry {alarm.index} met a bug and was undone: {alarm.what}, {alarm.error}")
     return found
 
 
-def _of_this_node(status: NodeStatus) -> Iterator[str]:
+def _node_problems(status: NodeStatus) -> Iterator[str]:
     if status.own is None:
         yield f"{status.id} is no member of the cluster, as far as it knows"
     if is_cut_off(status):
@@ -58,22 +58,22 @@ def is_cut_off(status: NodeStatus) -> bool:
     majority would learn of a leader, unless it was removed: removed nodes are not notified.
     """
     voters = [member for member in members_of(status).values() if member.voter]
-    heard = sum(member.connected and member.answers is not False for member in voters)
-    return status.leader is None and 2 * heard <= len(voters)
+    reachable = sum(member.connected and member.answers is not False for member in voters)
+    return status.leader is None and 2 * reachable <= len(voters)
 
 
-def _of_member(asked: str, name: str, member: PeerStatus) -> Iterator[str]:
+def _member_problems(observer: str, name: str, member: PeerStatus) -> Iterator[str]:
     if not member.connected:
-        yield f"{name} is not connected to {asked}"
+        yield f"{name} is not connected to {observer}"
     elif member.answers is False:
-        yield f"{name} is connected to {asked} and does not answer"
+        yield f"{name} is connected to {observer} and does not answer"
     if member.lag is not None and member.lag > LAGGING:
         yield f"{name} is {member.lag} entries behind"
     if member.full:
         yield f"the disk of {name} is full: it takes no more writes"
 
 
-def _of_level(status: NodeStatus) -> Iterator[str]:
+def _level_problems(status: NodeStatus) -> Iterator[str]:
     known = {name: member.level or 0 for name, member in members_of(status).items()}
     highest = max(known.values(), default=0)
     behind = [name for name, level in known.items() if level < highest]

@@ -22,11 +22,11 @@ from raftcoord.errors import (
 )
 from raftcoord.server.gateway.gateway import Gateway
 
-PATIENCE = 5.0
+REMOVE_TIMEOUT = 5.0
 """Seconds to wait for the outcome of a removal."""
 
 
-class Changing(Protocol):
+class MembershipNode(Protocol):
     """The part of `consensus.node.Node` that `Members` uses."""
 
     def status(self) -> NodeStatus:
@@ -48,7 +48,7 @@ def members_of(status: NodeStatus) -> dict[str, PeerStatus]:
 class Members:
     """Operator actions on the cluster's membership."""
 
-    def __init__(self, node: Changing, gateway: Gateway) -> None:
+    def __init__(self, node: MembershipNode, gateway: Gateway) -> None:
         self._node = node
         self._gateway = gateway
 
@@ -65,20 +65,22 @@ class Members:
             NotReady: another membership change is in progress.
             OutcomeUnknown: the member may have been removed.
         """
-        status = self._leading()
+        status = self._require_leader()
         _check_known(status, name)
-        _check_rest(status, name)
+        _check_remaining_quorum(status, name)
         if name == status.id:
             # A leader that removes itself leaves the others without one for an election timeout.
             with suppress(OutcomeUnknown):  # only the transfer is in doubt; nothing was removed
                 await self.transfer(None)
-            self._leading()
-        told: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        self._node.remove(name, lambda outcome: None if told.done() else told.set_result(outcome))
+            self._require_leader()
+        future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._node.remove(
+            name, lambda outcome: None if future.done() else future.set_result(outcome)
+        )
         outcome = None
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE):
-                outcome = await told
+            async with asyncio.timeout(REMOVE_TIMEOUT):
+                outcome = await future
         if outcome is None or outcome.kind == "unknown":
             detail = f"nobody can tell yet whether {name} is out: look at the members"
             raise OutcomeUnknown(detail, reason="timeout", idempotency_key=None)
@@ -100,15 +102,15 @@ class Members:
             TransferFailed: this node is still the leader, or a member other than `to` is.
             OutcomeUnknown: this node stepped down and knows no new leader.
         """
-        status = self._leading()
+        status = self._require_leader()
         if to is not None:
             _check_known(status, to)
             if to == status.id:
                 return status
-        told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._node.transfer(to, lambda moved: None if told.done() else told.set_result(moved))
-        if not await told:
-            raise _not_moved(status, to)
+        future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._node.transfer(to, lambda moved: None if future.done() else future.set_result(moved))
+        if not await future:
+            raise _transfer_failed(status, to)
         with suppress(RaftcoordError):  # a read waits until there is a leader again
             await self._gateway.read(lambda: None)
         now = self._node.status()
@@ -120,7 +122,7 @@ class Members:
             raise TransferFailed(text, leader=now.leader, member=to)
         return now
 
-    def _leading(self) -> NodeStatus:
+    def _require_leader(self) -> NodeStatus:
         status = self._node.status()
         if status.role == "leader":
             return status
@@ -141,25 +143,25 @@ def _check_known(status: NodeStatus, name: str) -> None:
         )
 
 
-def _check_rest(status: NodeStatus, name: str) -> None:
+def _check_remaining_quorum(status: NodeStatus, name: str) -> None:
     """Raise MemberNeeded if the reachable voters would have no quorum without `name`."""
     members = members_of(status)
     voters = [one for one, member in members.items() if member.voter and one != name]
-    there = [one for one in voters if members[one].connected and members[one].answers]
-    if is_quorum(there, frozenset(voters)):
+    reachable = [one for one in voters if members[one].connected and members[one].answers]
+    if is_quorum(reachable, frozenset(voters)):
         return
     if voters:
-        connected = f"only {', '.join(there)}" if there else "nobody"
+        connected = f"only {', '.join(reachable)}" if reachable else "nobody"
         text = (
             f"{name} is needed: of {', '.join(voters)}, who would be left, {connected} is"
             " connected, which is no majority; bring the others back first"
         )
     else:
         text = f"{name} is the last that votes, and a cluster needs one"
-    raise MemberNeeded(text, member=name, voters=voters, connected=there)
+    raise MemberNeeded(text, member=name, voters=voters, connected=reachable)
 
 
-def _not_moved(status: NodeStatus, to: str | None) -> TransferFailed:
+def _transfer_failed(status: NodeStatus, to: str | None) -> TransferFailed:
     peer = None if to is None else status.peers[to]
     if peer is None:
         why = "no other voter is connected and took it over within a second"

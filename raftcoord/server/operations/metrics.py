@@ -24,39 +24,39 @@ _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
 
 
-def render(front: AppContext) -> bytes:
+def render(context: AppContext) -> bytes:
     """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_House(front))
+    registry.register(_NodeCollector(context))
     registry.register(_PROCESS)
     return generate_latest(registry)
 
 
-class _House(Collector):
+class _NodeCollector(Collector):
     """Collector of the `raftcoord_` metrics."""
 
-    def __init__(self, front: AppContext) -> None:
-        self._front = front
+    def __init__(self, context: AppContext) -> None:
+        self._context = context
 
     def collect(self) -> Iterable[Metric]:
-        status = self._front.status()
-        yield _requests(self._front)
+        status = self._context.status()
+        yield _requests(self._context)
         yield from _consensus(status)
         yield from _members(status)
-        yield from _waiting(self._front, status)
-        yield from _state(self._front)
-        yield from _audit(self._front)
-        wrong = problems_of(self._front)
+        yield from _waiting(self._context, status)
+        yield from _state(self._context)
+        yield from _audit(self._context)
+        wrong = problems_of(self._context)
         yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
 
 
-def _requests(front: AppContext) -> Metric:
+def _requests(context: AppContext) -> Metric:
     found = HistogramMetricFamily(
         "raftcoord_request_seconds",
         "From a request to its answer, with the time that it was to wait",
         labels=("method", "route", "status"),
     )
-    for route, status, timing in front.requests.counted():
+    for route, status, timing in context.requests.counted():
         place = ("", "") if route is None else (route.method, route.path)
         _add(found, (*place, str(status)), timing)
     return found
@@ -70,12 +70,12 @@ def _consensus(status: NodeStatus) -> Iterator[Metric]:
     yield _gauge("revision", "The revision of its state", status.revision)
     yield _gauge("disk_full", "1 where its disk takes no more writes", status.full)
     yield _gauge("level", "The cluster's feature level", status.level)
-    for name, said in _COUNTERS.items():
-        metric = CounterMetricFamily(f"raftcoord_{name}", said)
+    for name, description in _COUNTERS.items():
+        metric = CounterMetricFamily(f"raftcoord_{name}", description)
         metric.add_metric((), status.counters.get(_NAMES.get(name, name), 0))
         yield metric
-    for name, said in _TIMINGS.items():
-        found = HistogramMetricFamily(f"raftcoord_{name}_seconds", said)
+    for name, description in _TIMINGS.items():
+        found = HistogramMetricFamily(f"raftcoord_{name}_seconds", description)
         _add(found, (), status.timings.get(name, Timing()))
         yield found
 
@@ -112,9 +112,9 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
     yield lag
 
 
-def _waiting(front: AppContext, status: NodeStatus) -> Iterator[Metric]:
+def _waiting(context: AppContext, status: NodeStatus) -> Iterator[Metric]:
     queues = _labelled("waiting", "What waits at this node, by what for", "queue")
-    gateway = front.gateway
+    gateway = context.gateway
     depths = {
         "acquires": len(gateway.acquires),
         "commands": len(gateway.submissions),
@@ -124,21 +124,24 @@ def _waiting(front: AppContext, status: NodeStatus) -> Iterator[Metric]:
         queues.add_metric((name,), depth)
     yield queues
     yield _gauge("watchers", "Who watches at this node", len(gateway.watches))
-    yield from _refusals(front)
+    yield from _refusals(context)
 
 
-def _refusals(front: AppContext) -> Iterator[Metric]:
-    paces = {"commands": front.gateway.submissions.pace, "reads": front.gateway.reading.pace}
+def _refusals(context: AppContext) -> Iterator[Metric]:
+    limiters = {
+        "commands": context.gateway.submissions.limiter,
+        "reads": context.gateway.reads.limiter,
+    }
     taken = _labelled("taken_at_once", "Requests that are worked on at once at most", "what")
     refused = CounterMetricFamily(
         "raftcoord_refused",
         "Requests that were refused because there were too many",
         labels=("why",),
     )
-    for name, pace in paces.items():
-        taken.add_metric((name,), pace.limit)
-        refused.add_metric((name,), pace.refused)
-    refused.add_metric(("caller",), 0 if front.quotas is None else front.quotas.refused)
+    for name, limiter in limiters.items():
+        taken.add_metric((name,), limiter.limit)
+        refused.add_metric((name,), limiter.refused)
+    refused.add_metric(("caller",), 0 if context.quotas is None else context.quotas.refused)
     yield taken
     yield refused
 
@@ -146,9 +149,9 @@ def _refusals(front: AppContext) -> Iterator[Metric]:
 _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 
 
-def _state(front: AppContext) -> Iterator[Metric]:
+def _state(context: AppContext) -> Iterator[Metric]:
     """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
-    machine = front.machine
+    machine = context.machine
     yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
     yield _gauge(
         "locks", "Locks and elections that are held or waited for", len(machine.locks.table)
@@ -160,29 +163,29 @@ def _state(front: AppContext) -> Iterator[Metric]:
     yield transactions
     ages = _labelled("transaction_age_seconds", "How long one has been in a state", "state")
     for state in LISTED:
-        ages.add_metric((state,), front.gateway.ages.longest(state))
+        ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
     yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
 
 
-def _audit(front: AppContext) -> Iterator[Metric]:
+def _audit(context: AppContext) -> Iterator[Metric]:
     lines = CounterMetricFamily(
         "raftcoord_audit_lines",
         "Lines for the audit log, by what became of them",
         labels=("state",),
     )
-    file = None if front.audit is None else front.audit.file
+    file = None if context.audit is None else context.audit.file
     lines.add_metric(("written",), 0 if file is None else file.written)
     lines.add_metric(("dropped",), 0 if file is None else file.dropped)
     yield lines
 
 
-def _gauge(name: str, said: str, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"raftcoord_{name}", said, value=float(value))
+def _gauge(name: str, description: str, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", description, value=float(value))
 
 
-def _labelled(name: str, said: str, label: str) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"raftcoord_{name}", said, labels=(label,))
+def _labelled(name: str, description: str, label: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", description, labels=(label,))
 
 
 def _add(metric: HistogramMetricFamily, labels: Iterable[str], timing: Timing) -> None:

@@ -12,11 +12,11 @@ from typing import Final
 
 from raftcoord.consensus.transport.peers import is_ip
 from raftcoord.errors import RateLimited
-from raftcoord.server.addresses import normal
+from raftcoord.server.addresses import normalize
 
-MOST: Final = 10_000
+MAX_CALLERS: Final = 10_000
 """Callers tracked individually; any further callers share one allowance."""
-SWEEP: Final = 1.0
+SWEEP_INTERVAL: Final = 1.0
 """Minimum seconds between sweeps for idle callers."""
 VITAL: Final = (
     *("/keepalive", "/release", "locks:release", "/refresh", "/resign", "/cancel"),
@@ -40,7 +40,7 @@ def is_vital(method: str, target: str) -> bool:
 @lru_cache(maxsize=4_096)
 def network(address: str) -> str:
     """Return the rate-limit key of an address: the address itself, or its /64 for IPv6."""
-    address = normal(address)
+    address = normalize(address)
     if ":" not in address or not is_ip(address):
         return address
     return str(ipaddress.ip_network((address, _IPV6_NETWORK), strict=False))
@@ -73,8 +73,8 @@ class Quotas:
         """Charge one request to the caller. Raises RateLimited if the allowance is used up."""
         now, key = self._now(), (caller, vital)
         used = self._used.get(key)
-        if used is None and len(self._used) >= MOST:
-            key = self._key_in_a_crowd(key, now)
+        if used is None and len(self._used) >= MAX_CALLERS:
+            key = self._key_when_full(key, now)
             used = self._used.get(key)
         used = (now if used is None or used < now else used) + 1 / self._rate
         early = used - self._burst - now
@@ -88,10 +88,10 @@ class Quotas:
             )
         self._used[key] = used
 
-    def _key_in_a_crowd(self, key: tuple[str, bool], now: float) -> tuple[str, bool]:
-        if now - self._swept >= SWEEP:
+    def _key_when_full(self, key: tuple[str, bool], now: float) -> tuple[str, bool]:
+        if now - self._swept >= SWEEP_INTERVAL:
             self._swept = now
             self._used = {key: used for key, used in self._used.items() if used > now}
-            if len(self._used) < MOST:
+            if len(self._used) < MAX_CALLERS:
                 return key
         return "", key[1]

@@ -17,10 +17,10 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.request_ids import HEADER
 from raftcoord.server.operations.request_metrics import PendingRequest, RequestMetrics
 
-_LOOKS: Final = ("/readyz",)
+_PROBES: Final = ("/readyz",)
 """Paths for which a 5xx status is a normal response and is not logged."""
 
-HeldUp = Callable[[float], dict[str, float]]
+StallsSince = Callable[[float], dict[str, float]]
 """Function that returns the durations of this node's slow operations since a given time."""
 
 
@@ -38,75 +38,75 @@ class RequestLog:
         gateway: Gateway,
         requests: RequestMetrics,
         slow: float = 0.0,
-        held_up: HeldUp = lambda began: {},
+        held_up: StallsSince = lambda began: {},
     ) -> None:
         self._gateway = gateway
         self._requests = requests
         self._slow = requests.slow = slow or inf
-        requests.unusual = self._tell
+        requests.unusual = self._report
         self._held_up = held_up
-        self._others = 0
+        self._read_count = 0
         self._late, self._failed = RateLimitedLogger(), RateLimitedLogger()
 
-    def header(self, asked: PendingRequest) -> bytes:
+    def header(self, request: PendingRequest) -> bytes:
         """Return the X-Request-Id header line for the response."""
-        if not asked.id and asked.submission is not None:  # the common case, kept cheap
-            return self._gateway.submissions.header % asked.submission.seq
-        return f"{HEADER}: {self.name(asked)}\r\n".encode()
+        if not request.id and request.submission is not None:  # the common case, kept cheap
+            return self._gateway.submissions.header % request.submission.seq
+        return f"{HEADER}: {self.name(request)}\r\n".encode()
 
-    def name(self, asked: PendingRequest) -> str:
+    def name(self, request: PendingRequest) -> str:
         """Return the request's id, assigning one if necessary."""
-        if not asked.id:
-            if asked.submission is not None:
-                asked.id = asked.submission.id
+        if not request.id:
+            if request.submission is not None:
+                request.id = request.submission.id
             else:
-                self._others += 1
-                asked.id = f"{self._gateway.submissions.prefix}r{self._others}"
-        return asked.id
+                self._read_count += 1
+                request.id = f"{self._gateway.submissions.prefix}r{self._read_count}"
+        return request.id
 
-    def _tell(
-        self, handler: Handler | None, answer: Response, asked: PendingRequest, took: float
+    def _report(
+        self, handler: Handler | None, response: Response, request: PendingRequest, took: float
     ) -> None:
-        if answer.status >= 500:
-            self._could_not(handler, answer, asked, took)
+        if response.status >= 500:
+            self._log_failed(handler, response, request, took)
         else:
-            self._took_long(answer, asked, took)
+            self._log_slow(response, request, took)
 
-    def _took_long(self, answer: Response, asked: PendingRequest, took: float) -> None:
-        waited = asked.waited + (0.0 if asked.wait is None else asked.wait.waited())
+    def _log_slow(self, response: Response, request: PendingRequest, took: float) -> None:
+        waited = request.waited + (0.0 if request.wait is None else request.wait.waited())
         if took - waited > self._slow and self._late.passes(self._requests.now()):
-            about = self._about(answer, asked, took, waited)
+            about = self._fields(response, request, took, waited)
             self._late.say(logging.WARNING, "slow request", about)
 
-    def _could_not(
-        self, handler: Handler | None, answer: Response, asked: PendingRequest, took: float
+    def _log_failed(
+        self, handler: Handler | None, response: Response, request: PendingRequest, took: float
     ) -> None:
         route = self._requests.routes.get(handler) if handler is not None else None
-        if route is not None and route.path in _LOOKS:
+        if route is not None and route.path in _PROBES:
             return
-        problem = answer.value
-        problem["request_id"] = self.name(asked)
+        problem = response.value
+        problem["request_id"] = self.name(request)
         if self._failed.passes(self._requests.now()):
-            about = self._about(answer, asked, took, asked.waited)
+            about = self._fields(response, request, took, request.waited)
             about |= {key: problem[key] for key in ("type", "incident") if key in problem}
             self._failed.say(logging.WARNING, "request without success", about)
 
-    def _about(
-        self, answer: Response, asked: PendingRequest, took: float, waited: float
+    def _fields(
+        self, response: Response, request: PendingRequest, took: float, waited: float
     ) -> dict[str, Any]:
-        method, target = asked.line()
-        request = {"request": self.name(asked)}
-        if asked.submission is not None and asked.submission.id != asked.id:
-            request["command"] = asked.submission.id  # its id in the audit log and on other nodes
+        method, target = request.line()
+        ids = {"request": self.name(request)}
+        if request.submission is not None and request.submission.id != request.id:
+            ids["command"] = request.submission.id  # its id in the audit log and on other nodes
         spent = {"waited": waited}
-        if asked.submission is not None:
-            spent["no_leader"] = asked.submission.idle()
-        spent |= self._held_up(asked.began)
+        if request.submission is not None:
+            spent["no_leader"] = request.submission.idle()
+        spent |= self._held_up(request.began)
         return {
-            **request,
+            **ids,
             "method": method,
             "path": target.partition("?")[0][:300],  # the query may contain a lock's secret value
-            "status": answer.status,
+            "status": response.status,
             "seconds": round(took, 3),
             **{what: round(seconds, 3) for what, seconds in spent.items() if seconds},
         }

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple, Protocol
 from raftcoord.consensus.timing import Timing
 from raftcoord.server.api.response import Response
 from raftcoord.server.api.router import Handler, Route
-from raftcoord.server.gateway.in_flight import Member, Submission
+from raftcoord.server.gateway.in_flight import GroupMember, Submission
 from raftcoord.server.gateway.waiters import AcquireWait
 
 
-class Counted(NamedTuple):
+class RouteTiming(NamedTuple):
     """Latencies for one route and status. `route` is None for unknown paths."""
 
     route: Route | None
@@ -37,7 +37,7 @@ class PendingRequest(Protocol):
     @property
     def began(self) -> float: ...
     @property
-    def submission(self) -> Submission | Member | None: ...
+    def submission(self) -> Submission | GroupMember | None: ...
     @property
     def wait(self) -> AcquireWait | None: ...
     @property
@@ -47,7 +47,7 @@ class PendingRequest(Protocol):
         """Return the method and the target."""
 
 
-Unusual = Callable[[Handler | None, Response, PendingRequest, float], None]
+OnUnusual = Callable[[Handler | None, Response, PendingRequest, float], None]
 """Callback for a slow or failed request; the last argument is its duration in seconds."""
 
 
@@ -70,17 +70,19 @@ class RequestMetrics:
         self.routes: Mapping[Handler, Route] = {}
         self.timings: defaultdict[tuple[Any, int], Timing] = defaultdict(Timing)
         self.slow = inf
-        self.unusual: Unusual = lambda *_: None
+        self.unusual: OnUnusual = lambda *_: None
 
-    def answered(self, handler: Handler | None, answer: Response, asked: PendingRequest) -> None:
+    def answered(
+        self, handler: Handler | None, response: Response, request: PendingRequest
+    ) -> None:
         """Record a completed request."""
-        status = answer.status
-        took = self.now() - asked.began
+        status = response.status
+        took = self.now() - request.began
         self.timings[handler, status].add(took)
         if took > self.slow or status >= 500:
-            self.unusual(handler, answer, asked, took)
+            self.unusual(handler, response, request, took)
 
-    def counted(self) -> Iterator[Counted]:
+    def counted(self) -> Iterator[RouteTiming]:
         """Yield the histogram of each route and status."""
         for (handler, status), timing in self.timings.items():
-            yield Counted(self.routes.get(handler), status, timing)
+            yield RouteTiming(self.routes.get(handler), status, timing)

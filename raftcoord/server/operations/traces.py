@@ -22,7 +22,7 @@ from raftcoord.server.gateway.request_ids import TRACE, split_marks
 _log = logging.getLogger("raftcoord.traces")
 
 PATH: Final = "/v1/traces"
-LAST_WORD: Final = 1.0
+CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for the last spans to be exported at shutdown."""
 
 
@@ -38,37 +38,37 @@ class Traces:
         self._tracer = provider.get_tracer("raftcoord")
         self._context = TraceContextTextMapPropagator().extract
 
-    def begin(self, call: Request) -> Any:
+    def begin(self, request: Request) -> Any:
         """Start a request's span. Return None if the request is untraced or not sampled."""
-        if TRACE not in call.request.headers:
+        if TRACE not in request.request.headers:
             return None
         span = self._tracer.start_span(
-            call.method,
-            context=self._context(call.request.headers),
+            request.method,
+            context=self._context(request.request.headers),
             kind=self._api.SpanKind.SERVER,
             attributes={
-                "http.request.method": call.method,
-                "url.path": call.target.partition("?")[0],
+                "http.request.method": request.method,
+                "url.path": request.target.partition("?")[0],
             },
         )
         if not span.is_recording():
             return None
         own = span.get_span_context()
-        call.mark = f"{call.id} 00-{own.trace_id:032x}-{own.span_id:016x}-01"
+        request.mark = f"{request.id} 00-{own.trace_id:032x}-{own.span_id:016x}-01"
         return span
 
-    def end(self, span: Any, call: Request, route: Route | None, answer: Response) -> None:
+    def end(self, span: Any, request: Request, route: Route | None, response: Response) -> None:
         """Add the response's attributes to the span and end it."""
         if route is not None:
             span.update_name(f"{route.method} {route.path}")
             span.set_attribute("http.route", route.path)
-        span.set_attribute("http.response.status_code", answer.status)
-        if call.id:
-            span.set_attribute("raftcoord.request_id", call.id)
-        if answer.revision:
-            span.set_attribute("raftcoord.revision", answer.revision)
-        if answer.status >= 500:
-            span.set_status(self._api.StatusCode.ERROR, str(answer.value.get("type")))
+        span.set_attribute("http.response.status_code", response.status)
+        if request.id:
+            span.set_attribute("raftcoord.request_id", request.id)
+        if response.revision:
+            span.set_attribute("raftcoord.revision", response.revision)
+        if response.status >= 500:
+            span.set_status(self._api.StatusCode.ERROR, str(response.value.get("type")))
         span.end()
 
     def carried(self, mark: str, appended: float, applied: float, revision: int) -> None:
@@ -96,7 +96,7 @@ class Traces:
         """Export the remaining spans and shut down."""
         last = threading.Thread(target=self._provider.shutdown, daemon=True)
         last.start()
-        last.join(LAST_WORD)
+        last.join(CLOSE_TIMEOUT)
 
 
 def open_traces(endpoint: str | None, node: str, cluster: str) -> Traces | None:

@@ -20,7 +20,7 @@ SECRET = b"known to the receivers"
 NOON = 1_800_000_000
 
 
-class _Skipping(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
+class _SkippingSelector(selectors.DefaultSelector):  # type: ignore[misc,valid-type]
     """Selector that advances virtual time instead of blocking."""
 
     skipped = 0.0
@@ -36,7 +36,7 @@ def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
     """Run an async test on a loop that jumps to its next timer instead of sleeping."""
 
     def run() -> None:
-        selector = _Skipping()
+        selector = _SkippingSelector()
         loop = asyncio.SelectorEventLoop(selector)
         loop.time = lambda: selector.skipped  # type: ignore[method-assign]
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -47,7 +47,7 @@ def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
     return run
 
 
-class Leading(LocalNode):
+class LeaderNode(LocalNode):
     """Node with test-controlled leadership that uses the loop's time as cluster time."""
 
     leads = True
@@ -56,12 +56,12 @@ class Leading(LocalNode):
     def cluster_time(self) -> int:
         return round(asyncio.get_running_loop().time() * 1000)
 
-    def append(self, payload: bytes, *told: Any) -> None:
+    def append(self, payload: bytes, *callbacks: Any) -> None:
         self.time = self.cluster_time
-        super().append(payload, *told)
+        super().append(payload, *callbacks)
 
 
-class Receivers:
+class FakeSender:
     """Fake `Sender` with scripted responses.
 
     Attributes:
@@ -72,31 +72,31 @@ class Receivers:
     """
 
     def __init__(self) -> None:
-        self.answers: dict[str, int | str | None] = {}
-        self.heard: list[tuple[float, str, dict[str, Any]]] = []
+        self.responses: dict[str, int | str | None] = {}
+        self.received: list[tuple[float, str, dict[str, Any]]] = []
         self.sent: list[tuple[dict[str, str], bytes]] = []
         self.open: list[str] = []
-        self.at_once = 0
-        self.cut = 0
+        self.max_concurrent = 0
+        self.cancelled = 0
 
     def time(self) -> float:
         return NOON + asyncio.get_running_loop().time()
 
     async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
         now = asyncio.get_running_loop().time()
-        self.heard.append((now, url, msgspec.json.decode(body)))
+        self.received.append((now, url, msgspec.json.decode(body)))
         self.sent.append((headers, body))
         self.open.append(url)
-        self.at_once = max(self.at_once, len(self.open))
+        self.max_concurrent = max(self.max_concurrent, len(self.open))
         try:
-            answer = self.answers.get(url, 200)
+            answer = self.responses.get(url, 200)
             if answer is None:
                 await asyncio.sleep(86_400)
             if isinstance(answer, str):
                 raise NotDelivered(answer)
             return answer or 0
         except asyncio.CancelledError:
-            self.cut += 1
+            self.cancelled += 1
             raise
         finally:
             self.open.remove(url)
@@ -105,23 +105,23 @@ class Receivers:
         pass
 
 
-class Duty:
+class Leader:
     """State machine, node, gateway and notifier of one leader; may take over from `before`."""
 
     def __init__(
-        self, before: "Duty | None" = None, allow: str = "http://r/", cluster: str = "test"
+        self, before: "Leader | None" = None, allow: str = "http://r/", cluster: str = "test"
     ) -> None:
         self.machine = Machine() if before is None else before.machine
-        self.node = Leading(self.machine)
+        self.node = LeaderNode(self.machine)
         if before is not None:
             self.node.applied = before.node.applied
-        self.outside = Receivers() if before is None else before.outside
+        self.sender = FakeSender() if before is None else before.sender
         self.gateway = Gateway(self.machine)
-        self.telling = DecisionNotifier(
+        self.notifier = DecisionNotifier(
             self.machine,
             self.node,
             self.gateway,
-            self.outside,
+            self.sender,
             AllowList([allow]),
             Random(1).random,
             cluster=cluster,
@@ -129,13 +129,13 @@ class Duty:
         )
         self.node.on_applied = self._applied
         self.gateway.open(self.node, "n1" if before is None else "n2", 1)
-        self.telling.open()
+        self.notifier.open()
 
     def _applied(self, index: int, applied: Applied) -> None:
         self.gateway.on_applied(index, applied)
-        self.telling.applied(applied.events)
+        self.notifier.applied(applied.events)
 
-    async def ask(self, command: AnyCommand) -> Any:
+    async def submit(self, command: AnyCommand) -> Any:
         """Execute a command and return its reply."""
         return (await self.gateway.submit(command)).reply
 
@@ -145,12 +145,12 @@ class Duty:
         command = BeginTransaction(
             tuple(urls), 9_000, "auto", votes=votes, callbacks=urls, meta={"order": 7}
         )
-        return int((await self.ask(command)).id)
+        return int((await self.submit(command)).id)
 
     def callback(self, number: int, name: str) -> Any:
         """Return a callback's status as clients see it."""
         return self.machine.transactions.get(number).participants[name].callback
 
-    def lose(self) -> None:
+    def step_down(self) -> None:
         self.node.leads = False
-        self.telling.leader_changed()
+        self.notifier.leader_changed()

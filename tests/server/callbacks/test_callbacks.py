@@ -19,18 +19,18 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.access import BeginAccess
 from raftcoord.machine.fork import Successor
-from raftcoord.server.callbacks import notifier as telling
-from raftcoord.server.callbacks.sender import Addresses, HttpSender, NotDelivered
-from raftcoord.server.callbacks.urls import AllowList, Unfit
-from tests.server.callbacks.leader import NOON, SECRET, Duty, in_skipped_time
+from raftcoord.server.callbacks import notifier
+from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, NotDelivered
+from raftcoord.server.callbacks.urls import AllowList, InvalidUrl
+from tests.server.callbacks.leader import NOON, SECRET, Leader, in_skipped_time
 from tests.server.house import in_loop, served
 
 
 @in_skipped_time
 async def test_everybody_with_a_url_is_told_and_acknowledges_by_its_answer() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/b"] = 204
-    number = await duty.decided(a="http://r/a", b="http://r/b")
+    leader = Leader()
+    leader.sender.responses["http://r/b"] = 204
+    number = await leader.decided(a="http://r/a", b="http://r/b")
     await asyncio.sleep(0.1)
     message = {
         "cluster": "test",
@@ -40,105 +40,105 @@ async def test_everybody_with_a_url_is_told_and_acknowledges_by_its_answer() -> 
         "vote": "commit",
         "meta": {"order": 7},
     }
-    assert duty.outside.heard == [
+    assert leader.sender.received == [
         (0.0, "http://r/a", message),
         (0.0, "http://r/b", {**message, "participant": "b"}),
     ]
-    assert duty.machine.transactions.get(number).state == "finished"
-    assert not duty.telling._plans
+    assert leader.machine.transactions.get(number).state == "finished"
+    assert not leader.notifier._plans
 
 
 @in_skipped_time
 async def test_an_answer_counts_where_callers_are_asked_who_they_are() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/a"] = 503
-    number = await duty.decided(a="http://r/a")
-    await duty.ask(BeginAccess("root", "public", b"digest"))
-    duty.outside.answers["http://r/a"] = 200
+    leader = Leader()
+    leader.sender.responses["http://r/a"] = 503
+    number = await leader.decided(a="http://r/a")
+    await leader.submit(BeginAccess("root", "public", b"digest"))
+    leader.sender.responses["http://r/a"] = 200
     await asyncio.sleep(10)
-    assert duty.machine.transactions.get(number).state == "finished"
-    assert [when for when, _, _ in duty.outside.heard][2:] == []
+    assert leader.machine.transactions.get(number).state == "finished"
+    assert [when for when, _, _ in leader.sender.received][2:] == []
 
 
 @in_skipped_time
 async def test_an_abort_is_told_too_with_the_vote_that_is_to_be_undone() -> None:
-    duty = Duty()
+    leader = Leader()
     urls = {"a": "http://r/a", "b": "http://r/b"}
     begin = BeginTransaction(("a", "b"), 9_000, votes={"a": "commit"}, callbacks=urls)
-    number = (await duty.ask(begin)).id
+    number = (await leader.submit(begin)).id
     await asyncio.sleep(5)
-    assert duty.outside.heard == [], "nothing is decided"
-    await duty.ask(RollbackTransaction(number))
+    assert leader.sender.received == [], "nothing is decided"
+    await leader.submit(RollbackTransaction(number))
     await asyncio.sleep(0.1)
-    told = [(message["decision"], message["vote"]) for _, _, message in duty.outside.heard]
-    assert told == [("abort", "commit"), ("abort", None)]
+    delivered = [(message["decision"], message["vote"]) for _, _, message in leader.sender.received]
+    assert delivered == [("abort", "commit"), ("abort", None)]
 
 
 @in_skipped_time
 async def test_pauses_double_up_to_five_minutes_and_everybody_can_see_how_it_stands() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/a"] = 503
-    number = await duty.decided(a="http://r/a")
+    leader = Leader()
+    leader.sender.responses["http://r/a"] = 503
+    number = await leader.decided(a="http://r/a")
     await asyncio.sleep(86_400)
-    times = [when for when, _, _ in duty.outside.heard]
+    times = [when for when, _, _ in leader.sender.received]
     pauses = [later - earlier for earlier, later in pairwise(times)]
     assert len(times) > 250
     for count, pause in enumerate(pauses):
         wanted = min(2.0**count, 300)
         assert 0.74 * wanted <= pause <= 1.26 * wanted
-    callback = duty.callback(number, "a")
+    callback = leader.callback(number, "a")
     assert (callback.attempts, callback.error) == (len(times), "the answer was 503")
     assert 0 < callback.next_in <= 375_000
-    duty.outside.answers["http://r/a"] = 200
+    leader.sender.responses["http://r/a"] = 200
     await asyncio.sleep(400)
-    assert duty.machine.transactions.get(number).state == "finished"
+    assert leader.machine.transactions.get(number).state == "finished"
 
 
 @in_skipped_time
 async def test_what_fails_within_a_second_is_one_entry() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/a"] = "nobody is there"
-    numbers = [await duty.decided(a="http://r/a") for _ in range(50)]
-    before = duty.node.applied
+    leader = Leader()
+    leader.sender.responses["http://r/a"] = "nobody is there"
+    numbers = [await leader.decided(a="http://r/a") for _ in range(50)]
+    before = leader.node.applied
     await asyncio.sleep(1.1)
-    assert duty.node.applied == before + 1
-    assert {duty.callback(number, "a").error for number in numbers} == {"nobody is there"}
+    assert leader.node.applied == before + 1
+    assert {leader.callback(number, "a").error for number in numbers} == {"nobody is there"}
 
 
 @in_skipped_time
 async def test_one_who_hangs_holds_up_nobody_else() -> None:
-    duty = Duty(allow="http://s/")
-    duty.telling._allowed._all += Duty().telling._allowed._all
-    duty.outside.answers["http://r/a"] = None
+    leader = Leader(allow="http://s/")
+    leader.notifier._allowed._all += Leader().notifier._allowed._all
+    leader.sender.responses["http://r/a"] = None
     for _ in range(100):
-        await duty.decided(a="http://r/a")
-    number = await duty.decided(a="http://s/a")
+        await leader.decided(a="http://r/a")
+    number = await leader.decided(a="http://s/a")
     await asyncio.sleep(0.1)
-    assert duty.machine.transactions.get(number).state == "finished"
-    assert len(duty.outside.open) == telling.AT_ONE
-    assert duty.outside.at_once == telling.AT_ONE + 1
+    assert leader.machine.transactions.get(number).state == "finished"
+    assert len(leader.sender.open) == notifier.MAX_PER_RECEIVER
+    assert leader.sender.max_concurrent == notifier.MAX_PER_RECEIVER + 1
 
 
 @in_skipped_time
 async def test_it_ends_at_once_with_the_lead_and_the_next_leader_goes_on() -> None:
-    old = Duty()
-    old.outside.answers.update({"http://r/a": None, "http://r/b": 500})
+    old = Leader()
+    old.sender.responses.update({"http://r/a": None, "http://r/b": 500})
     number = await old.decided(a="http://r/a", b="http://r/b")
     await asyncio.sleep(20)
-    told = len(old.outside.heard)
+    delivered = len(old.sender.received)
     noted = old.machine.transactions.callbacks.table.rows[number, "b"]
     assert noted.attempts == 5
-    old.lose()
+    old.step_down()
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert (old.outside.open, old.outside.cut) == ([], 1)
+    assert (old.sender.open, old.sender.cancelled) == ([], 1)
     await asyncio.sleep(1)
-    assert len(old.outside.heard) == told
-    new = Duty(old)
+    assert len(old.sender.received) == delivered
+    new = Leader(old)
     now = asyncio.get_running_loop().time()
-    new.outside.answers.update({"http://r/a": 200})
+    new.sender.responses.update({"http://r/a": 200})
     await asyncio.sleep(60)
-    again = {url: when for when, url, _ in reversed(new.outside.heard[told:])}
+    again = {url: when for when, url, _ in reversed(new.sender.received[delivered:])}
     assert again["http://r/a"] == now, "who was not told is told at once"
     assert round(again["http://r/b"] * 1000) == noted.due, "the pace is kept"
     assert new.callback(number, "b").attempts > noted.attempts
@@ -146,80 +146,82 @@ async def test_it_ends_at_once_with_the_lead_and_the_next_leader_goes_on() -> No
 
 @in_skipped_time
 async def test_a_leader_that_begins_tells_what_was_decided_before() -> None:
-    duty = Duty()
-    duty.lose()
-    numbers = [await duty.decided(a="http://r/a") for _ in range(telling.PLANNED + 5)]
+    leader = Leader()
+    leader.step_down()
+    numbers = [await leader.decided(a="http://r/a") for _ in range(notifier.PLAN_CHUNK + 5)]
     await asyncio.sleep(1)
-    assert duty.outside.heard == []
-    duty.node.leads = True
-    duty.telling.leader_changed()
+    assert leader.sender.received == []
+    leader.node.leads = True
+    leader.notifier.leader_changed()
     await asyncio.sleep(1)
-    assert [message["transaction"] for _, _, message in duty.outside.heard] == numbers
+    assert [message["transaction"] for _, _, message in leader.sender.received] == numbers
 
 
 @in_skipped_time
 async def test_a_message_is_the_same_from_a_cluster_that_was_made_from_a_backup() -> None:
     """Participants deduplicate by cluster, transaction and participant."""
-    old = Duty()
-    old.outside.answers["http://r/a"] = 503
+    old = Leader()
+    old.sender.responses["http://r/a"] = 503
     number = await old.decided(a="http://r/a")
     await asyncio.sleep(0.1)
-    old.lose()
+    old.step_down()
     made = Successor()
     made.restore(old.machine.pack())
     old.machine.restore(made.fork_cluster("test"))
     old.node.applied = old.machine.applied
-    new = Duty(old, cluster="test-2")
+    new = Leader(old, cluster="test-2")
     later = await new.decided(a="http://r/a")
     await asyncio.sleep(10)
-    told = {(message["cluster"], message["transaction"]) for _, _, message in new.outside.heard}
-    assert told == {("test", number), ("test-2", later)}
+    delivered = {
+        (message["cluster"], message["transaction"]) for _, _, message in new.sender.received
+    }
+    assert delivered == {("test", number), ("test-2", later)}
 
 
 @in_skipped_time
 async def test_an_operator_can_have_it_tried_now() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/a"] = 500
-    number = await duty.decided(a="http://r/a")
+    leader = Leader()
+    leader.sender.responses["http://r/a"] = 500
+    number = await leader.decided(a="http://r/a")
     await asyncio.sleep(3_000)
-    duty.outside.answers["http://r/a"] = 200
-    await duty.ask(RetryCallbacks(number))
+    leader.sender.responses["http://r/a"] = 200
+    await leader.submit(RetryCallbacks(number))
     await asyncio.sleep(0.1)
-    assert duty.machine.transactions.get(number).state == "finished"
+    assert leader.machine.transactions.get(number).state == "finished"
 
 
 @in_skipped_time
 async def test_who_acknowledged_otherwise_is_not_told() -> None:
-    duty = Duty()
-    duty.outside.answers["http://r/a"] = 500
-    number = await duty.decided(a="http://r/a")
+    leader = Leader()
+    leader.sender.responses["http://r/a"] = 500
+    number = await leader.decided(a="http://r/a")
     await asyncio.sleep(0.1)
-    await duty.ask(AcknowledgeTransaction(number, "a"))
+    await leader.submit(AcknowledgeTransaction(number, "a"))
     await asyncio.sleep(100)
-    assert len(duty.outside.heard) == 1
-    assert not duty.telling._plans
+    assert len(leader.sender.received) == 1
+    assert not leader.notifier._plans
 
 
 @in_skipped_time
 async def test_an_acknowledgement_that_could_not_be_written_is_asked_for_again() -> None:
-    duty = Duty()
-    duty.lose()
-    number = await duty.decided(a="http://r/a")
-    duty.node.faults.append("storage-full")
-    duty.node.leads = True
-    duty.telling.leader_changed()
+    leader = Leader()
+    leader.step_down()
+    number = await leader.decided(a="http://r/a")
+    leader.node.faults.append("storage-full")
+    leader.node.leads = True
+    leader.notifier.leader_changed()
     await asyncio.sleep(10)
-    assert len(duty.outside.heard) == 2
-    assert duty.machine.transactions.get(number).state == "finished"
+    assert len(leader.sender.received) == 2
+    assert leader.machine.transactions.get(number).state == "finished"
 
 
 @in_skipped_time
 async def test_a_url_that_is_not_allowed_any_more_is_not_called() -> None:
-    duty = Duty(allow="http://elsewhere/")
-    number = await duty.decided(a="http://r/a")
+    leader = Leader(allow="http://elsewhere/")
+    number = await leader.decided(a="http://r/a")
     await asyncio.sleep(2)
-    assert duty.outside.heard == []
-    assert "callbacks.allow" in duty.callback(number, "a").error
+    assert leader.sender.received == []
+    assert "callbacks.allow" in leader.callback(number, "a").error
 
 
 def test_only_urls_below_the_operators_are_allowed() -> None:
@@ -256,15 +258,15 @@ def test_only_urls_below_the_operators_are_allowed() -> None:
         "https:///raft",
         "raft",
     ):
-        with pytest.raises(Unfit):
+        with pytest.raises(InvalidUrl):
             allowed.allows(url)
     assert not AllowList(()).allows("https://hooks.example/raft")
 
 
 def test_only_public_addresses_are_called_and_those_of_allowed_networks() -> None:
-    addresses = Addresses(["10.1.0.0/16"])
+    addresses = AddressPolicy(["10.1.0.0/16"])
     for address in ("93.184.216.34", "2606:2800:220:1::1", "10.1.2.3", "::ffff:10.1.2.3"):
-        assert addresses.allow(address), address
+        assert addresses.allows(address), address
     for address in (
         "127.0.0.1",
         "10.2.0.1",
@@ -281,24 +283,24 @@ def test_only_public_addresses_are_called_and_those_of_allowed_networks() -> Non
         "2002:7f00:0001::",
         "64:ff9b::a00:1",
     ):
-        assert not addresses.allow(address), address
+        assert not addresses.allows(address), address
 
 
 @asynccontextmanager
 async def receiving(answer: bytes) -> AsyncIterator[tuple[int, list[bytes]]]:
     """Yield the port of a local receiver and the request heads that it gets."""
-    heard = []
+    received = []
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
-        heard.append(head)
+        received.append(head)
         writer.write(answer)
         await writer.drain()
         writer.close()
 
     server = await asyncio.start_server(talk, "127.0.0.1", 0)
     async with server:
-        yield server.sockets[0].getsockname()[1], heard
+        yield server.sockets[0].getsockname()[1], received
 
 
 @asynccontextmanager
@@ -316,45 +318,45 @@ async def silent() -> AsyncIterator[int]:
                 writer.close()
 
 
-async def post(outside: HttpSender, url: str) -> int | str:
+async def post(sender: HttpSender, url: str) -> int | str:
     """Return the response status or the delivery error."""
     try:
-        return await outside.post(url, {}, b"{}")
+        return await sender.post(url, {}, b"{}")
     except NotDelivered as error:
         return str(error)
 
 
 @in_loop
 async def test_a_redirect_is_an_answer_and_not_followed() -> None:
-    outside = HttpSender(Addresses(["127.0.0.0/8"]))
+    sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
     moved = b"HTTP/1.1 307 Moved\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n"
-    async with receiving(moved) as (port, heard):
-        assert await post(outside, f"http://127.0.0.1:{port}/here") == 307
-        assert [head.split()[1] for head in heard] == [b"/here"]
-    assert "Cannot connect" in str(await post(outside, f"http://127.0.0.1:{port}/"))
-    await outside.close()
+    async with receiving(moved) as (port, received):
+        assert await post(sender, f"http://127.0.0.1:{port}/here") == 307
+        assert [head.split()[1] for head in received] == [b"/here"]
+    assert "Cannot connect" in str(await post(sender, f"http://127.0.0.1:{port}/"))
+    await sender.close()
 
 
 @in_loop
 async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made() -> None:
-    outside = HttpSender(Addresses([]))
-    async with receiving(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") as (port, heard):
+    sender = HttpSender(AddressPolicy([]))
+    async with receiving(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n") as (port, received):
         for host in ("localhost", "127.0.0.1", "[::ffff:127.0.0.1]"):
-            said = await post(outside, f"http://{host}:{port}/")
-            assert "callbacks.private" in str(said), (host, said)
-        assert heard == []
-    await outside.close()
+            error = await post(sender, f"http://{host}:{port}/")
+            assert "callbacks.private" in str(error), (host, error)
+        assert received == []
+    await sender.close()
 
 
 @in_loop
 async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.callbacks.sender.PATIENCE", 0.05)
-    outside = HttpSender(Addresses(["127.0.0.0/8"]))
+    monkeypatch.setattr("raftcoord.server.callbacks.sender.TIMEOUT", 0.05)
+    sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
     async with receiving(b"") as (port, _):
-        assert isinstance(await post(outside, f"http://127.0.0.1:{port}/"), str)
+        assert isinstance(await post(sender, f"http://127.0.0.1:{port}/"), str)
     async with silent() as port:
-        assert await post(outside, f"http://127.0.0.1:{port}/") == "no answer within 0.05 s"
-    await outside.close()
+        assert await post(sender, f"http://127.0.0.1:{port}/") == "no answer within 0.05 s"
+    await sender.close()
 
 
 @in_skipped_time
@@ -365,10 +367,10 @@ async def test_the_example_of_the_documentation_knows_who_speaks() -> None:
     exec(example, names)  # trusted: part of this repository
     names["time"] = Namespace(time=lambda: NOON + 290)
     is_from_raftcoord = names["is_from_raftcoord"]
-    duty = Duty()
-    await duty.decided(a="http://r/a")
+    leader = Leader()
+    await leader.decided(a="http://r/a")
     await asyncio.sleep(0.1)
-    ((headers, body),) = duty.outside.sent
+    ((headers, body),) = leader.sender.sent
     assert is_from_raftcoord(headers, body, SECRET)
     assert not is_from_raftcoord(headers, body.replace(b"commit", b"abort"), SECRET)
     assert not is_from_raftcoord({**headers, "Raftcoord-Timestamp": f"{NOON + 1}"}, body, SECRET)

@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 import pytest
 
-from raftcoord.server.gateway.concurrency_limit import LEAST, PATIENCE, ConcurrencyLimiter
+from raftcoord.server.gateway.concurrency_limit import MIN_LIMIT, TARGET_LATENCY, ConcurrencyLimiter
 
-MOST = 8_192
+MAX_LIMIT = 8_192
 
 
-class Played(NamedTuple):
+class Result(NamedTuple):
     """Latencies in seconds of the served requests, and the number of rejected ones."""
 
     times: list[float]
@@ -22,7 +22,7 @@ class Played(NamedTuple):
     def served(self) -> int:
         return len(self.times)
 
-    def within(self, share: float) -> float:
+    def quantile(self, share: float) -> float:
         """Return the latency at this quantile."""
         return sorted(self.times)[int(share * (len(self.times) - 1))]
 
@@ -40,56 +40,58 @@ class Server:
     def __init__(
         self,
         cost: float,
-        way: float = 0.002,
-        still: Callable[[float], float] = lambda now: now,
-        patience: float = PATIENCE,
+        delay: float = 0.002,
+        stalled_until: Callable[[float], float] = lambda now: now,
+        target_latency: float = TARGET_LATENCY,
     ) -> None:
-        self.pace = ConcurrencyLimiter(MOST, patience)
+        self.limiter = ConcurrencyLimiter(MAX_LIMIT, target_latency)
         self._cost = cost
-        self._way = way
-        self._still = still
+        self._delay = delay
+        self._stalled_until = stalled_until
         self._random = Random(1)
         self._now = self._free_at = 0.0
         self._begun = 0
-        self._line: deque[tuple[float, float]] = deque()
+        self._queue: deque[tuple[float, float]] = deque()
         self._times: list[float] = []
 
-    def play(self, seconds: float, arrivals: float) -> Played:
+    def run(self, seconds: float, arrivals: float) -> Result:
         """Send `arrivals` requests per second at random times, then drain the queue."""
         until, refused, self._times = self._now + seconds, 0, []
         while self._now < until:
             self._now += self._random.expovariate(arrivals)
             self._end(self._now)
-            load = len(self._line)
-            if self.pace.is_full(load):
+            load = len(self._queue)
+            if self.limiter.is_full(load):
                 refused += 1
             else:
                 self._take(load + 1)
-        self._now = max(self._now, self._free_at + self._way)
+        self._now = max(self._now, self._free_at + self._delay)
         self._end(self._now)
-        return Played(self._times, refused)
+        return Result(self._times, refused)
 
     def _take(self, load: int) -> None:
         self._begun += 1
-        if self._now >= self.pace.look_at:
-            self.pace.look(self._now, load, self._begun - load, self._now)
-        self._free_at = self._still(max(self._free_at, self._now)) + self._cost
-        self._line.append((self._free_at + self._way, self._now))
+        if self._now >= self.limiter.sample_at:
+            self.limiter.sample(self._now, load, self._begun - load, self._now)
+        self._free_at = self._stalled_until(max(self._free_at, self._now)) + self._cost
+        self._queue.append((self._free_at + self._delay, self._now))
 
     def _end(self, now: float) -> None:
-        while self._line and self._line[0][0] <= now:
-            ended, came = self._line.popleft()
+        while self._queue and self._queue[0][0] <= now:
+            ended, came = self._queue.popleft()
             self._times.append(ended - came)
-            if came == self.pace.timed:
-                self.pace.end(self._begun - len(self._line), ended)
+            if came == self.limiter.sampled:
+                self.limiter.end(self._begun - len(self._queue), ended)
 
 
-def loaded(cost: float, factor: float, patience: float = PATIENCE) -> tuple[Server, Played]:
+def loaded(
+    cost: float, factor: float, target_latency: float = TARGET_LATENCY
+) -> tuple[Server, Result]:
     """Run a server at `factor` times its capacity; return it and the steady-state result."""
-    server = Server(cost, patience=patience)
-    assert server.play(2, 0.3 / cost).refused == 0
-    server.play(1, factor / cost)
-    return server, server.play(3, factor / cost)
+    server = Server(cost, target_latency=target_latency)
+    assert server.run(2, 0.3 / cost).refused == 0
+    server.run(1, factor / cost)
+    return server, server.run(3, factor / cost)
 
 
 @pytest.mark.parametrize("factor", [1.2, 3, 10])
@@ -98,55 +100,55 @@ def test_too_many_are_refused_and_the_others_served_in_time(cost: float, factor:
     _, found = loaded(cost, factor)
     assert found.served > 0.95 * 3 / cost  # throughput stays at capacity
     assert found.refused > 0.7 * (factor - 1) * 3 / cost
-    assert found.within(0.99) < 1.5 * max(PATIENCE, LEAST * cost)
+    assert found.quantile(0.99) < 1.5 * max(TARGET_LATENCY, MIN_LIMIT * cost)
 
 
 def test_with_less_patience_who_is_let_in_is_served_sooner() -> None:
-    _, found = loaded(0.0003, 3, patience=0.005)
+    _, found = loaded(0.0003, 3, target_latency=0.005)
     assert found.served > 0.9 * 3 / 0.0003
-    assert found.within(0.99) < 0.012 < LEAST * 0.0003
+    assert found.quantile(0.99) < 0.012 < MIN_LIMIT * 0.0003
 
 
 def test_what_came_before_it_was_noticed_is_done_soon() -> None:
     server = Server(0.0002)
-    server.play(2, 1_500)
-    found = server.play(3, 15_000)
+    server.run(2, 1_500)
+    found = server.run(3, 15_000)
     assert max(found.times) < 0.3  # 6 s without the limiter
 
 
 def test_when_the_crowd_is_gone_nobody_is_refused() -> None:
     server, _ = loaded(0.0002, 3)
-    assert server.pace.limit < 200
-    assert server.play(1, 2_500).refused == 0
-    assert server.play(5, 4_500).refused == 0
-    assert server.pace.limit > 1_000
+    assert server.limiter.limit < 200
+    assert server.run(1, 2_500).refused == 0
+    assert server.run(5, 4_500).refused == 0
+    assert server.limiter.limit > 1_000
 
 
 def test_a_burst_after_silence_is_taken() -> None:
     server, _ = loaded(0.0002, 3)
     server._now += 2
-    burst = server.play(0.01, 20_000)
+    burst = server.run(0.01, 20_000)
     assert burst.refused == 0
-    assert burst.served > 2 * LEAST
+    assert burst.served > 2 * MIN_LIMIT
 
 
 def test_a_server_that_stands_still_for_a_moment_has_not_too_much_to_do() -> None:
-    def still(now: float) -> float:
+    def stalled_until(now: float) -> float:
         """Stall for 0.3 s of every second."""
         return int(now) + 0.3 if now % 1 < 0.3 else now
 
-    found = Server(0.00001, still=still).play(10, 3_000)
+    found = Server(0.00001, stalled_until=stalled_until).run(10, 3_000)
     assert found.refused == 0
     assert max(found.times) > 0.25
 
 
 def test_who_is_far_away_is_slow_and_not_overloaded() -> None:
-    server = Server(0.0001, way=0.2)
-    assert server.play(2, 20).refused == 0  # establishes the baseline
-    assert server.play(5, 5_000).refused == 0
+    server = Server(0.0001, delay=0.2)
+    assert server.run(2, 20).refused == 0  # establishes the baseline
+    assert server.run(5, 5_000).refused == 0
 
 
 def test_few_are_never_refused() -> None:
     server = Server(0.1)
     for _ in range(20):
-        assert server.play(0.5, 100).refused == 0
+        assert server.run(0.5, 100).refused == 0

@@ -63,9 +63,9 @@ async def test_a_refused_acquire_costs_no_entry() -> None:
         assert (house.node.applied, len(house.gateway.acquires)) == (2, 0)
         assert len(house.gateway.submissions) == 0
         # The response equals that of a rejection through the log.
-        house.gateway.acquires._behind = lambda: 0
+        house.gateway.acquires._clock_lag = lambda: 0
         unlogged = (await house.acquire("a", "w2")).json()
-        house.gateway.acquires._behind = lambda: 1 << 40
+        house.gateway.acquires._clock_lag = lambda: 1 << 40
         assert (await house.acquire("a", "w2")).json() == unlogged
         assert house.node.applied == 3
 
@@ -180,7 +180,7 @@ async def test_without_a_leader_nobody_is_told_that_a_lock_is_held() -> None:
         task = asyncio.create_task(house.acquire("a", "w2"))
         await until(lambda: bool(house.gateway.submissions._parked))
         (wait,) = house.gateway.acquires._waits.values()
-        wait.submission.run_out()
+        wait.submission.time_out()
         reply = await task
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
 
@@ -216,7 +216,7 @@ async def test_a_barrier_that_comes_too_late_changes_nothing() -> None:
         task = asyncio.create_task(house.acquire("a", "w2"))
         await until(lambda: bool(held))
         (wait,) = house.gateway.acquires._waits.values()
-        wait.submission.run_out()
+        wait.submission.time_out()
         assert (await task).json()["type"] == "no-leader"
         for answer in (None, 1):
             held[0](answer)

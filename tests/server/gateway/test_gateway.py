@@ -26,7 +26,7 @@ def opened(**bounds: int) -> tuple[Gateway, LocalNode]:
     return gateway, node
 
 
-ON_THE_WAY: list[list[Fault]] = [
+FAULTS: list[list[Fault]] = [
     ["answer-lost"],
     ["lost"],
     ["no-leader"],
@@ -37,7 +37,7 @@ ON_THE_WAY: list[list[Fault]] = [
 ]
 
 
-@pytest.mark.parametrize("faults", ON_THE_WAY)
+@pytest.mark.parametrize("faults", FAULTS)
 @in_loop
 async def test_a_command_is_executed_once_whatever_happens_on_the_way(faults: list[Fault]) -> None:
     async with served() as house:
@@ -48,7 +48,7 @@ async def test_a_command_is_executed_once_whatever_happens_on_the_way(faults: li
         assert (await house.post("/v1/sessions", {"ttl": 10})).json()["id"] == 2
 
 
-@pytest.mark.parametrize("faults", ON_THE_WAY)
+@pytest.mark.parametrize("faults", FAULTS)
 @in_loop
 async def test_a_caller_gets_its_grant_once_whatever_happens_on_the_way(
     faults: list[Fault],
@@ -102,8 +102,8 @@ async def test_without_a_leader_nothing_is_executed_and_the_caller_is_told() -> 
 
 @in_loop
 async def test_a_new_leader_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.FIRST_PAUSE", 1_000.0)
-    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.LONGEST_PAUSE", 1_000.0)
+    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.MIN_BACKOFF", 1_000.0)
+    monkeypatch.setattr("raftcoord.server.gateway.pending_commands.MAX_BACKOFF", 1_000.0)
     gateway, node = opened()
     node.has_leader = False
     waiting = asyncio.create_task(gateway.submit(OpenSession(2_000)))
@@ -207,14 +207,14 @@ async def test_who_waits_in_vain_is_no_crowd() -> None:
     """Latency is no sign of overload while no request completes."""
     gateway, node = opened()
     node.hold()
-    asked = []
+    requests = []
     for _ in range(300):
-        asked.append(asyncio.create_task(gateway.submit(OpenSession(2_000), timeout=0.1)))
+        requests.append(asyncio.create_task(gateway.submit(OpenSession(2_000), timeout=0.1)))
         await asyncio.sleep(0.001)
-    found = await asyncio.gather(*asked, return_exceptions=True)
+    found = await asyncio.gather(*requests, return_exceptions=True)
     # NoLeader: the process was paused until the timeout while the command waited for its batch.
     assert {type(one) for one in found} - {NoLeader} == {OutcomeUnknown}
-    assert gateway.submissions.pace.limit == 2 * MAX_IN_FLIGHT
+    assert gateway.submissions.limiter.limit == 2 * MAX_IN_FLIGHT
 
 
 @in_loop
@@ -270,11 +270,11 @@ async def test_a_gateway_that_stops_takes_nothing_new() -> None:
 async def test_a_callback_that_fails_takes_no_outcome_from_others() -> None:
     gateway, node = opened()
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
-    told: list[object] = []
+    outcomes: list[object] = []
     gateway.send(OpenSession(2_000), lambda ended: 1 // 0)  # type: ignore[arg-type,return-value]
-    gateway.send(OpenSession(2_000), told.append)
-    await until(lambda: len(node.entries) > 0 and bool(told))
-    assert isinstance(told[0], CommandResult)
+    gateway.send(OpenSession(2_000), outcomes.append)
+    await until(lambda: len(node.entries) > 0 and bool(outcomes))
+    assert isinstance(outcomes[0], CommandResult)
     assert not len(gateway.submissions)
 
 

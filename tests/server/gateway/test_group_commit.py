@@ -121,7 +121,7 @@ async def test_every_kind_of_waiting_client_is_reported_to_consensus() -> None:
     for wait in (
         gateway.acquire(AcquireLock("a", "second", ttl=60_000, wait=60_000)),
         gateway.decisions.wait(1, 60),
-        gateway.reading.reach(1_000, 60),
+        gateway.reads.wait_for_revision(1_000, 60),
     ):
         await until(lambda: not gateway.has_waiters())
         task = asyncio.create_task(wait)

@@ -157,7 +157,7 @@ async def test_a_cancel_for_which_there_was_no_room_is_sent_again(monkeypatch, r
         connection.close()
         await until(lambda: len(cancels(house)) == 1)
         assert (await house.get("/v1/locks/a")).json()["queue"] == 0
-        assert house.gateway.acquires.giving_back == 0
+        assert house.gateway.acquires.cancel_retries == 0
         assert len(house.gateway.submissions) == 0
 
 
@@ -189,7 +189,7 @@ async def test_cancels_are_not_sent_for_ever(monkeypatch) -> None:
         await until(lambda: len(ended) == 1)
         assert isinstance(ended[0], StorageFull)
         assert house.node.proposed > 1
-        assert house.gateway.acquires.giving_back == 0
+        assert house.gateway.acquires.cancel_retries == 0
 
 
 @in_loop
@@ -212,7 +212,7 @@ async def test_a_refused_acquire_of_who_went_away_cancels_nothing() -> None:
         await house.acquire("a", "w1")
         house.node.hold()
         # Disable early rejection, so that the acquire reaches the log.
-        house.gateway.acquires._behind = lambda: 30_000
+        house.gateway.acquires._clock_lag = lambda: 30_000
         connection = await leaving(house, "w2")
         await until(lambda: len(house.gateway.submissions) == 1)
         connection.close()

@@ -34,7 +34,7 @@ from tests.server.test_access import (
 from tests.server.test_access_late import behind
 
 
-class Told:
+class AuditLog:
     """Audit log in a file that the test can read back."""
 
     def __init__(self, path: Path, *, reads: bool = False) -> None:
@@ -51,25 +51,25 @@ class Told:
 @asynccontextmanager
 async def audited(
     path: Path, *, host: str = "127.0.0.1", **how: bool
-) -> AsyncIterator[tuple[House, Asker, Told]]:
+) -> AsyncIterator[tuple[House, Asker, AuditLog]]:
     async with locked_down(simple="scripts", host=host) as (house, admin):
-        told = Told(path, **how)
-        told.audit.called = house.gateway.called
-        tell = house.node.on_applied
+        log = AuditLog(path, **how)
+        log.audit.client_request_id = house.gateway.client_request_id
+        on_applied = house.node.on_applied
 
         def applied(revision: int, what: Applied) -> None:
             for one in what.each():
-                told.audit.applied(one.revision, one)
-            tell(revision, what)
+                log.audit.applied(one.revision, one)
+            on_applied(revision, what)
 
         house.node.on_applied = applied
-        object.__setattr__(house.front, "audit", told.audit)
-        yield house, admin, told
+        object.__setattr__(house.front, "audit", log.audit)
+        yield house, admin, log
 
 
 @in_loop
 async def test_each_write_has_a_line(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, told):
+    async with audited(tmp_path / "audit") as (house, admin, log):
         ann = await identity(admin, "ann", "write locks a", "write transactions")
         public = ann.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
         await ann("POST", "/v1/locks/a%2F1/acquire", {"owner": "w", "ttl": 9}, **KEY)
@@ -81,7 +81,7 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
         await ann("POST", f"/v1/transactions/{begun.json()['id']}/commit")
         await ann("POST", "/v1/locks/b/acquire", {"owner": "w", "ttl": 9})
         revision = house.node.applied
-    lines = told.lines()
+    lines = log.lines()
     assert [(line["what"], line["resource"], line["outcome"]) for line in lines] == [
         ("role.put", ["roles/ann"], "done"),
         ("identity.put", ["identities/ann"], "done"),
@@ -108,9 +108,9 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="there is no IPv6 here")
 @in_loop
 async def test_an_ipv4_client_has_its_ipv4_address_on_every_listener(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit", host="::") as (house, _, told):
+    async with audited(tmp_path / "audit", host="::") as (house, _, log):
         assert (await house.get("/v1/locks")).status == 401
-    assert [line["address"] for line in told.lines()] == ["127.0.0.1"]
+    assert [line["address"] for line in log.lines()] == ["127.0.0.1"]
 
 
 KEY = {"Idempotency-Key": "k1"}
@@ -118,7 +118,7 @@ KEY = {"Idempotency-Key": "k1"}
 
 @in_loop
 async def test_no_line_has_a_secret(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit", reads=True) as (house, admin, told):
+    async with audited(tmp_path / "audit", reads=True) as (house, admin, log):
         ann = await identity(admin, "ann", "write *")
         await identity(admin, "scripts", "write locks s")
         shown = [one.headers["Authorization"].removeprefix("Bearer ") for one in (admin, ann)]
@@ -136,9 +136,9 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
         await ann("GET", "/v1/locks")
         await admin("GET", "/v1/identities?prefix=a")
         public = shown[1].partition(".")[0]
-    (revoked,) = [one for one in told.lines() if one.get("credential") == public][-1:]
+    (revoked,) = [one for one in log.lines() if one.get("credential") == public][-1:]
     assert (revoked["outcome"], revoked.get("identity")) == ("unauthenticated", None)
-    text = told.path.read_text()
+    text = log.path.read_text()
     assert text.count("\n") > 15
     assert [secret for secret in secrets if secret in text] == []
 
@@ -146,7 +146,7 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
 @in_loop
 async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
     """Covers every route, and checks that permitted reads are not recorded."""
-    async with audited(tmp_path / "audit") as (house, admin, told):
+    async with audited(tmp_path / "audit") as (house, admin, log):
         nobody = await identity(admin, "nobody")
         refused = []
         for route in ALL:
@@ -158,14 +158,14 @@ async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
                     refused.append((named(route), reply.json()["type"]))
             if reads(route) and route.path not in OPEN and route.path != "/v1/snapshot":
                 await admin(route.method, target, body_of(route))
-    lines = [line for line in told.lines() if " " in line["what"]]
+    lines = [line for line in log.lines() if " " in line["what"]]
     assert [(line["what"], line["outcome"]) for line in lines] == refused
     assert len(refused) > 80
 
 
 @in_loop
 async def test_who_goes_away_does_not_get_around_it(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, told):
+    async with audited(tmp_path / "audit") as (house, admin, log):
         house.node.hold()
         going = await house.connect()
         going.send("DELETE", "/v1/locks/a", None, admin.headers)
@@ -176,7 +176,7 @@ async def test_who_goes_away_does_not_get_around_it(tmp_path: Path) -> None:
         while house.manager._door._active and time.monotonic() < until:
             await asyncio.sleep(0.001)
         house.node.let_go()
-    (line,) = told.lines()
+    (line,) = log.lines()
     assert (line["what"], line["identity"], line["outcome"]) == (
         "lock.force-release",
         "root",
@@ -187,21 +187,21 @@ async def test_who_goes_away_does_not_get_around_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize("extra", [{}, {"X-Other": "the long way"}])
 @in_loop
 async def test_what_is_withheld_has_a_line(tmp_path: Path, extra: dict[str, str]) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, told):
+    async with audited(tmp_path / "audit") as (house, admin, log):
         ann = await identity(admin, "ann", "write locks")
         await admin.acquire("a")
         behind(house, PutIdentity("ann", ()))
         body = {"owner": "w", "ttl": 9}
         answer = await ann("POST", "/v1/locks/a/acquire", body, **extra)
         assert answer.status == 403
-    (refused,) = [one for one in told.lines() if one["outcome"] == "forbidden"]
+    (refused,) = [one for one in log.lines() if one["outcome"] == "forbidden"]
     assert (refused["what"], refused["identity"]) == ("lock.acquire", "ann")
     assert refused["request"] == answer.headers["x-request-id"]
 
 
 @in_loop
 async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, told):
+    async with audited(tmp_path / "audit") as (house, admin, log):
         token = (await admin.acquire("a")).json()["token"]
         waiting = await house.connect()
         body = {"owner": "other", "ttl": 9, "wait": 60}
@@ -210,7 +210,7 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
             await admin("GET", "/v1/locks")
         await admin("POST", "/v1/locks/a/release", {"owner": "me", "token": token})
         assert (await waiting.answer()).status == 200
-    _, queued, granted, released = told.lines()[:4]
+    _, queued, granted, released = log.lines()[:4]
     if granted["what"] != "lock.waited":
         granted, released = released, granted
     assert (queued["outcome"], granted["outcome"]) == ("queued", "done")
@@ -220,7 +220,7 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
 @in_loop
 async def test_a_line_is_found_by_what_the_answer_calls_its_request(tmp_path: Path) -> None:
     """Covers writes, waits, reads and denials, with and without a client-supplied id."""
-    async with audited(tmp_path / "audit", reads=True) as (house, admin, told):
+    async with audited(tmp_path / "audit", reads=True) as (house, admin, log):
         acquire, body = "/v1/locks/a/acquire", {"owner": "w", "ttl": 9, "wait": 60}
         answers = []
         for name in ({}, {"X-Request-Id": "mine"}):
@@ -235,7 +235,7 @@ async def test_a_line_is_found_by_what_the_answer_calls_its_request(tmp_path: Pa
             answers.append(await admin("GET", "/v1/locks/a", **name))
             answers.append(await Asker(house, None)("POST", acquire, body, **name))
     named = [answer.headers["x-request-id"] for answer in answers]
-    lines = told.lines()  # public routes are not recorded
+    lines = log.lines()  # public routes are not recorded
     assert sorted(line["request"] for line in lines) == sorted([*named, named[2], "mine"])
     waited = [line for line in lines if line["what"] == "lock.waited"]
     assert [line["request"] for line in waited] == [named[2], "mine"]
@@ -255,7 +255,7 @@ def until(reached: Callable[[], object]) -> None:
 def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_file, "ROOM", 10_000)
+    monkeypatch.setattr(audit_file, "MAX_BUFFER", 10_000)
     path = tmp_path / "pipe"
     os.mkfifo(path)
     pipe = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -273,11 +273,11 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
             seen += os.read(pipe, 1 << 20)
         except BlockingIOError:
             file.add(b'"more"')
-        return b"dropped" in seen and file._said == file.dropped
+        return b"dropped" in seen and file._reported == file.dropped
 
     until(read)
-    said = [json.loads(text) for text in seen.splitlines() if b"dropped" in text]
-    assert sum(one["dropped"] for one in said) == file.dropped
+    notices = [json.loads(text) for text in seen.splitlines() if b"dropped" in text]
+    assert sum(one["dropped"] for one in notices) == file.dropped
     file.close()
     os.close(pipe)
 

@@ -22,9 +22,9 @@ from raftcoord.server.http.server import HttpServer
 from raftcoord.server.http.tls_listener import SecureListener
 from raftcoord.server.operations.certificates import Certificates
 from tests.certificates import WRONG, Office
-from tests.server.process.test_process import PATIENCE, Serving
+from tests.server.process.test_process import PROCESS_TIMEOUT, NodeProcess
 
-SAID = {kind: f"n1.pem): the certificate {said}" for kind, said in WRONG.items()}
+MESSAGES = {kind: f"n1.pem): the certificate {message}" for kind, message in WRONG.items()}
 
 
 @pytest.fixture
@@ -32,11 +32,11 @@ def office(tmp_path: Path) -> Office:
     return Office(tmp_path)
 
 
-@pytest.mark.parametrize("kind", SAID)
+@pytest.mark.parametrize("kind", MESSAGES)
 def test_a_node_with_a_certificate_that_nobody_takes_does_not_start(
     office: Office, kind: str
 ) -> None:
-    with pytest.raises(ConfigInvalid, match=SAID[kind].replace(")", r"\)")):
+    with pytest.raises(ConfigInvalid, match=MESSAGES[kind].replace(")", r"\)")):
         Certificates(office.wrong(kind), "n1")
 
 
@@ -60,7 +60,7 @@ def not_there(files: TlsConfig, _: Office) -> TlsConfig:
 
 
 @pytest.mark.parametrize(
-    ("change", "field", "said"),
+    ("change", "field", "message"),
     [
         (other_key, "tls.key_file", "the key does not belong to the certificate in"),
         (half, "tls.cert_file", "are no certificate and its key"),
@@ -69,9 +69,9 @@ def not_there(files: TlsConfig, _: Office) -> TlsConfig:
     ],
 )
 def test_files_that_do_not_fit(
-    office: Office, change: Callable[[TlsConfig, Office], TlsConfig], field: str, said: str
+    office: Office, change: Callable[[TlsConfig, Office], TlsConfig], field: str, message: str
 ) -> None:
-    with pytest.raises(ConfigInvalid, match=said) as refused:
+    with pytest.raises(ConfigInvalid, match=message) as refused:
         Certificates(change(office.files("n1"), office), "n1")
     assert refused.value.fields["field"] == field
 
@@ -108,17 +108,17 @@ class Caller:
     def __init__(self, port: int, office: Office) -> None:
         context = ssl.create_default_context(cafile=office.ca)
         self.http = http.client.HTTPSConnection(
-            "127.0.0.1", port, context=context, timeout=PATIENCE
+            "127.0.0.1", port, context=context, timeout=PROCESS_TIMEOUT
         )
         self.http.connect()
-        self.shown = self.http.sock.getpeercert(binary_form=True)  # type: ignore[union-attr]
+        self.certificate = self.http.sock.getpeercert(binary_form=True)  # type: ignore[union-attr]
 
     def read(self, path: str) -> Any:
         """Return the JSON body at `path`."""
         self.http.request("GET", path)
         return json.load(self.http.getresponse())
 
-    def ask(self) -> int:
+    def status(self) -> int:
         """Send a read and return the response status."""
         self.http.request("GET", "/v1/locks/a")
         response = self.http.getresponse()
@@ -127,15 +127,15 @@ class Caller:
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Callable[[], tuple[Serving, int]]]:
+def start(tmp_path: Path) -> Iterator[Callable[[], tuple[NodeProcess, int]]]:
     """Yield a function that starts a single node with TLS and returns it and its port."""
-    running: list[Serving] = []
+    running: list[NodeProcess] = []
 
-    def make() -> tuple[Serving, int]:
+    def make() -> tuple[NodeProcess, int]:
         port = free_port(1)
         (tmp_path / "secret").write_text("0123456789abcdef")
         (tmp_path / "n1.toml").write_text(CONFIG.format(port=port, peers=free_port(1)))
-        running.append(Serving(tmp_path, "--config", "n1.toml", "--init"))
+        running.append(NodeProcess(tmp_path, "--config", "n1.toml", "--init"))
         return running[-1], port
 
     yield make
@@ -145,7 +145,7 @@ def start(tmp_path: Path) -> Iterator[Callable[[], tuple[Serving, int]]]:
 
 
 def until(reached: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + PROCESS_TIMEOUT
     while not reached():
         assert time.monotonic() < deadline, what
         time.sleep(0.02)
@@ -164,40 +164,40 @@ class Greeter(asyncio.Protocol):
 
 
 def test_strangers_who_say_nothing_take_no_more_files_than_callers_may(office: Office) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         made = Certificates(office.files("n1"), "n1")
-        door = socket.create_server(("127.0.0.1", 0))
-        door.setblocking(False)
-        address = door.getsockname()
-        listener = SecureListener(door, cast(HttpServer, Greeter()), made.door)
-        strangers = [await asyncio.open_connection(*address) for _ in range(3)]
-        assert await strangers[2][0].read() == b""
-        strangers[0][1].close()
+        sock = socket.create_server(("127.0.0.1", 0))
+        sock.setblocking(False)
+        address = sock.getsockname()
+        listener = SecureListener(sock, cast(HttpServer, Greeter()), made.http_context)
+        silent = [await asyncio.open_connection(*address) for _ in range(3)]
+        assert await silent[2][0].read() == b""
+        silent[0][1].close()
         trusted = ssl.create_default_context(cafile=office.ca)
         while True:  # until the listener notices the closed connection
             with suppress(ConnectionError):
                 reader, writer = await asyncio.open_connection(*address, ssl=trusted)
                 break
         assert await reader.readexactly(5) == b"hello"
-        for _, other in (*strangers, (reader, writer)):
+        for _, other in (*silent, (reader, writer)):
             other.close()
         listener.close()
 
-    asyncio.run(asyncio.wait_for(story(), PATIENCE))
+    asyncio.run(asyncio.wait_for(scenario(), PROCESS_TIMEOUT))
 
 
 def test_an_expired_certificate_ends_the_start_with_one_sentence(
-    office: Office, start: Callable[[], tuple[Serving, int]]
+    office: Office, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     office.wrong("expired")
-    code, said = start()[0].ended()
+    code, message = start()[0].ended()
     assert code == 75, "a service manager starts it again, with a new certificate or the right time"
-    assert said.count("\n") == 1
-    assert "n1.pem): the certificate has expired; it is 20" in said
+    assert message.count("\n") == 1
+    assert "n1.pem): the certificate has expired; it is 20" in message
 
 
 def test_a_node_waits_until_its_certificate_is_valid(
-    office: Office, start: Callable[[], tuple[Serving, int]]
+    office: Office, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     """After a boot with a clock that is behind, nothing would restart the node."""
     office.wrong("early")
@@ -208,7 +208,7 @@ def test_a_node_waits_until_its_certificate_is_valid(
     def answers() -> bool:
         assert node.process.poll() is None, node.log.read_text()
         try:
-            return Caller(port, office).ask() == 200
+            return Caller(port, office).status() == 200
         except OSError:
             return False
 
@@ -217,7 +217,7 @@ def test_a_node_waits_until_its_certificate_is_valid(
 
 
 def test_a_node_that_waits_for_its_certificate_can_be_stopped(
-    office: Office, start: Callable[[], tuple[Serving, int]]
+    office: Office, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     office.wrong("early")
     node, _ = start()
@@ -231,14 +231,14 @@ def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
 ) -> None:
     monkeypatch.setattr(Certificates, "watch", lambda self: None)
     certificates = Certificates(office.files("n1", end=8), "n1")
-    old = certificates.door()
+    old = certificates.http_context()
     office.files("n1", begin=2 / 86_400, end=9)
-    until(lambda: certificates._look() or certificates.door() is not old, "it is taken")
+    until(lambda: certificates._poll() or certificates.http_context() is not old, "it is taken")
     assert certificates.problems() == []
 
 
 def test_a_new_certificate_is_taken_while_requests_go_on(
-    office: Office, start: Callable[[], tuple[Serving, int]]
+    office: Office, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     files = office.files("n1")
     node, port = start()
@@ -246,30 +246,30 @@ def test_a_new_certificate_is_taken_while_requests_go_on(
     def answers() -> bool:
         assert node.process.poll() is None, node.log.read_text()
         try:
-            return Caller(port, office).ask() == 200
+            return Caller(port, office).status() == 200
         except OSError:
             return False
 
     until(answers, "the node answers")
     old = Caller(port, office)
 
-    def asked() -> Caller:
+    def connect() -> Caller:
         """Check that the old connection and a new one both work, and return the new one."""
-        assert old.ask() == 200
+        assert old.status() == 200
         new = Caller(port, office)
-        assert new.ask() == 200
+        assert new.status() == 200
         return new
 
     whole = Path(files.cert).read_bytes()
     Path(files.cert).write_bytes(whole[:200])
-    until(lambda: asked() and "stays in use" in node.log.read_text(), "damage is told")
-    assert asked().shown == old.shown
+    until(lambda: connect() and "stays in use" in node.log.read_text(), "damage is told")
+    assert connect().certificate == old.certificate
 
     office.files("n1")
-    until(lambda: asked().shown != old.shown, "the new certificate is shown")
+    until(lambda: connect().certificate != old.certificate, "the new certificate is shown")
     until(lambda: "get the new certificate" in node.log.read_text(), "it is told")
     until(lambda: "the certificate of n1 ends at 20" in node.log.read_text(), "its end is near")
-    (problem,) = asked().read("/v1/cluster")["problems"]
+    (problem,) = connect().read("/v1/cluster")["problems"]
     assert problem.startswith("the certificate of n1 ends at 20")
     assert node.log.read_text().count("are no certificate and its key") == 1
     node.process.send_signal(signal.SIGTERM)
@@ -282,17 +282,17 @@ def test_what_is_wrong_with_it_is_said_until_it_is_right(
     monkeypatch.setattr(Certificates, "watch", lambda self: None)
     files = office.files("n1", end=8)
     certificates = Certificates(files, "n1")
-    certificates._look()
+    certificates._poll()
     assert certificates.problems() == []
     half(files, office)
-    certificates._look()
+    certificates._poll()
     (problem,) = certificates.problems()
     assert problem.startswith("n1: tls.cert_file")
     assert problem.endswith("the one before stays in use")
     office.files("n1", end=6)
-    certificates._look()
+    certificates._poll()
     (problem,) = certificates.problems()
     assert problem.startswith("the certificate of n1 ends at ")
     office.files("n1", end=8)
-    certificates._look()
+    certificates._poll()
     assert certificates.problems() == []

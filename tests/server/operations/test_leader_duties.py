@@ -43,13 +43,13 @@ class GatheringNode(LocalNode):
             super().propose(payload, done, priority=priority)
 
     def append_gathered(self) -> Outcome:
-        told: list[Outcome] = []
+        outcomes: list[Outcome] = []
         merged = merge_keepalives([payload for payload, _ in self.waiting])
         assert merged is not None
-        self.append(merged, told.append)
+        self.append(merged, outcomes.append)
         for _, done in self.waiting:
-            done(told[0])
-        return told[0]
+            done(outcomes[0])
+        return outcomes[0]
 
 
 @in_loop
@@ -61,8 +61,8 @@ async def test_each_gateway_finds_its_own_sessions_in_the_answer() -> None:
         gateway.open(node, f"n{number}", 1)
     for ttl in (10_000, 20_000, 30_000):
         node.append(encode(Envelope("", 0, 0, 0, "", OpenSession(ttl))))
-    asked = [(0, 2), (0, 1), (1, 3), (1, 2), (1, 99)]
-    tasks = [asyncio.create_task(gateways[at].keep_alive(session)) for at, session in asked]
+    requests = [(0, 2), (0, 1), (1, 3), (1, 2), (1, 99)]
+    tasks = [asyncio.create_task(gateways[at].keep_alive(session)) for at, session in requests]
     while len(node.waiting) < 2:
         await asyncio.sleep(0.001)
     outcome = node.append_gathered()

@@ -13,14 +13,14 @@ from raftcoord.server.operations.members import Members
 from tests.server.house import House, in_loop, served
 
 
-def member(**said: Any) -> PeerStatus:
+def member(**changes: Any) -> PeerStatus:
     """Return a healthy voter as the leader sees it."""
-    return replace(PeerStatus(True, True, "p:1", "h:1", 9, 0, 1, False, True), **said)
+    return replace(PeerStatus(True, True, "p:1", "h:1", 9, 0, 1, False, True), **changes)
 
 
-def status(**said: Any) -> NodeStatus:
+def status(**changes: Any) -> NodeStatus:
     """Return the status of n1 as the leader of n2 and n3."""
-    well = NodeStatus(
+    healthy = NodeStatus(
         id="n1",
         cluster="test",
         role="leader",
@@ -39,14 +39,14 @@ def status(**said: Any) -> NodeStatus:
         counters={},
         own=member(),
     )
-    return replace(well, **said)
+    return replace(healthy, **changes)
 
 
 ALONE = {"peers": {"n2": member(connected=False), "n3": member()}}
 
 
 @pytest.mark.parametrize(
-    ("said", "wrong"),
+    ("changes", "expected"),
     [
         ({}, []),
         ({"leader": None, "role": "candidate"}, ["or n1 was taken out of the cluster"]),
@@ -71,18 +71,18 @@ ALONE = {"peers": {"n2": member(connected=False), "n3": member()}}
         ({"own": member(level=2), "peers": {"n2": member(level=2)}}, []),
     ],
 )
-def test_what_is_wrong_is_said_in_sentences(said: dict[str, Any], wrong: list[str]) -> None:
-    found = problems(status(**said), [])
-    assert len(found) == len(wrong)
-    assert all(part in text for part, text in zip(wrong, found, strict=True)), found
+def test_what_is_wrong_is_said_in_sentences(changes: dict[str, Any], expected: list[str]) -> None:
+    found = problems(status(**changes), [])
+    assert len(found) == len(expected)
+    assert all(part in text for part, text in zip(expected, found, strict=True)), found
 
 
 def test_a_bug_that_was_met_is_a_problem() -> None:
-    (said,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
-    assert said == "entry 7 met a bug and was undone: lock.acquire, KeyError"
+    (message,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
+    assert message == "entry 7 met a bug and was undone: lock.acquire, KeyError"
 
 
-class Consensus:
+class FakeNode:
     """Fake node with a scripted status and scripted outcomes."""
 
     def __init__(self, known: NodeStatus) -> None:
@@ -90,7 +90,7 @@ class Consensus:
         self.outcome = Outcome("applied", 12, revision=12)
         self.moves = True
         self.removed: list[str] = []
-        self.goes_to: str | None = ""
+        self.next_leader: str | None = ""
         """The next leader; "" for the requested one."""
 
     def status(self) -> NodeStatus:
@@ -102,14 +102,14 @@ class Consensus:
 
     def transfer(self, target: str | None, done: Any) -> None:
         if self.moves:
-            leader = target or "n3" if self.goes_to == "" else self.goes_to
+            leader = target or "n3" if self.next_leader == "" else self.next_leader
             self.known = replace(self.known, role="follower", leader=leader, term=4)
         done(self.moves)
 
 
-def operated(house: House, **said: Any) -> Consensus:
+def fake_cluster(house: House, **changes: Any) -> FakeNode:
     """Connect the membership routes to a fake node with this status."""
-    node = Consensus(status(**said))
+    node = FakeNode(status(**changes))
     object.__setattr__(house.front, "members", Members(node, house.gateway))
     return node
 
@@ -126,7 +126,7 @@ async def test_the_members_are_shown() -> None:
 @in_loop
 async def test_a_member_is_taken_out() -> None:
     async with served() as house:
-        node = operated(house)
+        node = fake_cluster(house)
         reply = await house.delete("/v1/cluster/members/n2")
         assert (reply.json(), reply.headers["raftcoord-revision"]) == ({"id": "n2"}, "12")
         assert node.removed == ["n2"]
@@ -141,7 +141,7 @@ async def test_a_member_is_taken_out() -> None:
 @in_loop
 async def test_who_is_needed_stays() -> None:
     async with served() as house:
-        node = operated(house, **ALONE)
+        node = fake_cluster(house, **ALONE)
         reply = await house.delete("/v1/cluster/members/n3")
         assert (reply.status, reply.json()["type"]) == (409, "member-needed")
         assert reply.json()["voters"] == ["n1", "n2"]
@@ -158,10 +158,10 @@ async def test_who_is_needed_stays() -> None:
 @in_loop
 async def test_a_leader_hands_over_before_it_is_taken_out() -> None:
     async with served() as house:
-        node = operated(house)
+        node = fake_cluster(house)
         reply = await house.delete("/v1/cluster/members/n1")
         assert (reply.json()["type"], reply.json()["leader"]) == ("not-leader", "n3")
-        node.known, node.goes_to = status(), None
+        node.known, node.next_leader = status(), None
         reply = await house.delete("/v1/cluster/members/n1")
         assert reply.json()["type"] == "no-leader", "nothing was removed, and a retry is safe"
         assert node.removed == []
@@ -170,7 +170,7 @@ async def test_a_leader_hands_over_before_it_is_taken_out() -> None:
 @in_loop
 async def test_leadership_is_handed_over() -> None:
     async with served() as house:
-        node = operated(house)
+        node = fake_cluster(house)
         reply = await house.post("/v1/cluster/transfer", {"to": "n1"})
         assert reply.json() == {"leader": "n1", "term": 3}
         reply = await house.post("/v1/cluster/transfer", {"to": "n2"})
@@ -190,14 +190,14 @@ async def test_leadership_is_handed_over() -> None:
 @in_loop
 async def test_a_transfer_says_what_became_of_it() -> None:
     async with served() as house:
-        node = operated(house)
+        node = fake_cluster(house)
         for leader, to, answered, code in (
             (None, "n2", 503, "outcome-unknown"),
             (None, None, 503, "outcome-unknown"),
             ("n3", "n2", 409, "transfer-failed"),
             ("n1", None, 409, "transfer-failed"),
         ):
-            node.known, node.goes_to = status(), leader
+            node.known, node.next_leader = status(), leader
             reply = await house.post("/v1/cluster/transfer", {} if to is None else {"to": to})
             assert (reply.status, reply.json()["type"]) == (answered, code)
             assert reply.json().get("leader") == leader
@@ -206,7 +206,7 @@ async def test_a_transfer_says_what_became_of_it() -> None:
 @in_loop
 async def test_members_are_not_changed_under_a_key() -> None:
     async with served() as house:
-        operated(house)
+        fake_cluster(house)
         for method, path in (("DELETE", "members/n2"), ("POST", "transfer")):
             key = {"Idempotency-Key": "a"}
             reply = await house.request(method, f"/v1/cluster/{path}", None, key)

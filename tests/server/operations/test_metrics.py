@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftcoord.commands import BeginTransaction
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import begun
-from raftcoord.server.gateway.gateway import ROOM, Ages
+from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from tests.server.house import House, in_loop, served, until
 
 PAGES = Path(__file__).parents[3] / "docs"
@@ -110,7 +110,7 @@ async def test_the_page_the_dashboard_and_the_alerts_name_what_there_is() -> Non
 async def test_how_long_transactions_have_been_open_and_waited_for() -> None:
     async with served() as house:
         now = [100.0]
-        house.gateway.ages = Ages(house.machine, lambda: now[0])
+        house.gateway.ages = TransactionAges(house.machine, lambda: now[0])
         begin = {"participants": ["db"], "timeout": 900}
         for _ in range(3):
             await house.post("/v1/transactions", begin)
@@ -131,8 +131,8 @@ async def test_how_long_transactions_have_been_open_and_waited_for() -> None:
 def test_transactions_that_are_over_are_forgotten() -> None:
     machine = Machine()
     machine.transactions.table.rows[7] = begun(BeginTransaction(("db",), 900), 0)
-    ages = Ages(machine, lambda: 5.0)
-    for number in range(3 * ROOM):
-        ages.changed(str(number))
-    assert len(ages._since) <= ROOM + 1
+    ages = TransactionAges(machine, lambda: 5.0)
+    for number in range(3 * AGES_SLACK):
+        ages.record(str(number))
+    assert len(ages._since) <= AGES_SLACK + 1
     assert 7 in ages._since

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftcoord.errors import RateLimited
-from raftcoord.server.http import fast_path as hot
+from raftcoord.server.http import fast_path
 from raftcoord.server.http.server import HttpServer
 from raftcoord.server.operations import quotas
 from raftcoord.server.operations.quotas import Quotas, is_vital, network
@@ -41,7 +41,7 @@ def limited(house: House, rate: int, burst: int) -> Clock:
     return clock
 
 
-def taken(found: Quotas, caller: str, *, vital: bool = False) -> int:
+def exhaust(found: Quotas, caller: str, *, vital: bool = False) -> int:
     """Use up a caller's allowance and return the number of accepted requests."""
     for count in range(1_000):
         try:
@@ -54,20 +54,20 @@ def taken(found: Quotas, caller: str, *, vital: bool = False) -> int:
 def test_a_burst_and_then_so_many_a_second() -> None:
     clock = Clock()
     found = Quotas(10, 30, clock)
-    assert taken(found, "a") == 30
-    assert taken(found, "b") == 30
-    assert taken(found, "a", vital=True) == 30
+    assert exhaust(found, "a") == 30
+    assert exhaust(found, "b") == 30
+    assert exhaust(found, "a", vital=True) == 30
     clock.now += 0.5
-    assert taken(found, "a") == 5
+    assert exhaust(found, "a") == 5
     clock.now += 60
-    assert taken(found, "a") == 30
+    assert exhaust(found, "a") == 30
 
 
 def test_who_comes_again_when_he_is_told_to_is_let_in() -> None:
     clock = Clock()
     found = Quotas(3, 7, clock)
     for _ in range(20):
-        taken(found, "a")
+        exhaust(found, "a")
         with pytest.raises(RateLimited) as refused:
             found.take("a", vital=False)
         assert refused.value.fields["limit"] == 3
@@ -76,17 +76,17 @@ def test_who_comes_again_when_he_is_told_to_is_let_in() -> None:
 
 
 def test_the_table_forgets_who_is_quiet_and_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quotas, "MOST", 100)
+    monkeypatch.setattr(quotas, "MAX_CALLERS", 100)
     clock = Clock()
     found = Quotas(1, 2, clock)
     for number in range(100):
         found.take(f"caller {number}", vital=False)
     # The table is full, so new callers share one allowance.
-    assert sum(taken(found, f"newcomer {number}") for number in range(50)) == 2
+    assert sum(exhaust(found, f"newcomer {number}") for number in range(50)) == 2
     assert len(found) == 101
-    assert taken(found, "caller 7") == 1
+    assert exhaust(found, "caller 7") == 1
     clock.now += 10
-    assert taken(found, "newcomer") == 2
+    assert exhaust(found, "newcomer") == 2
     assert len(found) == 1
 
 
@@ -252,7 +252,7 @@ async def test_one_address_has_so_many_connections() -> None:
 async def test_a_head_that_does_not_come_ends_the_connection(
     before: bytes, each_way: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hot, "HEAD_PATIENCE", 0.05)
+    monkeypatch.setattr(fast_path, "HEAD_PATIENCE", 0.05)
     async with served() as house:
         connection = await house.connect()
         if before:

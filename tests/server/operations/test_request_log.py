@@ -17,7 +17,7 @@ TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 PARENT = f"00-{TRACE}-00f067aa0ba902b7-01"
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
+def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
     """Return the structured fields of the captured log records."""
     return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
 
@@ -81,7 +81,7 @@ async def test_what_the_cluster_could_not_do_names_the_request(
         long = await house.request("POST", "/v1/sessions?", body, headers)
     assert (short.status, long.status) == (503, 503)
     assert [reply.json()["request_id"] for reply in (short, long)] == ["n1-1-1", "mine"]
-    first, second = told(caplog)
+    first, second = logged_fields(caplog)
     assert (first["request"], first["path"], first["type"]) == (
         "n1-1-1",
         "/v1/locks/x/acquire",
@@ -104,7 +104,7 @@ async def test_a_bug_is_an_incident_of_its_request(
         monkeypatch.setattr(house.machine.sessions, "page", None)
         reply = await house.get("/v1/sessions")
     assert reply.status == 500
-    problem, (about,) = reply.json(), told(caplog)
+    problem, (about,) = reply.json(), logged_fields(caplog)
     assert (problem["incident"], problem["request_id"]) == ("i1", reply.headers["x-request-id"])
     assert (about["incident"], about["request"]) == ("i1", problem["request_id"])
 
@@ -121,7 +121,7 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
         requests = house.front.requests
         requests.now = lambda: 0.0  # no time passes
         await house.acquire("x", "a")
-        assert told(caplog) == []
+        assert logged_fields(caplog) == []
         requests.now = time.monotonic
         house.node.has_leader = False
         waiting = asyncio.create_task(house.acquire("y", "a"))
@@ -129,7 +129,7 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
         house.node.has_leader = True
         house.gateway.leader_changed()
         assert (await waiting).status == 200
-    (about,) = told(caplog)
+    (about,) = logged_fields(caplog)
     assert (about["request"], about["method"], about["status"]) == ("n1-1-2", "POST", 200)
     assert 0.05 <= about["no_leader"] <= about["seconds"]
     assert about["sync"] == 0.04
@@ -151,7 +151,7 @@ async def test_what_a_caller_asked_to_wait_is_not_slow(caplog: pytest.LogCapture
         await until(lambda: now() - began > 2.5)
         await house.post("/v1/locks/x/release", {"owner": "a", "token": token})
         assert (await wait).status == (await look).status == 200
-    assert told(caplog) == []
+    assert logged_fields(caplog) == []
 
 
 def test_a_bad_hour_does_not_fill_the_disk(caplog: pytest.LogCaptureFixture) -> None:
@@ -160,7 +160,7 @@ def test_a_bad_hour_does_not_fill_the_disk(caplog: pytest.LogCaptureFixture) -> 
     assert len(written) == LINES + 59 * LINES + LINES - 1
     assert written[:LINES] == [0] * LINES
     line.say(logging.WARNING, "slow", {})
-    assert told(caplog)[0]["unsaid"] == 3_600 * 50 - len(written)
+    assert logged_fields(caplog)[0]["unsaid"] == 3_600 * 50 - len(written)
 
 
 def test_slow_syncs_are_told_and_remembered(caplog: pytest.LogCaptureFixture) -> None:
@@ -168,7 +168,7 @@ def test_slow_syncs_are_told_and_remembered(caplog: pytest.LogCaptureFixture) ->
     slowness.took("sync", 1.0, 1.1)
     slowness.took("sync", 2.0, 2.7)
     slowness.took("apply", 2.0, 2.5, entries=3)
-    assert told(caplog) == [{"seconds": 0.7}, {"seconds": 0.5, "entries": 3}]
+    assert logged_fields(caplog) == [{"seconds": 0.7}, {"seconds": 0.5, "entries": 3}]
     assert slowness.since(0.0) == {"sync": 0.7, "apply": 0.5}
     assert slowness.since(2.6) == {"sync": 0.7}
     assert slowness.since(2.7) == {}
@@ -177,19 +177,19 @@ def test_slow_syncs_are_told_and_remembered(caplog: pytest.LogCaptureFixture) ->
 # Log formats.
 
 
-def record(text: str, **facts: Any) -> logging.LogRecord:
+def record(text: str, **fields: Any) -> logging.LogRecord:
     made = logging.LogRecord("raftcoord.slow", logging.WARNING, "", 0, text, (), None)
     made.created, made.msecs = 1_000_000_000.25, 250.0
-    if facts:
-        vars(made)["about"] = facts
+    if fields:
+        vars(made)["about"] = fields
     return made
 
 
-def shaped(shape: str, made: logging.LogRecord) -> str:
+def formatted(log_format: str, made: logging.LogRecord) -> str:
     root, own = logging.getLogger(), logging.getLogger("raftcoord")
     before = (root.handlers[:], root.level, own.level, logging.getLogger("aiohttp").level)
     try:
-        logs.configure("warning", shape, "n1")
+        logs.configure("warning", log_format, "n1")
         assert not own.isEnabledFor(logging.INFO)
         return root.handlers[0].format(made)
     finally:
@@ -199,7 +199,7 @@ def shaped(shape: str, made: logging.LogRecord) -> str:
 
 
 def test_a_line_of_text_has_its_facts_behind_it() -> None:
-    line = shaped("text", record("slow request", request="n1-1-2", path='/a "b"', seconds=1.5))
+    line = formatted("text", record("slow request", request="n1-1-2", path='/a "b"', seconds=1.5))
     assert line == (
         "2001-09-09T01:46:40.250Z WARNING raftcoord.slow: slow request"
         ' request=n1-1-2 path="/a \\"b\\"" seconds=1.5'
@@ -212,7 +212,7 @@ def test_a_line_of_json_is_one_object() -> None:
         raise KeyError("x")
     except KeyError as error:
         made.exc_info = (KeyError, error, error.__traceback__)
-    line = shaped("json", made)
+    line = formatted("json", made)
     assert "\n" not in line
     found = json.loads(line)
     assert "KeyError" in found.pop("trace")

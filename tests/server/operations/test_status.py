@@ -81,7 +81,7 @@ async def test_a_read_without_a_leader_waits_for_one_or_is_refused(monkeypatch) 
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
         monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 10)
         waiting = asyncio.create_task(house.get("/v1/locks/a"))
-        await until(lambda: bool(house.gateway.reading._parked))
+        await until(lambda: bool(house.gateway.reads._parked))
         house.node.has_leader = True
         house.gateway.leader_changed()
         assert (await waiting).status == 200
@@ -92,7 +92,7 @@ async def test_a_stale_read_says_how_old_it_may_be() -> None:
     async with served() as house:
         first = await house.get("/v1/locks/a?consistency=stale")
         assert (first.status, first.headers["raftcoord-age"]) == (200, "unknown")
-        await until(lambda: house.gateway.reading._fresh_at is not None)
+        await until(lambda: house.gateway.reads._fresh_at is not None)
         house.node.has_leader = False
         second = await house.get("/v1/locks/a?consistency=stale")
         assert second.status == 200
@@ -104,7 +104,7 @@ async def test_a_stale_read_says_how_old_it_may_be() -> None:
 async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
     async with served() as house:
         waiting = asyncio.create_task(house.get("/v1/locks/a?consistency=stale&min_revision=2"))
-        await until(lambda: bool(house.gateway.reading._reaching))
+        await until(lambda: bool(house.gateway.reads._reaching))
         await house.acquire("a", "w1")
         assert not waiting.done()
         await house.acquire("b", "w2")
@@ -116,7 +116,7 @@ async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
         late = await house.get("/v1/locks/a?min_revision=99")
         assert (late.status, late.json()["type"]) == (504, "revision-not-reached")
         assert (late.json()["revision"], late.json()["wanted"]) == (2, 99)
-        assert not house.gateway.reading._reaching
+        assert not house.gateway.reads._reaching
 
 
 @in_loop
@@ -124,7 +124,7 @@ async def test_a_read_hears_of_a_revision_that_a_snapshot_brought() -> None:
     async with served() as house:
         reads = [house.get(f"/v1/locks/a?consistency=stale&min_revision={at}") for at in (2, 3, 9)]
         waiting = [asyncio.create_task(read) for read in reads]
-        await until(lambda: len(house.gateway.reading._reaching) == 3)
+        await until(lambda: len(house.gateway.reads._reaching) == 3)
         house.node.applied = 5
         house.gateway.resync()
         revisions = [(await read).headers["raftcoord-revision"] for read in waiting[:2]]
@@ -139,7 +139,7 @@ async def test_reads_that_wait_for_a_revision_are_bounded() -> None:
     async with served(max_waiting=2) as house:
         target = "/v1/locks/a?consistency=stale&min_revision=9"
         waiting = [asyncio.create_task(house.get(target)) for _ in range(2)]
-        await until(lambda: house.gateway.reading._waiting == 2)
+        await until(lambda: house.gateway.reads._waiting == 2)
         reply = await house.get(target)
         assert (reply.status, reply.json()["type"]) == (503, "overloaded")
         house.node.applied = 9

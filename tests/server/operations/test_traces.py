@@ -28,42 +28,42 @@ from tests.server.house import House, in_loop, served, until
 from tests.server.operations.test_request_log import PARENT, TRACE
 from tests.server.process.test_config import GOOD
 
-TAKE = {"owner": "a", "ttl": 9}
+ACQUIRE = {"owner": "a", "ttl": 9}
 
 
 def traced(house: House) -> tuple[Traces, InMemorySpanExporter]:
     """Enable tracing with an in-memory exporter."""
-    kept = InMemorySpanExporter()
+    exporter = InMemorySpanExporter()
     provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(kept))
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
     made = Traces(provider)
     object.__setattr__(house.front, "traces", made)
-    return made, kept
+    return made, exporter
 
 
 @in_loop
 async def test_a_request_is_a_span_of_its_callers_trace() -> None:
     house = House()
-    made, kept = traced(house)
+    made, exporter = traced(house)
     async with served(house=house):
         await house.acquire("x", "a")
-        assert kept.get_finished_spans() == (), "it belongs to no trace"
+        assert exporter.get_finished_spans() == (), "it belongs to no trace"
         marks: list[str] = []
         propose = house.node.propose
 
-        def marked(*said: Any, mark: str = "", **how: Any) -> None:
+        def marked(*values: Any, mark: str = "", **how: Any) -> None:
             marks.append(mark)
-            propose(*said, **how)
+            propose(*values, **how)
 
         house.node.propose = marked  # type: ignore[method-assign]
         reply = await house.request(
-            "POST", "/v1/locks/y/acquire", TAKE, {"traceparent": PARENT, "X-Request-Id": "mine"}
+            "POST", "/v1/locks/y/acquire", ACQUIRE, {"traceparent": PARENT, "X-Request-Id": "mine"}
         )
         house.node.faults.append("overloaded")
-        await house.request("POST", "/v1/locks/z/acquire", TAKE, {"traceparent": PARENT})
+        await house.request("POST", "/v1/locks/z/acquire", ACQUIRE, {"traceparent": PARENT})
         unsampled = {"traceparent": PARENT[:-1] + "0"}
-        await house.request("POST", "/v1/locks/z/acquire", TAKE, unsampled)
-    span, refused = kept.get_finished_spans()
+        await house.request("POST", "/v1/locks/z/acquire", ACQUIRE, unsampled)
+    span, refused = exporter.get_finished_spans()
     assert (span.name, span.kind) == ("POST /v1/locks/{name}/acquire", SpanKind.SERVER)
     assert span.context is not None
     assert span.parent is not None
@@ -84,7 +84,7 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
 
     made.carried(marks[0], 0.25, 1.0, 7)
     made.carried("mine", 0.25, 1.0, 7)  # a request id without a trace
-    (log,) = kept.get_finished_spans()[2:]
+    (log,) = exporter.get_finished_spans()[2:]
     assert log.parent is not None
     assert log.parent.span_id == span.context.span_id
     assert (log.start_time or 0) + 10**9 == log.end_time
@@ -94,15 +94,15 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
 @in_loop
 async def test_a_request_whose_caller_goes_away_is_a_span_too() -> None:
     house = House()
-    _, kept = traced(house)
+    _, exporter = traced(house)
     async with served(house=house):
         await house.acquire("x", "a")
         connection = await house.connect()
-        wait = {**TAKE, "owner": "b", "wait": 60}
+        wait = {**ACQUIRE, "owner": "b", "wait": 60}
         connection.send("POST", "/v1/locks/x/acquire", wait, {"traceparent": PARENT})
         await until(lambda: len(house.gateway.acquires) == 1)
         connection.close()
-        await until(lambda: len(kept.get_finished_spans()) == 1)
+        await until(lambda: len(exporter.get_finished_spans()) == 1)
 
 
 # Export.
@@ -126,7 +126,7 @@ class Receiver:
                 self.send_response(200)
                 self.end_headers()
 
-            def log_message(self, *said: Any) -> None:
+            def log_message(self, *values: Any) -> None:
                 """Suppress the access log."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
@@ -134,12 +134,12 @@ class Receiver:
 
     def take(self, sent: Any) -> None:
         for group in sent.resource_spans:
-            said = {one.key: one.value.string_value for one in group.resource.attributes}
-            self.attributes.append(said)
+            values = {one.key: one.value.string_value for one in group.resource.attributes}
+            self.attributes.append(values)
             for scope in group.scope_spans:
                 for span in scope.spans:
                     place = span.span_id, span.parent_span_id
-                    self.spans.append((said["service.instance.id"], span.name, *place))
+                    self.spans.append((values["service.instance.id"], span.name, *place))
 
 
 @contextmanager
@@ -173,7 +173,7 @@ def test_a_request_is_followed_from_its_caller_through_a_follower_to_the_leader(
             url = f"http://127.0.0.1:{cluster.port + int(follower[1]) - 1}"
             request = urllib.request.Request(
                 f"{url}/v1/locks/x/acquire",
-                json.dumps(TAKE).encode(),
+                json.dumps(ACQUIRE).encode(),
                 {"Content-Type": "application/json", "traceparent": PARENT},
             )
             with urllib.request.urlopen(request, timeout=60) as reply:
@@ -186,10 +186,10 @@ def test_a_request_is_followed_from_its_caller_through_a_follower_to_the_leader(
         finally:
             cluster.close()
     assert {one["service.name"] for one in receiver.attributes} == {"raftcoord"}
-    (door,) = [span for span in spans[:2] if span[1] != "raftcoord log"]
+    (request_span,) = [span for span in spans[:2] if span[1] != "raftcoord log"]
     (log,) = [span for span in spans[:2] if span[1] == "raftcoord log"]
-    assert (door[0], door[3].hex()) == (follower, PARENT.split("-")[2])
-    assert (log[0], log[3]) == (leader, door[2])
+    assert (request_span[0], request_span[3].hex()) == (follower, PARENT.split("-")[2])
+    assert (log[0], log[3]) == (leader, request_span[2])
 
 
 def test_the_standard_variables_switch_it_on(tmp_path: Path) -> None:

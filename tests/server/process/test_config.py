@@ -190,7 +190,7 @@ def test_paths_of_a_file_lie_beside_it_and_others_where_one_stands(folder: Path)
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "key", "said"),
+    ("old", "new", "key", "message"),
     [
         ("port = 8080", "port = 0", "http.port", "1 to 65535"),
         ("port = 8080", "port = 65536", "http.port", "1 to 65535"),
@@ -242,7 +242,7 @@ def test_paths_of_a_file_lie_beside_it_and_others_where_one_stands(folder: Path)
     ],
 )
 def test_what_is_wrong_is_one_sentence(
-    folder: Path, old: str, new: str, key: str, said: str
+    folder: Path, old: str, new: str, key: str, message: str
 ) -> None:
     (folder / "short").write_text("short")
     assert old in GOOD
@@ -252,7 +252,7 @@ def test_what_is_wrong_is_one_sentence(
     assert error.exit_code == 78
     assert "\n" not in error.detail.strip() or key == "config"
     assert error.fields["field"].endswith(key)
-    assert said in error.detail
+    assert message in error.detail
     assert (
         "n1.toml" in error.detail
         or "secret" in error.detail

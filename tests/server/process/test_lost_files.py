@@ -8,7 +8,7 @@ from typing import Any
 
 from cluster.places import free_port
 from raftcoord.consensus.storage import records
-from tests.server.process.test_process import PATIENCE, request, started
+from tests.server.process.test_process import PROCESS_TIMEOUT, request, started
 
 __all__ = ["started"]
 NODE = """\
@@ -80,7 +80,9 @@ def test_what_is_lost_is_refused_with_the_way_out(started: Any, tmp_path: Path) 
     config.write_text(NODE.format(http=http, peer=peer))
     node = started("--config", "n1.toml", "--init")
     node.ready(http)
-    with urllib.request.urlopen(f"http://127.0.0.1:{http}/v1/snapshot", timeout=PATIENCE) as backup:
+    with urllib.request.urlopen(
+        f"http://127.0.0.1:{http}/v1/snapshot", timeout=PROCESS_TIMEOUT
+    ) as backup:
         assert backup.read()
     # The journal records the snapshot before this entry, so the response means both are durable.
     assert request(http, "/v1/sessions", {"ttl": 60})[0] == 200
@@ -93,13 +95,13 @@ def test_what_is_lost_is_refused_with_the_way_out(started: Any, tmp_path: Path) 
         shutil.copytree(kept, data)
         lose(data)
         before = written(data)
-        ended, said = started("--config", "n1.toml").ended()
-        assert (ended, why in said) == (code, True), (what, said)
-        assert "`python3 -m cluster rejoin n1`" in said
-        assert said.count("\n") == 1
+        ended, message = started("--config", "n1.toml").ended()
+        assert (ended, why in message) == (code, True), (what, message)
+        assert "`python3 -m cluster rejoin n1`" in message
+        assert message.count("\n") == 1
         assert before <= written(data), "nothing was removed"
         shutil.rmtree(data, ignore_errors=True)
     shutil.copytree(kept, data)
     journal(data)
-    ended, said = started("--config", "n1.toml", "--init").ended()
-    assert (ended, "its journal is gone" in said) == (66, True), said
+    ended, message = started("--config", "n1.toml", "--init").ended()
+    assert (ended, "its journal is gone" in message) == (66, True), message

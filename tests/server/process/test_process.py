@@ -25,10 +25,10 @@ from raftcoord.errors import CannotListen
 from raftcoord.server import process
 from raftcoord.server.config.config import development
 
-PATIENCE = 60.0
+PROCESS_TIMEOUT = 60.0
 
 
-class Serving:
+class NodeProcess:
     """`raftcoord serve` subprocess with its own working directory."""
 
     def __init__(self, folder: Path, *arguments: str) -> None:
@@ -44,12 +44,12 @@ class Serving:
 
     def ended(self) -> tuple[int, str]:
         """Wait for the process to exit; return its exit code and output."""
-        code = self.process.wait(PATIENCE)
+        code = self.process.wait(PROCESS_TIMEOUT)
         return code, self.log.read_text()
 
     def ready(self, port: int) -> None:
         """Wait until the node is ready."""
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + PROCESS_TIMEOUT
         while time.monotonic() < until:
             assert self.process.poll() is None, self.log.read_text()
             with contextlib.suppress(OSError):
@@ -64,7 +64,7 @@ def request(port: int, path: str, body: Any = None) -> tuple[int, Any]:
     headers = {"Content-Type": "application/json"} if body is not None else {}
     asked = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
     try:
-        with urllib.request.urlopen(asked, timeout=PATIENCE) as reply:
+        with urllib.request.urlopen(asked, timeout=PROCESS_TIMEOUT) as reply:
             return reply.status, json.load(reply)
     except urllib.error.HTTPError as error:
         with error:
@@ -73,10 +73,10 @@ def request(port: int, path: str, body: Any = None) -> tuple[int, Any]:
 
 @pytest.fixture
 def started(tmp_path: Path) -> Iterator[Any]:
-    running: list[Serving] = []
+    running: list[NodeProcess] = []
 
-    def start(*arguments: str) -> Serving:
-        serving = Serving(tmp_path, *arguments)
+    def start(*arguments: str) -> NodeProcess:
+        serving = NodeProcess(tmp_path, *arguments)
         running.append(serving)
         return serving
 
@@ -94,9 +94,9 @@ def test_a_cluster_of_one_keeps_what_it_was_given(started: Any, tmp_path: Path) 
     assert request(port, "/v1/locks/a/acquire", {"owner": "w", "ttl": 3600})[1]["token"] == 1
     assert request(port, "/v1/status")[1]["role"] == "leader"
     node.process.send_signal(signal.SIGTERM)
-    code, said = node.ended()
-    assert code == 0, said
-    assert "stopped" in said
+    code, message = node.ended()
+    assert code == 0, message
+    assert "stopped" in message
     assert (tmp_path / ".raftcoord-dev").is_dir()
 
     node = started("--dev", "--port", str(port))
@@ -112,7 +112,7 @@ def test_a_cluster_of_one_keeps_what_it_was_given(started: Any, tmp_path: Path) 
     node = started("--dev", "--port", str(port))
     node.ready(port)
     assert request(port, "/v1/locks/b")[1]["holders"][0]["token"] == 2
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + PROCESS_TIMEOUT
     while request(port, "/v1/status")[1]["leader_http"] != f"127.0.0.1:{port}":
         assert time.monotonic() < until, "the new port is recorded"
         time.sleep(0.02)
@@ -143,11 +143,13 @@ def test_a_node_counts_its_syncs_and_entries(started: Any) -> None:
     port = free_port(1)
     started("--dev", "--port", str(port)).ready(port)
     request(port, "/v1/locks/a/acquire", {"owner": "w", "ttl": 3600})
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=PATIENCE) as reply:
+    with urllib.request.urlopen(
+        f"http://127.0.0.1:{port}/metrics", timeout=PROCESS_TIMEOUT
+    ) as reply:
         lines = dict(line.rsplit(" ", 1) for line in reply.read().decode().splitlines())
     for name in ("sync", "apply"):
         assert float(lines[f"raftcoord_{name}_seconds_count"]) >= 1
-        assert 0 < float(lines[f"raftcoord_{name}_seconds_sum"]) < PATIENCE
+        assert 0 < float(lines[f"raftcoord_{name}_seconds_sum"]) < PROCESS_TIMEOUT
     assert float(lines["raftcoord_revision"]) >= 1
 
 
@@ -164,13 +166,13 @@ def test_a_stop_answers_who_waits(started: Any) -> None:
 
     waiter = threading.Thread(target=wait)
     waiter.start()
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + PROCESS_TIMEOUT
     while request(port, "/v1/locks/a")[1]["queue"] == 0:
         assert time.monotonic() < until
     node.process.send_signal(signal.SIGINT)
-    code, said = node.ended()  # times out long before the waiter's ten minutes
-    waiter.join(PATIENCE)
-    assert code == 0, said
+    code, message = node.ended()  # times out long before the waiter's ten minutes
+    waiter.join(PROCESS_TIMEOUT)
+    assert code == 0, message
     assert [(status, body["type"]) for status, body in replies] == [(503, "not-ready")]
 
 
@@ -184,7 +186,7 @@ def test_no_proxy_is_asked_for_a_node(started: Any, tmp_path: Path) -> None:
         words = [sys.executable, "-m", "raftcoord", *command.split()]
         words[5:5] = ["--nodes", f"127.0.0.1:{port}"]
         done = subprocess.run(
-            words, cwd=tmp_path, env=proxied, capture_output=True, timeout=PATIENCE
+            words, cwd=tmp_path, env=proxied, capture_output=True, timeout=PROCESS_TIMEOUT
         )
         assert done.returncode == 0, done.stderr
 
@@ -194,11 +196,11 @@ def test_a_port_in_use_is_named(started: Any) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        code, said = started("--dev", "--port", str(port)).ended()
+        code, message = started("--dev", "--port", str(port)).ended()
     assert code == 75
-    assert f"127.0.0.1:{port} is in use" in said
-    assert "choose another http.port (flag --port)" in said
-    assert "Traceback" not in said
+    assert f"127.0.0.1:{port} is in use" in message
+    assert "choose another http.port (flag --port)" in message
+    assert "Traceback" not in message
 
 
 def test_who_has_no_room_to_begin_is_told_how_much_it_takes(
@@ -248,8 +250,8 @@ def test_a_port_for_root_alone_and_a_file_for_a_folder_are_named(
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
     (tmp_path / "file").touch()
-    code, said = started("--dev", "--data", "file", "--port", str(free_port(1))).ended()
-    assert (code, "Not a directory: 'file'" in said) == (74, True), said
+    code, message = started("--dev", "--data", "file", "--port", str(free_port(1))).ended()
+    assert (code, "Not a directory: 'file'" in message) == (74, True), message
     monkeypatch.setattr(socket.socket, "bind", refused)
     with pytest.raises(CannotListen, match=r"127\.0\.0\.1:80: choose a port from 1024") as raised:
         process._bind("127.0.0.1", 80)
@@ -260,10 +262,10 @@ def test_a_data_folder_in_use_is_named(started: Any) -> None:
     port = free_port(1)
     node = started("--dev", "--port", str(port))
     node.ready(port)
-    code, said = started("--dev", "--port", str(free_port(1))).ended()
+    code, message = started("--dev", "--port", str(free_port(1))).ended()
     assert code == 75
-    assert ".raftcoord-dev" in said
-    assert "Traceback" not in said
+    assert ".raftcoord-dev" in message
+    assert "Traceback" not in message
 
 
 def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_path: Path) -> None:
@@ -274,10 +276,10 @@ def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_pat
         f'[peers]\nport = {peer}\nsecret_file = "secret"\n[cluster]\nname = "t"\n'
         f'[cluster.members.n1]\npeer = "127.0.0.1:{peer}"\nhttp = "127.0.0.1:{http}"\n'
     )
-    code, said = started("--config", "n1.toml").ended()
+    code, message = started("--config", "n1.toml").ended()
     assert code == 66
-    assert "rejoin" in said
-    assert "Traceback" not in said
+    assert "rejoin" in message
+    assert "Traceback" not in message
     node = started("--config", "n1.toml", "--init")
     node.ready(http)
     assert request(http, "/v1/status")[1]["cluster"] == "t"
@@ -287,10 +289,10 @@ def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_pat
     with journal.open("r+b") as file:
         file.seek(16)
         file.write(b"\xff" * 8)
-    code, said = started("--config", "n1.toml").ended()
+    code, message = started("--config", "n1.toml").ended()
     assert code == 65
-    assert f"{journal.name} at byte " in said
-    assert "keep the folder" in said
+    assert f"{journal.name} at byte " in message
+    assert "keep the folder" in message
     with (tmp_path / "n1.toml").open("a") as config:
         config.write('[cluster.members.n2]\npeer = "127.0.0.1:1"\nhttp = "127.0.0.1:2"\n')
     assert "`python3 -m cluster rejoin n1`" in started("--config", "n1.toml").ended()[1]
@@ -299,10 +301,10 @@ def test_an_empty_or_damaged_folder_of_a_member_is_refused(started: Any, tmp_pat
 class Receiver(BaseHTTPRequestHandler):
     """Handler that records callbacks."""
 
-    heard: ClassVar[list[Any]] = []
+    received: ClassVar[list[Any]] = []
 
     def do_POST(self) -> None:
-        self.heard.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self.received.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
         self.send_response(200)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -326,7 +328,7 @@ def test_a_decision_is_told_after_a_crash(started: Any, tmp_path: Path) -> None:
     body = {"participants": ["a"], "timeout": 9, "decide": "auto", "votes": {"a": "commit"}}
     begun = request(http, "/v1/transactions", {**body, "callbacks": {"a": url}})[1]
     path = f"/v1/transactions/{begun['id']}"
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + PROCESS_TIMEOUT
     while not (seen := request(http, path)[1]["participants"]["a"]["callback"])["attempts"]:
         assert time.monotonic() < until
         time.sleep(0.05)
@@ -337,10 +339,10 @@ def test_a_decision_is_told_after_a_crash(started: Any, tmp_path: Path) -> None:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         node = started("--config", "n1.toml")
         node.ready(http)
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + PROCESS_TIMEOUT
         while request(http, path)[1]["state"] != "finished":
             assert time.monotonic() < until
             time.sleep(0.05)
         server.shutdown()
-    told = {"cluster": "t", "transaction": 1, "participant": "a", "decision": "commit"}
-    assert Receiver.heard == [{**told, "vote": "commit"}]
+    expected = {"cluster": "t", "transaction": 1, "participant": "a", "decision": "commit"}
+    assert Receiver.received == [{**expected, "vote": "commit"}]
