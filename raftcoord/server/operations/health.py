@@ -3,19 +3,31 @@
 The console translates these messages by pattern; keep `console/health.js` in step.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import Protocol
 
 from raftcoord.consensus.addresses import differences
 from raftcoord.consensus.settings import MemberAddress, NodeStatus, PeerStatus
+from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
-from raftcoord.server.context import AppContext
 from raftcoord.server.operations.members import members_of
 
 LAGGING = 1_000
 """Lag in entries above which a member is reported. A learner with less is promoted to voter."""
 
 
-def problems_of(context: AppContext) -> list[str]:
+class HealthSources(Protocol):
+    """The part of `AppContext` that health checks read."""
+
+    @property
+    def status(self) -> Callable[[], NodeStatus]: ...
+    @property
+    def machine(self) -> Machine: ...
+    @property
+    def worries(self) -> Callable[[], list[str]]: ...
+
+
+def problems_of(context: HealthSources) -> list[str]:
     """Return all problems that this node knows of."""
     return problems(context.status(), context.machine.alarms) + context.worries()
 

@@ -5,7 +5,7 @@ scans no table.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -14,9 +14,12 @@ from prometheus_client.registry import Collector
 from raftcoord.consensus.settings import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.context import AppContext
-from raftcoord.server.operations.health import is_cut_off, problems_of
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.health import HealthSources, is_cut_off, problems_of
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.operations.quotas import Quotas
+from raftcoord.server.operations.request_metrics import RequestMetrics
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
@@ -24,7 +27,20 @@ _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
 
 
-def render(context: AppContext) -> bytes:
+class MetricSources(HealthSources, Protocol):
+    """The part of `AppContext` that metrics read."""
+
+    @property
+    def gateway(self) -> Gateway: ...
+    @property
+    def requests(self) -> RequestMetrics: ...
+    @property
+    def quotas(self) -> Quotas | None: ...
+    @property
+    def audit(self) -> Audit | None: ...
+
+
+def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_NodeCollector(context))
@@ -35,7 +51,7 @@ def render(context: AppContext) -> bytes:
 class _NodeCollector(Collector):
     """Collector of the `raftcoord_` metrics."""
 
-    def __init__(self, context: AppContext) -> None:
+    def __init__(self, context: MetricSources) -> None:
         self._context = context
 
     def collect(self) -> Iterable[Metric]:
@@ -50,7 +66,7 @@ class _NodeCollector(Collector):
         yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
 
 
-def _requests(context: AppContext) -> Metric:
+def _requests(context: MetricSources) -> Metric:
     found = HistogramMetricFamily(
         "raftcoord_request_seconds",
         "From a request to its answer, with the time that it was to wait",
@@ -112,7 +128,7 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
     yield lag
 
 
-def _waiting(context: AppContext, status: NodeStatus) -> Iterator[Metric]:
+def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
     queues = _labelled("waiting", "What waits at this node, by what for", "queue")
     gateway = context.gateway
     depths = {
@@ -127,7 +143,7 @@ def _waiting(context: AppContext, status: NodeStatus) -> Iterator[Metric]:
     yield from _refusals(context)
 
 
-def _refusals(context: AppContext) -> Iterator[Metric]:
+def _refusals(context: MetricSources) -> Iterator[Metric]:
     limiters = {
         "commands": context.gateway.submissions.limiter,
         "reads": context.gateway.reads.limiter,
@@ -149,7 +165,7 @@ def _refusals(context: AppContext) -> Iterator[Metric]:
 _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 
 
-def _state(context: AppContext) -> Iterator[Metric]:
+def _state(context: MetricSources) -> Iterator[Metric]:
     """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
     machine = context.machine
     yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
@@ -168,7 +184,7 @@ def _state(context: AppContext) -> Iterator[Metric]:
     yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
 
 
-def _audit(context: AppContext) -> Iterator[Metric]:
+def _audit(context: MetricSources) -> Iterator[Metric]:
     lines = CounterMetricFamily(
         "raftcoord_audit_lines",
         "Lines for the audit log, by what became of them",
