@@ -9,7 +9,7 @@ import click
 
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.server.config.config import Config, development, load
-from raftcoord.server.config.keys import KEYS
+from raftcoord.server.config.keys import ACCEPTED_KEYS, KEYS
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import Start, run
 
@@ -23,14 +23,17 @@ _SHORT = {"http.port": "--port", "node.data": "--data", "node.allow_plaintext": 
 
 def _with_keys(command: _Command) -> _Command:
     """Add an option for every configuration key. Values are validated later, by `load`."""
-    for name, key in reversed(KEYS.items()):
+    for name, key in reversed(ACCEPTED_KEYS.items()):
         parameter = name.replace(".", "__")
         names = [parameter, key.flag, *([_SHORT[name]] if name in _SHORT else [])]
+        is_alias = name not in KEYS
         if key.kind == "switch":
             names[1] = f"{key.flag}/--no-{key.flag.removeprefix('--')}"
-            option = click.option(*names, default=None, help=key.help)
+            option = click.option(*names, default=None, help=key.help, hidden=is_alias)
         else:
-            option = click.option(*names, default=None, metavar=key.kind.upper(), help=key.help)
+            option = click.option(
+                *names, default=None, metavar=key.kind.upper(), help=key.help, hidden=is_alias
+            )
         command = option(command)
     return command
 

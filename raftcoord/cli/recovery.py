@@ -16,6 +16,7 @@ from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, RaftcoordError
 from raftcoord.machine.fork import Successor
+from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import CANNOT_START, node_settings
@@ -32,18 +33,23 @@ _CONSEQUENCES = """\
 @click.command("recover")
 @click.option(
     "--force-new-cluster",
-    "forced",
+    "new_cluster",
     is_flag=True,
     required=True,
     help="Let a new cluster begin with the data of this member alone.",
 )
 @click.option("--config", metavar="FILE", help="The member's configuration, as for `serve`.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--anyway", is_flag=True, help="Also where others answer, or it had no vote.")
+@click.option(
+    "--force",
+    *aliases_of("--force"),
+    is_flag=True,
+    help="Also where others answer, or it had no vote.",
+)
 @PLAINTEXT
 @SINCE
 def recover(
-    forced: bool, config: str | None, yes: bool, anyway: bool, since: tuple[str, ...]
+    new_cluster: bool, config: str | None, yes: bool, force: bool, since: tuple[str, ...]
 ) -> None:
     """Continue with one member after permanently losing the majority.
 
@@ -66,7 +72,7 @@ def recover(
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        _check(data, settings, anyway=anyway)
+        _check(data, settings, force=force)
         _confirm(data, settings, yes=yes)
         revision = fork_cluster(data, since)
     except RaftcoordError as error:
@@ -80,7 +86,7 @@ def recover(
     )
 
 
-def _check(data: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
+def _check(data: StoppedNodeData, settings: Config, *, force: bool) -> None:
     """Raise ConfigInvalid if recovery from this member is impossible or, without `force`, risky."""
     if not data.members.members:
         raise ConfigInvalid(
@@ -99,8 +105,8 @@ def _check(data: StoppedNodeData, settings: Config, *, anyway: bool) -> None:
             " decided: take a member that had one",
         )
     for warning in warnings:
-        if not anyway:
-            raise ConfigInvalid(f"{warning}; or say --anyway", field="anyway")
+        if not force:
+            raise ConfigInvalid(f"{warning}; or say --force", field="force")
         click.echo(f"! {warning}")
 
 

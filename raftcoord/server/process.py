@@ -228,10 +228,10 @@ class Process:
         limits = config.limits
         self.gateway = Gateway(
             self.machine,
-            max_in_flight=limits.commands,
-            max_waiting=limits.waiting,
+            max_in_flight=limits.max_pending_commands,
+            max_waiting=limits.max_lock_waiters,
             max_watches=limits.watches,
-            target_latency=limits.patience,
+            target_latency=limits.target_latency,
         )
         self.node = Node(
             node_settings(config, start, levels, self.traces),

@@ -108,7 +108,8 @@ def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:
     port = int(config.read_text().rpartition(":")[2].split('"')[0])
     with socket.create_server(("127.0.0.1", port)):
         assert "n3 answers at 127.0.0.1:" in recover(config, force, "--yes", code=78)
-        assert "say --yes" in recover(config, force, "--anyway", code=78)
+        for flag in ("--force", "--anyway"):
+            assert "say --yes" in recover(config, force, flag, code=78)
     again = [force, "--yes", "--after"]
     assert "there was a cluster orders-2" in recover(config, *again, "orders-2", code=78)
     assert "orders-2 begins with orders as of revision 5" in recover(

@@ -36,6 +36,7 @@ def serve(*arguments: str) -> Any:
         (["--dev", "--cluster-name", "x"], "cluster.name"),
         (["--dev", "--config", "x.toml"], "config"),
         (["--init", "--join"], "exclude"),
+        (["--dev", "--limits-patience", "1", "--limits-target-latency", "2"], "its alias"),
         ([], "cluster.members"),
     ],
 )
@@ -88,6 +89,26 @@ def test_a_member_starts_as_it_is_told(
     assert result.exit_code == 0, result.output
     config, how = ran[0]
     assert (config.http.port, config.http.simple, how) == (8888, False, start)
+
+
+@pytest.mark.parametrize(
+    ("alias", "flag", "value"),
+    [
+        ("--limits-patience", "--limits-target-latency", "100ms"),
+        ("--limits-commands", "--limits-max-pending-commands", "100"),
+        ("--limits-waiting", "--limits-max-lock-waiters", "100"),
+    ],
+)
+def test_an_alias_flag_works_but_is_not_listed(
+    ran: list[tuple[Config, str]], alias: str, flag: str, value: str
+) -> None:
+    for arguments in ((alias, value), (flag, value), ()):
+        assert serve("--dev", *arguments).exit_code == 0
+    by_alias, by_flag, default = (config.limits for config, _ in ran)
+    assert by_alias == by_flag != default
+    usage = serve("--help").output
+    assert flag in usage
+    assert alias not in usage
 
 
 def test_help_names_every_key() -> None:

@@ -103,9 +103,9 @@ class LimitsConfig:
     burst: int = 0
     connections: int = 0
     connections_per_address: int = 0
-    patience: float = 0.025
-    commands: int = 4_096
-    waiting: int = 16_384
+    target_latency: float = 0.025
+    max_pending_commands: int = 4_096
+    max_lock_waiters: int = 16_384
     watches: int = 1_024
 
 

@@ -3,12 +3,13 @@
 import ipaddress
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal
 
 from raftcoord.server.addresses import normalize
 from raftcoord.server.callbacks import urls
+from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.logs import FORMATS, LEVELS
 
 Kind = Literal[
@@ -333,7 +334,7 @@ KEYS = _table(
     ),
     Key(
         "limits",
-        "patience",
+        "target_latency",
         "seconds",
         "that a request may take at least before others are refused",
         default=0.025,
@@ -342,7 +343,7 @@ KEYS = _table(
     ),
     Key(
         "limits",
-        "commands",
+        "max_pending_commands",
         "count",
         "without an outcome at once",
         default=4_096,
@@ -351,7 +352,7 @@ KEYS = _table(
     ),
     Key(
         "limits",
-        "waiting",
+        "max_lock_waiters",
         "count",
         "acquires that wait at once, reads, and waits for decisions; of each",
         default=16_384,
@@ -437,3 +438,8 @@ KEYS = _table(
     ),
 )
 """All keys by full name, such as "http.port"."""
+
+ACCEPTED_KEYS = KEYS | {
+    alias: replace(KEYS[name], name=alias.partition(".")[2]) for alias, name in KEY_ALIASES.items()
+}
+"""`KEYS` and their aliases."""

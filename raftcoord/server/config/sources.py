@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcoord.errors import ConfigInvalid
+from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.keys import (
+    ACCEPTED_KEYS,
     KEYS,
     LISTS,
     TEXTS,
@@ -126,6 +128,7 @@ def _refuse_shared_addresses(members: dict[str, tuple[str, str]], path: str | No
 
 
 def from_file(document: dict[str, Any], path: str | None) -> dict[str, Setting]:
+    """Return the validated settings of a parsed file, by key."""
     found = {}
     sections = sorted({key.section for key in KEYS.values()})
     for section, table in document.items():
@@ -135,21 +138,22 @@ def from_file(document: dict[str, Any], path: str | None) -> dict[str, Setting]:
             raise invalid(section, path, "is not a table", f"a table [{section}]")
         for word, value in table.items():
             name = f"{section}.{word}"
-            if name not in KEYS:
+            if name not in ACCEPTED_KEYS:
                 known = sorted(one.name for one in KEYS.values() if one.section == section)
                 raise invalid(name, path, "is unknown", ", ".join(known))
-            key = KEYS[name]
+            key = ACCEPTED_KEYS[name]
             is_text = isinstance(value, str) and key.kind not in TEXTS
             checked = _check(key, key.parse(value) if is_text else value, str(path))
             if key.kind == "path":
                 # Paths are relative to the file, not to the working directory.
                 checked = str(Path(str(path)).resolve().parent / checked)
             found[name] = Setting(checked, str(path))
-    return found
+    return _resolve_aliases(found)
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
-    by_variable = {key.variable(PREFIX): key for key in KEYS.values()}
+    """Return the validated settings of the RAFTCOORD_ variables, by key."""
+    by_variable = {key.variable(PREFIX): key for key in ACCEPTED_KEYS.values()}
     ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
     found = {}
     # Upper case comes last, so it overrides the same variable in lower case.
@@ -163,16 +167,38 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
             source = f"environment {variable}"
             found[str(key)] = Setting(_check(key, key.parse(text), source), source)
         elif variable.startswith(ours):
-            raise invalid(variable, "environment", "is unknown", ", ".join(sorted(by_variable)))
-    return found
+            known = sorted(one.variable(PREFIX) for one in KEYS.values())
+            raise invalid(variable, "environment", "is unknown", ", ".join(known))
+    return _resolve_aliases(found)
 
 
 def from_flags(flags: Mapping[str, Any]) -> dict[str, Setting]:
+    """Return the validated settings of the given flags, by key."""
     found = {}
     for name, value in flags.items():
-        source = f"flag {KEYS[name].flag}"
-        parsed = KEYS[name].parse(value) if isinstance(value, str) else value
-        found[name] = Setting(_check(KEYS[name], parsed, source), source)
+        source = f"flag {ACCEPTED_KEYS[name].flag}"
+        parsed = ACCEPTED_KEYS[name].parse(value) if isinstance(value, str) else value
+        found[name] = Setting(_check(ACCEPTED_KEYS[name], parsed, source), source)
+    return _resolve_aliases(found)
+
+
+def _resolve_aliases(found: dict[str, Setting]) -> dict[str, Setting]:
+    """Replace aliases by their keys within one source, so that precedence ignores the spelling.
+
+    Raises:
+        ConfigInvalid: a key and its alias have different values.
+    """
+    for alias, name in KEY_ALIASES.items():
+        if (aliased := found.pop(alias, None)) is None:
+            continue
+        setting = found.setdefault(name, aliased)
+        if setting.value != aliased.value:
+            raise invalid(
+                name,
+                setting.source,
+                f"is {setting.value}, but its alias {alias} ({aliased.source}) is {aliased.value}",
+                "only one of the two names, or the same value for both",
+            )
     return found
 
 
@@ -201,6 +227,7 @@ def _check(key: Key, value: Any, source: str) -> Any:
 
 
 def invalid(key: str, source: str | None, problem: str, allowed: str) -> ConfigInvalid:
+    """Return an error that names the key, its source and the allowed values."""
     return ConfigInvalid(
         f"{key} ({source or 'the configuration'}): {problem}; allowed: {allowed}",
         field=key,

@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 from raftcoord.consensus.settings import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.audit import Audit
 from raftcoord.server.operations.health import HealthSources, is_cut_off, problems_of
@@ -55,6 +56,14 @@ class _NodeCollector(Collector):
         self._context = context
 
     def collect(self) -> Iterable[Metric]:
+        for metric in self._metrics():
+            yield metric
+            for name in aliases_of(metric.name):
+                alias = GaugeMetricFamily(name, f"Alias of {metric.name}")
+                alias.samples = [sample._replace(name=name) for sample in metric.samples]
+                yield alias
+
+    def _metrics(self) -> Iterator[Metric]:
         status = self._context.status()
         yield _requests(self._context)
         yield from _consensus(status)
@@ -62,8 +71,10 @@ class _NodeCollector(Collector):
         yield from _waiting(self._context, status)
         yield from _state(self._context)
         yield from _audit(self._context)
-        wrong = problems_of(self._context)
-        yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
+        problems = problems_of(self._context)
+        yield _gauge(
+            "problems", "Sentences that /v1/cluster has about what is wrong", len(problems)
+        )
 
 
 def _requests(context: MetricSources) -> Metric:
@@ -79,7 +90,7 @@ def _requests(context: MetricSources) -> Metric:
 
 
 def _consensus(status: NodeStatus) -> Iterator[Metric]:
-    yield _gauge("leads", "1 where this node leads", status.role == "leader")
+    yield _gauge("is_leader", "1 where this node leads", status.role == "leader")
     yield _gauge("ready", "1 where it knows the leader and has what that had", status.ready)
     yield _gauge("cut_off", "1 if it hears no majority of the voters", is_cut_off(status))
     yield _gauge("term", "The term it is in", status.term)
@@ -148,17 +159,17 @@ def _refusals(context: MetricSources) -> Iterator[Metric]:
         "commands": context.gateway.submissions.limiter,
         "reads": context.gateway.reads.limiter,
     }
-    taken = _labelled("taken_at_once", "Requests that are worked on at once at most", "what")
+    limits = _labelled("concurrency_limit", "Requests that are worked on at once at most", "what")
     refused = CounterMetricFamily(
         "raftcoord_refused",
         "Requests that were refused because there were too many",
         labels=("why",),
     )
     for name, limiter in limiters.items():
-        taken.add_metric((name,), limiter.limit)
+        limits.add_metric((name,), limiter.limit)
         refused.add_metric((name,), limiter.refused)
     refused.add_metric(("caller",), 0 if context.quotas is None else context.quotas.refused)
-    yield taken
+    yield limits
     yield refused
 
 

@@ -69,9 +69,19 @@ async def test_the_state_is_counted() -> None:
     assert value(found, "raftcoord_locks") == 1
     assert value(found, "raftcoord_transactions", state="open") == 1
     assert value(found, "raftcoord_transactions", state="over") == 1
-    assert value(found, "raftcoord_leads") == 1
+    assert value(found, "raftcoord_is_leader") == 1
     assert value(found, "raftcoord_member_connected", member="n2") == 1
     assert value(found, "process_cpu_seconds_total") > 0
+
+
+@in_loop
+async def test_an_alias_has_the_samples_of_its_metric() -> None:
+    async with served() as house:
+        found = await samples(house)
+    assert value(found, "raftcoord_leads") == value(found, "raftcoord_is_leader") == 1
+    for what, limit in (("commands", 8_192), ("reads", 16_384)):
+        assert value(found, "raftcoord_concurrency_limit", what=what) == limit
+        assert value(found, "raftcoord_taken_at_once", what=what) == limit
 
 
 @in_loop

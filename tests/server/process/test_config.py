@@ -395,9 +395,52 @@ secret_file = "secret"
 
 def test_limits_are_off_until_somebody_sets_them(folder: Path) -> None:
     assert loaded(folder).limits == LimitsConfig()
-    text = "[limits]\nrequests_per_second = 50\npatience = 0.1\n"
+    text = "[limits]\nrequests_per_second = 50\ntarget_latency = 0.1\n"
     limits = loaded(folder, GOOD + text, {"RAFTCOORD_LIMITS_WATCHES": "9"}).limits
-    assert limits == LimitsConfig(requests_per_second=50, patience=0.1, watches=9)
+    assert limits == LimitsConfig(requests_per_second=50, target_latency=0.1, watches=9)
+
+
+ALIASES = [
+    ("patience", "target_latency", 0.1, 0.2),
+    ("commands", "max_pending_commands", 100, 200),
+    ("waiting", "max_lock_waiters", 100, 200),
+]
+
+
+def limits_from(folder: Path, **sources: dict[str, float]) -> LimitsConfig:
+    """Load limits that are given by source: `file`, `environment` or `flags`."""
+    file, environment, flags = (
+        sources.get(source, {}).items() for source in ("file", "environment", "flags")
+    )
+    return loaded(
+        folder,
+        GOOD + "[limits]\n" + "".join(f"{name} = {value}\n" for name, value in file),
+        {f"RAFTCOORD_LIMITS_{name.upper()}": str(value) for name, value in environment},
+        {f"limits.{name}": str(value) for name, value in flags},
+    ).limits
+
+
+@pytest.mark.parametrize("source", ["file", "environment", "flags"])
+@pytest.mark.parametrize(("alias", "name", "value", "other"), ALIASES)
+def test_an_alias_sets_its_key_and_must_not_contradict_it(
+    folder: Path, source: str, alias: str, name: str, value: float, other: float
+) -> None:
+    for given in ({name: value}, {alias: value}, {name: value, alias: value}):
+        assert getattr(limits_from(folder, **{source: given}), name) == value
+    conflict = rf"^limits.{name} .* is {value}, but its alias limits.{alias} .* is {other};"
+    with pytest.raises(ConfigInvalid, match=conflict):
+        limits_from(folder, **{source: {name: value, alias: other}})
+    with pytest.raises(ConfigInvalid, match=rf"^limits.{alias} .* out of range"):
+        limits_from(folder, **{source: {alias: 0}})
+
+
+@pytest.mark.parametrize(("lower", "higher"), [("file", "environment"), ("environment", "flags")])
+def test_precedence_is_the_same_for_a_key_and_its_alias(
+    folder: Path, lower: str, higher: str
+) -> None:
+    for first, second in (("waiting", "max_lock_waiters"), ("max_lock_waiters", "waiting")):
+        limits = limits_from(folder, **{lower: {first: 100}, higher: {second: 200}})
+        assert limits.max_lock_waiters == 200
 
 
 def test_every_limit_is_on_the_page_with_its_default() -> None:
