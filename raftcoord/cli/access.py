@@ -33,8 +33,8 @@ def begin(client: Client, identity: str) -> None:
         found = client._core.ask("POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
         text = (
-            f"{error.detail}; if the cluster wants credentials now, make one with the credential"
-            " that `raftcoord access operator` prints"
+            f"{error.detail}; if the cluster now requires credentials, create one with the"
+            " credential that `raftcoord access operator` prints"
         )
         raise OutcomeUnknown(text, **error.fields) from error
     click.echo(found.value["credential"])
@@ -71,7 +71,7 @@ _RULE = ("verb", "kind", "prefix")
 @access.command()
 @click.argument("name")
 @click.option("--allow", "rules", multiple=True, help='"write locks orders/": verb, kind, prefix.')
-@click.option("--delete", is_flag=True, help="Delete it.")
+@click.option("--delete", is_flag=True, help="Delete the role.")
 @with_client
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
     """Create the role NAME or replace its rules.
@@ -86,8 +86,8 @@ def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> Non
 
 @access.command()
 @click.argument("name")
-@click.option("--role", "roles", multiple=True, help="A role that it has; one for each.")
-@click.option("--delete", is_flag=True, help="Delete it, with its credentials.")
+@click.option("--role", "roles", multiple=True, help="Role to assign; repeatable.")
+@click.option("--delete", is_flag=True, help="Delete the identity and its credentials.")
 @with_client
 def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) -> None:
     """Create the identity NAME or replace its roles."""
@@ -128,7 +128,7 @@ def operator(config: str) -> None:
 
 def _check(delete: bool, others: tuple[str, ...]) -> None:
     if delete and others:
-        raise click.UsageError("--delete goes alone")
+        raise click.UsageError("--delete cannot be combined with --allow or --role")
 
 
 def _rule(text: str) -> dict[str, str]:
@@ -136,7 +136,7 @@ def _rule(text: str) -> dict[str, str]:
     kind, _, prefix = rest.strip().partition(" ")
     if verb not in VERBS or kind not in get_args(Kind):
         kinds = ", ".join(get_args(Kind))
-        raise click.UsageError(f"{text!r}: say {', '.join(VERBS)}, then one of {kinds}")
+        raise click.UsageError(f"{text!r}: expected one of {', '.join(VERBS)}, then one of {kinds}")
     return {"verb": verb, "kind": kind, "prefix": prefix.strip()}
 
 

@@ -52,7 +52,7 @@ class Authority:
         """Load a CA from PEM data. Raises ValueError if the data is invalid."""
         found = serialization.load_pem_private_key(key, password=None)
         if not isinstance(found, ec.EllipticCurvePrivateKey):
-            raise ValueError("the key is of another kind")
+            raise ValueError("the key is not an elliptic-curve key")
         return cls(x509.load_pem_x509_certificate(certificate), found)
 
     def issue(

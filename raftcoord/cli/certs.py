@@ -34,15 +34,17 @@ def certs() -> None:
 
 @certs.command()
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--node", "nodes", multiple=True, help="A node's id; one for each.")
-@click.option("--client", "clients", multiple=True, help="An identity of callers; one for each.")
-@click.option("--host", "hosts", multiple=True, help="A name or address the nodes are reached by.")
+@click.option("--node", "nodes", multiple=True, help="Node id; repeatable.")
+@click.option("--client", "clients", multiple=True, help="Client identity; repeatable.")
+@click.option(
+    "--host", "hosts", multiple=True, help="Host name or address of the nodes; repeatable."
+)
 @click.option(
     "--days",
     type=click.IntRange(1, CA_DAYS),
     default=365,
     show_default=True,
-    help="How long the certificates are valid.",
+    help="Validity of the certificates in days.",
 )
 def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> None:
     """Create a CA and certificates in FOLDER.
@@ -61,12 +63,17 @@ def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) ->
     click.echo(f"{folder} has certificates for {names}, signed by {folder / 'ca.pem'}")
     if more:
         # Certificates outside this folder cannot be checked for conflicting names.
-        click.echo(f"! no other node may have the id {' or '.join(more)}: these could go by it")
+        click.echo(
+            f"! no other node may have the id {' or '.join(more)}: these certificates are valid"
+            " for it"
+        )
 
 
 def _check(nodes: Names, clients: Names, hosts: Names) -> None:
     if not nodes and not clients:
-        raise ConfigInvalid("say for whom: --node n1, or --client worker-1", field="node")
+        raise ConfigInvalid(
+            "name at least one node or client, such as --node n1 or --client worker-1", field="node"
+        )
     for client in clients:
         if (problem := name_problem(client)) or client in ("ca", *nodes):
             raise ConfigInvalid(f"--client: {problem or f'{client!r} is taken'}", field="client")
@@ -89,7 +96,7 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
     for name in (*nodes, *clients):
         for file in (folder / f"{name}.pem", folder / f"{name}.key"):
             if file.exists():
-                raise ConfigInvalid(f"{file} is there already, and stays as it is", field="folder")
+                raise ConfigInvalid(f"{file} already exists and was not changed", field="folder")
     others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     now = datetime.now(UTC)
@@ -125,8 +132,8 @@ def _existing_nodes(folder: Path, nodes: Names) -> list[str]:
         for node in nodes:
             if node in names:
                 raise ConfigInvalid(
-                    f"{file} is valid for {node} too: remove it and its key, and make both anew in"
-                    f" one call, with --node {other} --node {node}",
+                    f"{file} is valid for {node} too: remove it and its key, and create both"
+                    f" certificates in one call with --node {other} --node {node}",
                     field="node",
                 )
         others.append(other)
@@ -146,7 +153,7 @@ def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
         try:
             return kind.read(certificate.read_bytes(), key.read_bytes())
         except (ValueError, TypeError) as error:
-            text = f"{certificate} and {key} are no authority that was made here: {error}"
+            text = f"{certificate} and {key} are not a CA created by this command: {error}"
             raise ConfigInvalid(text, field="folder") from error
     made = kind.make(now - BACKDATE, now + timedelta(days=CA_DAYS))
     for file, data, mode in zip((certificate, key), made.files(), (0o644, 0o600), strict=True):

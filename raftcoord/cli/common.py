@@ -24,7 +24,7 @@ NODES = click.option(
     envvar="RAFTCOORD_NODES",
     default=DEFAULT,
     show_default=True,
-    help="Where the cluster is: host:port, several with commas between.",
+    help="Cluster addresses as comma-separated host:port.",
 )
 _FILE = click.Path(dir_okay=False)
 
@@ -60,7 +60,7 @@ def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
             type=_FILE,
             callback=_export_as(addresses.KEY),
             expose_value=False,
-            help="The key of --cert. Else that in RAFTCOORD_KEY.",
+            help="Private key for --cert. Default: $RAFTCOORD_KEY.",
         ),
         click.option(
             "--cert",
@@ -68,13 +68,12 @@ def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
             type=_FILE,
             callback=_export_as(addresses.CERT),
             expose_value=False,
-            help="A certificate that shows who asks: a PEM file. Else that in RAFTCOORD_CERT.",
+            help="Client certificate (PEM). Default: $RAFTCOORD_CERT.",
         ),
         click.option(
             "--ca",
             type=_FILE,
-            help="Who signs the certificates of https:// nodes: a PEM file. Else that in"
-            " RAFTCOORD_CA.",
+            help="CA certificates (PEM) for https:// nodes. Default: $RAFTCOORD_CA.",
         ),
     ):
         command = option(command)
@@ -91,8 +90,8 @@ SINCE = click.option(
     "since",
     metavar="CLUSTER",
     multiple=True,
-    help="A cluster that began after that state, restored or recovered, and is given up too; one"
-    " for each, the oldest first. The same on all members.",
+    help="A cluster that was restored or recovered after this state and is also being abandoned."
+    " Repeatable, oldest first; must be the same on all members.",
 )
 OFFLINE = {"node.allow_plaintext": True}
 """Flags for `load` in commands that read a node's configuration and send nothing."""
@@ -100,9 +99,9 @@ PLAINTEXT = click.option(
     "--allow-plaintext",
     is_flag=True,
     expose_value=False,
-    help="Accepted as by `serve`, and not needed: this command sends nothing.",
+    help="Ignored; accepted so that the flags of `serve` can be reused.",
 )
-AS_JSON = click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+AS_JSON = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 
 
 def open_standard_streams() -> None:
@@ -157,8 +156,8 @@ def require_new_name(name: str, clusters: Sequence[str]) -> None:
     """Raise ConfigInvalid if a new cluster would reuse the name of an earlier one."""
     if name in clusters:
         raise ConfigInvalid(
-            f"there was a cluster {name}, whose members and clients may still be there: give the"
-            " new one another cluster.name",
+            f"the name {name} belongs to an earlier cluster, which may still have members and"
+            " clients: choose another cluster.name",
             field="cluster.name",
         )
 
@@ -177,8 +176,8 @@ def refuse_as_root(path: str) -> None:
     except KeyError:
         name = f"'#{owner}'"
     raise ConfigInvalid(
-        f"{path} is of the user {name}, who could not read what root makes there: put"
-        f" `sudo -u {name}` before the command",
+        f"{path} belongs to user {name}, and files created by root would be unreadable for that"
+        f" user: put `sudo -u {name}` before the command",
         field="node.data",
     )
 

@@ -57,7 +57,7 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
 
 @lock.command("release")
 @click.argument("name")
-@click.option("--token", type=int, help="Only the grant with this token.")
+@click.option("--token", type=int, help="Release only the grant with this token.")
 @AS_JSON
 @with_client
 def release(client: Client, name: str, token: int | None, as_json: bool) -> None:
@@ -70,7 +70,7 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     found = client._core.ask("DELETE", target).value
     show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
-        click.echo(f"raftcoord: nobody has {name}{' under that token' if token else ''}", err=True)
+        click.echo(f"raftcoord: {name} is not held{' with that token' if token else ''}", err=True)
         sys.exit(1)
 
 
@@ -103,16 +103,16 @@ def _has_value(parameter: click.Parameter) -> bool:
 @lock.command("run", cls=_RunCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-@click.option("--ttl", type=duration(), default=15.0, show_default=True, help="The lease.")
+@click.option("--ttl", type=duration(), default=15.0, show_default=True, help="Lease duration.")
 @click.option(
     "--wait",
     type=duration(high=math.inf),
     default=30.0,
     show_default=True,
-    help="Longest wait for the lock.",
+    help="Maximum time to wait for the lock.",
 )
-@click.option("--for-ever", is_flag=True, help="Wait for as long as it takes.")
-@click.option("--at-least", type=duration(), help="Shortest time until others get the lock.")
+@click.option("--for-ever", is_flag=True, help="Wait without a time limit.")
+@click.option("--at-least", type=duration(), help="Minimum time before others can get the lock.")
 @NODES
 @tls_options
 def run(
@@ -136,7 +136,7 @@ def run(
     126 or 127 if the command cannot be run, 128 + n if signal n terminated it.
     """
     if not command:
-        raise click.UsageError("there is no command; put it behind --, as in: lock run NAME -- ls")
+        raise click.UsageError("there is no command; put it after --, as in: lock run NAME -- ls")
     from raftcoord.cli.child_process import run_with  # needs signals that Windows does not have
 
     how: dict[str, Any] = {} if at_least is None else {"hold_at_least": at_least}

@@ -44,17 +44,17 @@ def _with_keys(command: _Command) -> _Command:
     "--init",
     is_flag=True,
     envvar=f"{PREFIX}INIT",
-    help="First start of a new cluster, once on every member.",
+    help="Create a new cluster; use on the first start of every member.",
 )
-@click.option("--join", is_flag=True, help="Start empty, and learn everything from the others.")
-@click.option("--dev", is_flag=True, help="A cluster of one on this machine; no configuration.")
+@click.option("--join", is_flag=True, help="Join an existing cluster with an empty data folder.")
+@click.option("--dev", is_flag=True, help="Run a local single-node cluster without a file.")
 @_with_keys
 def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) -> None:
     """Run a node until SIGTERM or Ctrl-C."""
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
     try:
         if init and join:
-            raise ConfigInvalid("--init and --join exclude each other", field="init")
+            raise ConfigInvalid("--init and --join are mutually exclusive", field="init")
         if dev:
             settings = _development(config, given)
         else:
@@ -69,6 +69,6 @@ def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) ->
 
 def _development(config: str | None, given: dict[str, Any]) -> Config:
     if config is not None:
-        raise ConfigInvalid("--config and --dev exclude each other", field="config")
+        raise ConfigInvalid("--config and --dev are mutually exclusive", field="config")
     port = KEYS["http.port"].default
     return development(DEVELOPMENT_DATA, port, os.urandom(32), os.environ, given)

@@ -24,10 +24,10 @@ from raftcoord.server.process import CANNOT_START, node_settings
 PROBE_TIMEOUT = 2.0
 """Seconds to wait for another member to accept a connection."""
 _CONSEQUENCES = """\
-- Nobody holds a lock, a session or a place in a queue there; who did may believe so for his ttl.
-- What was acknowledged and had not come to {node} is lost.
-- Transactions that were open answer outcome-lost{doubtful}.
-- The data of {cluster} is gone from {data} then: keep a copy."""
+- All locks, sessions and queue positions end; former holders may not notice until their TTL ends.
+- Acknowledged writes that did not reach {node} are lost.
+- Transactions that were open report outcome-lost{doubtful}.
+- The data of {cluster} is removed from {data}: keep a copy."""
 
 
 @click.command("recover")
@@ -36,15 +36,15 @@ _CONSEQUENCES = """\
     "new_cluster",
     is_flag=True,
     required=True,
-    help="Let a new cluster begin with the data of this member alone.",
+    help="Create a new cluster from this member's data alone.",
 )
 @click.option("--config", metavar="FILE", help="The member's configuration, as for `serve`.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
     "--force",
     *aliases_of("--force"),
     is_flag=True,
-    help="Also where others answer, or it had no vote.",
+    help="Proceed even if other members are reachable or this one was not a voter.",
 )
 @PLAINTEXT
 @SINCE
@@ -67,8 +67,8 @@ def recover(
             return
         if data.cluster == settings.cluster:
             raise ConfigInvalid(
-                f"{settings.data} is of {data.cluster}, whose members may still be there: give"
-                " the new cluster another cluster.name",
+                f"{settings.data} belongs to {data.cluster}, which may still have running members:"
+                " give the new cluster another cluster.name",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
@@ -82,7 +82,7 @@ def recover(
         sys.exit(CANNOT_START)
     click.echo(
         f"{settings.cluster} begins with {data.cluster} as of revision {revision}: start"
-        f" {settings.id} as usual, and the others empty, with `serve --join`"
+        f" {settings.id} as usual, and the others with empty data folders and `serve --join`"
     )
 
 
@@ -90,23 +90,23 @@ def _check(data: StoppedNodeData, settings: Config, *, force: bool) -> None:
     """Raise ConfigInvalid if recovery from this member is impossible or, without `force`, risky."""
     if not data.members.members:
         raise ConfigInvalid(
-            f"{settings.id} had only begun to join {data.cluster}, and has nothing of it: take"
+            f"{settings.id} had not finished joining {data.cluster} and has none of its data: use"
             " another member, or a backup (`raftcoord snapshot restore`)",
             field="node.data",
         )
     warnings = [
-        f"{name} answers at {address}: stop it, or let it help to bring a majority back"
+        f"{name} answers at {address}: stop it, or use it to restore a majority"
         for name, address in _reachable_members(data, settings.id)
     ]
     if not data.votes:
         warnings.insert(
             0,
-            f"{settings.id} had no vote in {data.cluster}, and may have only a part of what was"
-            " decided: take a member that had one",
+            f"{settings.id} was not a voter in {data.cluster} and may lack committed entries: use"
+            " a voter",
         )
     for warning in warnings:
         if not force:
-            raise ConfigInvalid(f"{warning}; or say --force", field="force")
+            raise ConfigInvalid(f"{warning}; or pass --force", field="force")
         click.echo(f"! {warning}")
 
 
@@ -132,23 +132,29 @@ def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
     """Print the consequences of the recovery and require confirmation."""
     members = ", ".join(data.members.members)
     click.echo(
-        f"{settings.data} is {settings.id}'s, of {data.cluster} ({members}); its log ends with"
-        f" term {data.term}, entry {data.last}."
+        f"{settings.data} belongs to {settings.id} in cluster {data.cluster} ({members}); its log"
+        f" ends with term {data.term}, entry {data.last}."
     )
     if data.cut:
-        click.echo("! The end of that log was damaged: what was acknowledged last may be missing.")
+        click.echo(
+            "! The end of that log was damaged: the last acknowledged writes may be missing."
+        )
     last = data.last - data.commit
     doubtful = (
-        f"; so do those decided in the last {last} entries, in doubt themselves" if last else ""
+        f"; so do those decided in the last {last} entries, which may be uncommitted"
+        if last
+        else ""
     )
-    click.echo(f"It becomes the beginning of a new cluster, {settings.cluster}:")
+    click.echo(f"It becomes the initial state of a new cluster, {settings.cluster}:")
     names = {"node": settings.id, "cluster": data.cluster, "data": settings.data}
     click.echo(_CONSEQUENCES.format(doubtful=doubtful, **names))
     if yes:
         return
     if not sys.stdin.isatty():
-        raise ConfigInvalid("nothing was changed: say --yes where nobody can be asked", field="yes")
-    click.confirm(f"Let {settings.cluster} begin?", abort=True)
+        raise ConfigInvalid(
+            "nothing was changed: pass --yes to confirm without a terminal", field="yes"
+        )
+    click.confirm(f"Create {settings.cluster}?", abort=True)
 
 
 def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:

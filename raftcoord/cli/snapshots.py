@@ -103,7 +103,7 @@ def show_(file: Path, as_json: bool) -> None:
 @snapshot.command()
 @_FILE
 @click.option("--config", metavar="FILE", help="The member's configuration, as for `serve`.")
-@click.option("--dev", metavar="FOLDER", help="Make the data of `serve --dev --data FOLDER`.")
+@click.option("--dev", metavar="FOLDER", help="Create the data for `serve --dev --data FOLDER`.")
 @PLAINTEXT
 @SINCE
 def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, ...]) -> None:
@@ -121,8 +121,8 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         former, revision = found.meta.cluster, successor.revision
         if former == settings.cluster and len(settings.members) > 1:
             raise ConfigInvalid(
-                f"the backup is of {former}, whose members may still be there: give the new cluster"
-                " another cluster.name",
+                f"the backup is from {former}, which may still have running members: give the new"
+                " cluster another cluster.name",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
@@ -152,7 +152,7 @@ def _read(file: Path, take: Callable[[Iterable[bytes]], object]) -> Backup:
 
 def _settings(config: str | None, dev: str | None) -> Config:
     if config is not None and dev is not None:
-        raise ConfigInvalid("--config and --dev exclude each other", field="dev")
+        raise ConfigInvalid("--config and --dev are mutually exclusive", field="dev")
     if dev is not None:
         return development(dev, 8080, os.urandom(32))
     return load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
@@ -192,7 +192,7 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
         except RaftcoordError as error:
             why = error
         except (aiohttp.ClientError, TimeoutError, ValueError, NotFromNode) as error:
-            why = Unavailable(f"{url} gave no backup: {str(error) or 'no answer in time'}")
+            why = Unavailable(f"{url} sent no backup: {str(error) or 'no answer in time'}")
     raise why
 
 

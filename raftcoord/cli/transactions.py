@@ -36,7 +36,9 @@ _TRANSACTION = {
 
 @tx.command("ls")
 @click.option(
-    "--state", type=click.Choice(["open", "committed", "aborted", "finished"]), help="Only these."
+    "--state",
+    type=click.Choice(["open", "committed", "aborted", "finished"]),
+    help="Filter by state.",
 )
 @AS_JSON
 @with_client
@@ -74,8 +76,8 @@ def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
 
 
 @tx.command()
-@click.option("--dsn", required=True, help="The database: a URL, or libpq's words.")
-@click.option("--every", type=duration(low=0.1), help="Repeat it, with this pause between.")
+@click.option("--dsn", required=True, help="Database URL or libpq connection string.")
+@click.option("--every", type=duration(low=0.1), help="Repeat with this pause between runs.")
 @AS_JSON
 @with_client
 def recover(client: Client, dsn: str, every: float | None, as_json: bool) -> None:

@@ -72,7 +72,7 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
 
 def _problem(record: dict[str, Any]) -> str | None:
     if record.get("cut_off"):
-        return "hears no majority: this may be out of date"
+        return "cannot reach a majority: this may be out of date"
     return record.get("problem")
 
 
@@ -136,7 +136,7 @@ def members(client: Client, name: str, as_json: bool) -> None:
 @ring.command("get")
 @click.argument("name")
 @click.argument("key")
-@click.option("-n", "count", type=int, help="So many members.")
+@click.option("-n", "count", type=int, help="Number of members to return.")
 @AS_JSON
 @with_client
 def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool) -> None:
@@ -190,7 +190,7 @@ def end(client: Client, number: int) -> None:
 
 @click.command()
 @click.argument("prefix", default="")
-@click.option("--since", type=int, help="From behind this revision on, not from now.")
+@click.option("--since", type=int, help="Start after this revision instead of now.")
 @AS_JSON
 @with_client
 def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:

@@ -76,7 +76,7 @@ def run(config: Config, start: Start) -> int:
         return error.exit_code
     except OSError as error:
         sys.stderr.write(
-            f"raftcoord: {config.id} cannot go on: {error}{_disk_space_hint(config, error)}\n"
+            f"raftcoord: {config.id} cannot continue: {error}{_disk_space_hint(config, error)}\n"
         )
         lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
         return NOT_PERMITTED if lacks_permission else CANNOT_START
@@ -88,7 +88,7 @@ def _disk_space_hint(config: Config, error: OSError) -> str:
     if error.errno not in (errno.ENOSPC, errno.EDQUOT):
         return ""
     needed = 2 * config.raft.segment_bytes / (1 << 20)
-    return f"; a new node needs {needed:g} MiB in {config.data}, and more with what it keeps"
+    return f"; a new node needs {needed:g} MiB in {config.data}, and more as its data grows"
 
 
 def _recovery_hint(config: Config, error: RaftcoordError) -> str:
@@ -98,8 +98,8 @@ def _recovery_hint(config: Config, error: RaftcoordError) -> str:
     if len(config.members) < 2:
         return "; nothing was changed. No other node has a copy: keep the folder"
     return (
-        f"; nothing was changed. Move the data away and let {config.id} come back empty, with"
-        f" `serve --join` (in the local cluster: `python3 -m cluster rejoin {config.id}`)"
+        f"; nothing was changed. Move the data away and let {config.id} rejoin with `serve --join`"
+        f" (in the local cluster: `python3 -m cluster rejoin {config.id}`)"
     )
 
 
@@ -328,7 +328,7 @@ class Process:
             self.server = SecureListener(listener, self.manager, self.certificates.http_context)
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
-        _log.info("%s: answers at %s://%s:%d", self.config.id, url, _bracketed(host), port)
+        _log.info("%s: listening at %s://%s:%d", self.config.id, url, _bracketed(host), port)
 
     async def stop(self) -> None:
         """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""

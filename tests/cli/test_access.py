@@ -40,7 +40,7 @@ def test_rights_are_given_and_taken(address: str, monkeypatch: pytest.MonkeyPatc
     assert "does not know this credential" in run("lock", "ls", "orders/", code=77)
 
 
-def test_a_node_that_refuses_is_not_said_to_be_down(
+def test_status_distinguishes_denied_access_from_a_dead_node(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "leader" in run("status")
@@ -50,9 +50,9 @@ def test_a_node_that_refuses_is_not_said_to_be_down(
     assert "does not answer" not in message
 
 
-def test_a_backup_is_asked_for_with_the_credential(address: str, tmp_path: Path) -> None:
+def test_snapshot_save_sends_the_credential(address: str, tmp_path: Path) -> None:
     message = run("snapshot", "save", str(tmp_path / "backup"), code=69)
-    assert "in memory alone and has no backups" in message, "it was let in"
+    assert "in memory alone and has no backups" in message, "the credential was accepted"
 
 
 def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,7 +30,7 @@ def names(folder: Path, node: str) -> list[str]:
     return [str(name.value) for name in found.value]
 
 
-def test_each_node_can_start_with_its_own(tmp_path: Path) -> None:
+def test_each_node_gets_a_usable_certificate(tmp_path: Path) -> None:
     folder = tmp_path / "tls"
     made = init(folder, "--node", "n1", "--node", "n2", "--host", "db.example", "--host", "n2")
     assert made.exit_code == 0, made.output
@@ -49,14 +49,14 @@ def test_nothing_is_overwritten_and_the_authority_signs_further_ones(tmp_path: P
     before = {file: file.read_bytes() for file in tmp_path.iterdir()}
     again = init(tmp_path, "--node", "n2", "--node", "n1")
     assert again.exit_code == 78
-    assert "n1.pem is there already" in again.output
+    assert "n1.pem already exists" in again.output
     assert {file: file.read_bytes() for file in tmp_path.iterdir()} == before
     assert init(tmp_path, "--node", "n2").exit_code == 0
     assert before.items() <= {file: file.read_bytes() for file in tmp_path.iterdir()}.items()
     Certificates(files(tmp_path, "n2"), "n2")
 
 
-def test_a_renewed_certificate_is_no_other_nodes(tmp_path: Path) -> None:
+def test_a_renewed_certificate_is_not_valid_for_other_nodes(tmp_path: Path) -> None:
     nodes, hosts = ("--node", "n1", "--node", "n2"), ("--host", "n1", "--host", "n2")
     assert "no other node" not in init(tmp_path, *nodes, *hosts, "--client", "db").output
     for file in ("n1.pem", "n1.key"):
@@ -68,7 +68,7 @@ def test_a_renewed_certificate_is_no_other_nodes(tmp_path: Path) -> None:
         Certificates(files(tmp_path, "n1"), "n2")
 
 
-def test_a_node_is_not_made_beside_one_that_could_go_by_its_id(tmp_path: Path) -> None:
+def test_a_node_id_covered_by_another_certificate_is_rejected(tmp_path: Path) -> None:
     made = init(tmp_path, "--node", "n1", "--host", "n1", "--host", "n2", "--host", "10.0.0.1")
     assert "no other node may have the id n2:" in made.output
     refused = init(tmp_path, "--node", "n2")
@@ -77,7 +77,7 @@ def test_a_node_is_not_made_beside_one_that_could_go_by_its_id(tmp_path: Path) -
     assert not (tmp_path / "n2.key").exists()
 
 
-def test_a_client_is_no_node(tmp_path: Path) -> None:
+def test_a_client_certificate_is_not_valid_for_a_node(tmp_path: Path) -> None:
     assert init(tmp_path, "--client", "worker-1").exit_code == 0
     assert names(tmp_path, "worker-1") == ["raftcoord:worker-1"]
     with pytest.raises(ConfigInvalid):
@@ -87,15 +87,15 @@ def test_a_client_is_no_node(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ([], "say for whom"),
+        ([], "name at least one node or client"),
         (["--client", "ca"], "'ca' is taken"),
         (["--node", "n1", "--client", "n1"], "'n1' is taken"),
         (["--node", "localhost"], "'localhost' is taken"),
-        (["--node", "n 1"], "'n 1' is no name"),
-        (["--node", "n1", "--host", "*.example"], "is no host"),
+        (["--node", "n 1"], "'n 1' is not a valid name"),
+        (["--node", "n1", "--host", "*.example"], "is not a valid host"),
     ],
 )
-def test_names_that_cannot_be(tmp_path: Path, arguments: list[str], message: str) -> None:
+def test_invalid_names_are_rejected(tmp_path: Path, arguments: list[str], message: str) -> None:
     refused = init(tmp_path / "tls", *arguments)
     assert refused.exit_code == 78
     assert message in refused.output

@@ -59,7 +59,7 @@ def lock_run(here: Site, *words: str) -> subprocess.Popen[str]:
     )
 
 
-def test_the_command_knows_its_token_and_its_status_is_ours(here: Site) -> None:
+def test_the_command_gets_its_token_and_sets_the_exit_status(here: Site) -> None:
     code = "import os, sys; print(os.environ['RAFTCOORD_LOCK'], os.environ['RAFTCOORD_TOKEN'])"
     with lock_run(here, "--", sys.executable, "-c", f"{code}; sys.exit(5)") as process:
         assert process.communicate(timeout=PATIENCE)[0] == "a 1\n"
@@ -121,7 +121,7 @@ def test_ignored_signals_stay_ignored(here: Site) -> None:
 def test_the_command_runs_whole_if_standard_streams_are_closed(
     here: Site, closed: str, tmp_path: Path
 ) -> None:
-    job = f"sleep 0.3; echo to nobody; touch {tmp_path}/done"
+    job = f"sleep 0.3; echo discarded; touch {tmp_path}/done"
     words = ["lock", "run", "a", "--nodes", here.address, "--", "sh", "-c", job]
     command = ["sh", "-c", f'exec "$@" {closed}', "", *MAIN, *words]
     done = subprocess.run(command, cwd=ROOT, timeout=PATIENCE, check=False)
@@ -150,7 +150,7 @@ def test_a_failure_ends_the_command_before_the_lock_is_released(here: Site) -> N
     assert here.holders("a") == []
 
 
-def test_a_lost_lock_ends_the_command_even_where_it_does_not_want_to(here: Site) -> None:
+def test_a_lost_lock_kills_a_command_that_ignores_sigterm(here: Site) -> None:
     """Repeats a few times, because a busy machine can miss the deadline."""
     lived = [0.0]
     while not 1 < lived[-1] < 4:
@@ -168,7 +168,7 @@ def test_a_lost_lock_ends_the_command_even_where_it_does_not_want_to(here: Site)
         here.advance(5)
 
 
-def test_who_has_it_is_told_and_nothing_is_run(here: Site) -> None:
+def test_a_held_lock_reports_its_holder_and_runs_nothing(here: Site) -> None:
     with lock_run(here, "--", sys.executable, "-c", SLEEP) as holder:
         assert holder.stdout is not None
         holder.stdout.readline()
@@ -188,7 +188,9 @@ def test_who_has_it_is_told_and_nothing_is_run(here: Site) -> None:
         (["/"], 126, "cannot be run: Permission denied"),
     ],
 )
-def test_what_cannot_be_run(here: Site, command: list[str], code: int, words: str) -> None:
+def test_an_unrunnable_command_has_its_exit_status(
+    here: Site, command: list[str], code: int, words: str
+) -> None:
     with lock_run(here, "--", *command) as process:
         assert words in process.communicate(timeout=PATIENCE)[1]
     assert process.returncode == code
@@ -257,7 +259,7 @@ def test_a_job_can_be_stopped_and_goes_on(here: Site, shell: Shell) -> None:
     shell.shows("0-here")
 
 
-def test_who_is_killed_takes_the_command_along(here: Site) -> None:
+def test_killing_lock_run_kills_the_command(here: Site) -> None:
     loop = "trap 'echo $$' USR1; echo runs; while :; do sleep 0.02; done"
     with lock_run(here, "--", "sh", "-c", loop) as process:
         assert process.stdout is not None
@@ -288,13 +290,15 @@ def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
         (["a", "--", "echo", "--ttl"], "--ttl\n"),
     ],
 )
-def test_the_commands_own_options_are_its_own(here: Site, words: list[str], message: str) -> None:
+def test_options_after_the_command_are_passed_to_it(
+    here: Site, words: list[str], message: str
+) -> None:
     command = [sys.executable, "-m", "raftcoord", "lock", "run", "--nodes", here.address, *words]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE)
     assert (done.returncode, done.stdout) == (0, message)
 
 
-def test_a_stop_that_comes_before_the_terminal_does_is_not_undone() -> None:
+def test_a_command_suspended_before_terminal_setup_stays_suspended() -> None:
     with subprocess.Popen(["sleep", "60"], process_group=0) as process:
         process.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOWAIT)

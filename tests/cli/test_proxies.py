@@ -75,7 +75,7 @@ def test_a_command_without_any_answer_has_an_unknown_outcome(
     assert "it may have been executed" in output
 
 
-def test_a_lost_first_credential_has_a_way_out(proxy: FaultyProxy) -> None:
+def test_a_lost_first_credential_points_to_the_operator_credential(proxy: FaultyProxy) -> None:
     proxy.fail_writes("error page")
     code, output = run(proxy, ["access", "begin"])
     assert code == UNKNOWN

@@ -81,7 +81,7 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
         (("recover", "--force-new-cluster"), 66, "there is no data of a member"),
     ],
 )
-def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
+def test_offline_commands_do_not_need_allow_plaintext(
     tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, message: str
 ) -> None:
     """`serve` would reject this configuration, but these commands open no port."""
@@ -93,7 +93,7 @@ def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
     assert (done.exit_code, message in done.output) == (code, True), done.output
 
 
-def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:
+def test_recover_runs_only_after_all_safety_checks_pass(tmp_path: Path) -> None:
     config, secret = tmp_path / "n1.toml", tmp_path / "secret"
     secret.write_text("0123456789abcdef0123456789abcdef")
     config.write_text(CONFIG.format(ports=[free_port(1) for _ in range(6)]))
@@ -109,9 +109,9 @@ def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", port)):
         assert "n3 answers at 127.0.0.1:" in recover(config, force, "--yes", code=78)
         for flag in ("--force", "--anyway"):
-            assert "say --yes" in recover(config, force, flag, code=78)
+            assert "pass --yes" in recover(config, force, flag, code=78)
     again = [force, "--yes", "--after"]
-    assert "there was a cluster orders-2" in recover(config, *again, "orders-2", code=78)
+    assert "orders-2 belongs to an earlier cluster" in recover(config, *again, "orders-2", code=78)
     assert "orders-2 begins with orders as of revision 5" in recover(
         config, *again, "tried", code=0
     )

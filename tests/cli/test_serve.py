@@ -35,7 +35,7 @@ def serve(*arguments: str) -> Any:
         (["--dev", "--port", "0"], "http.port"),
         (["--dev", "--cluster-name", "x"], "cluster.name"),
         (["--dev", "--config", "x.toml"], "config"),
-        (["--init", "--join"], "exclude"),
+        (["--init", "--join"], "mutually exclusive"),
         (["--dev", "--limits-patience", "1", "--limits-target-latency", "2"], "its alias"),
         ([], "cluster.members"),
     ],
@@ -50,14 +50,14 @@ def test_a_wrong_configuration_is_one_sentence(
     assert ran == []
 
 
-def test_a_cluster_of_one_is_made_where_it_is_not_there(ran: list[tuple[Config, str]]) -> None:
+def test_dev_mode_initializes_its_cluster(ran: list[tuple[Config, str]]) -> None:
     assert serve("--dev", "--port", "9090", "--data", "somewhere").exit_code == 0
     config, start = ran[0]
     assert (config.http.port, config.data, start) == (9090, "somewhere", "init")
     assert len(config.peers.secret) >= 32
 
 
-def test_a_cluster_of_one_is_configured_as_others(
+def test_dev_mode_reads_the_environment_and_flags(
     ran: list[tuple[Config, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a container, for example, the node must listen on more than loopback."""
@@ -75,7 +75,7 @@ def test_a_cluster_of_one_is_configured_as_others(
 @pytest.mark.parametrize(
     ("arguments", "start"), [([], "normal"), (["--init"], "init"), (["--join"], "join")]
 )
-def test_a_member_starts_as_it_is_told(
+def test_flags_select_the_start_mode(
     ran: list[tuple[Config, str]], tmp_path: Any, arguments: list[str], start: str
 ) -> None:
     (tmp_path / "secret").write_text("0123456789abcdef")

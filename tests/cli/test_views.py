@@ -57,7 +57,7 @@ def test_a_malformed_credential_is_one_sentence(monkeypatch: pytest.MonkeyPatch)
     )
 
 
-def test_durations_and_names_that_cannot_be_are_one_sentence(cli: Cli) -> None:
+def test_invalid_durations_and_names_are_usage_errors(cli: Cli) -> None:
     for option in ("--ttl", "--wait", "--at-least"):
         for value in ("10s", "nan", "-1"):
             stdout = cli.run("lock", "run", "a", f"{option}={value}", "true", code=64)

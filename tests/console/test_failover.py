@@ -40,9 +40,9 @@ def test_pages_follow_when_the_leader_is_killed(
         expect(page.get_by_role("heading", name="All is well")).to_be_visible()
         expect(page.locator(".node.leader")).to_contain_text(first)
     # Only the leader's page can transfer leadership.
-    expect(at_leader.get_by_role("button", name=f"Let it lead: {leader}")).to_be_disabled()
-    beside.get_by_role("button", name=f"Let it lead: {leader}").click()
-    beside.get_by_role("dialog").get_by_role("button", name="Let it lead").click()
+    expect(at_leader.get_by_role("button", name=f"Make leader: {leader}")).to_be_disabled()
+    beside.get_by_role("button", name=f"Make leader: {leader}").click()
+    beside.get_by_role("dialog").get_by_role("button", name="Make leader").click()
     for page in (beside, at_leader):
         expect(page.locator(".node.leader")).to_contain_text(leader)
 
@@ -54,10 +54,10 @@ def test_pages_follow_when_the_leader_is_killed(
     expect(beside.locator(".node.gone")).to_contain_text(leader)
     expect(beside.get_by_role("heading", name="Something is wrong")).to_be_visible()
     # The old leader's page reports the outage, then fails over to a reachable node.
-    expect(at_leader.get_by_text(f"{leader} has not answered for")).to_be_visible()
+    expect(at_leader.get_by_text(f"{leader} has not responded for")).to_be_visible()
     assert at_leader.url.startswith(urls[leader])
-    at_leader.get_by_role("button", name="Leave it as it is").click()
-    expect(at_leader.get_by_text(f"{leader} did not answer, so")).to_be_visible()
+    at_leader.get_by_role("button", name="Cancel").click()
+    expect(at_leader.get_by_text(f"{leader} did not respond, so")).to_be_visible()
     assert not at_leader.url.startswith(urls[leader])
     expect(at_leader.locator(".node.leader")).not_to_contain_text(leader)
     expect(at_leader).to_have_url(re.compile(r"/#/$"))
@@ -67,4 +67,4 @@ def test_pages_follow_when_the_leader_is_killed(
     cluster.run("kill", last)
     expect(beside.get_by_role("heading", name="Cut off from the majority")).to_be_visible()
     beside.get_by_role("link", name="Locks", exact=True).click()
-    expect(beside.get_by_text("This page shows what it knew last")).to_be_visible()
+    expect(beside.get_by_text("This page shows its last known state")).to_be_visible()

@@ -65,10 +65,12 @@ def populate(api: Caller) -> None:
     api("POST", "sessions", body={"ttl": 600, "meta": {"host": HOSTILE}})
 
 
-def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: MemoryCluster) -> None:
+def test_a_lock_can_be_force_released_by_keyboard(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
     api = Caller(raftcoord_cluster)
     page = visit(window(), raftcoord_cluster, "locks")
-    expect(page.get_by_text("Nobody holds a lock")).to_be_visible()
+    expect(page.get_by_text("No lock is held")).to_be_visible()
     token = api.acquire("orders/42")
     row = page.get_by_role("row", name="orders/42")
     expect(row).to_contain_text(f"worker-1{token}")
@@ -79,10 +81,10 @@ def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: Memor
         page.keyboard.press("Tab")
     expect(button).to_be_focused()
     page.keyboard.press("Enter")
-    question = page.get_by_role("dialog", name="Take orders/42 from its holder?")
-    expect(question).to_contain_text("worker-1 will learn of it")
+    question = page.get_by_role("dialog", name="Release orders/42 by force?")
+    expect(question).to_contain_text("worker-1 will notice")
     # A careless Enter changes nothing.
-    expect(question.get_by_role("button", name="Leave it as it is")).to_be_focused()
+    expect(question.get_by_role("button", name="Cancel")).to_be_focused()
     page.keyboard.press("Enter")
     expect(question).to_be_hidden()
     assert api("GET", "locks", "orders/42")["holders"]
@@ -90,7 +92,7 @@ def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: Memor
     page.keyboard.press("Enter")
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("status")).to_have_text("orders/42 was taken from its holder.")
+    expect(page.get_by_role("status")).to_have_text("orders/42 was released by force.")
     expect(row).to_have_count(0)
     assert api("GET", "locks", "orders/42")["holders"] == []
 
@@ -152,21 +154,21 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
     page = opened.page
     page.goto(f"http://{raftcoord_cluster.address}/#/locks")
     sign_in(page, "wrong.credential")
-    expect(page.get_by_role("alert")).to_contain_text("stands for nobody")
+    expect(page.get_by_role("alert")).to_contain_text("is invalid")
     with page.expect_response(lambda answer: "/v1/watch" in answer.url and answer.ok):
         sign_in(page, credential)
     expect(page.get_by_role("row", name="shop/1")).to_be_visible()
     assert page.get_by_text("secret").count() == 0
     button = page.get_by_role("button", name="Release: shop/1")
     expect(button).to_be_disabled()
-    expect(button).to_have_attribute("title", re.compile("the right to admin locks"))
+    expect(button).to_have_attribute("title", re.compile("the permission to admin locks"))
     page.get_by_role("link", name="Sessions", exact=True).click()
     expect(page.get_by_text("none of its roles allows 'read sessions'")).to_be_visible()
     page.get_by_role("link", name="Cluster", exact=True).click()
     expect(page.get_by_role("heading", name="Events locks/shop/")).to_be_visible()
     admin.acquire("secret/2")
     admin.acquire("shop/2")
-    expect(page.get_by_text("worker-1 got the lock shop/2")).to_be_visible()
+    expect(page.get_by_text("worker-1 acquired lock shop/2")).to_be_visible()
     assert page.get_by_text("secret").count() == 0
 
     assert not [request for request in opened.requests if credential in request.url]
@@ -178,7 +180,7 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
     assert page.get_by_text(begun["credential"]).count() == 0
 
 
-def test_events_are_followed_again_behind_an_answer_that_is_none(
+def test_the_watch_reconnects_after_an_invalid_response(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
     """Such responses come from a proxy while a node starts, or from a node killed mid-response."""
@@ -196,10 +198,10 @@ def test_events_are_followed_again_behind_an_answer_that_is_none(
     with opened.page.expect_response(lambda answer: "/v1/watch" in answer.url and answer.ok):
         page = visit(opened, raftcoord_cluster)
     Caller(raftcoord_cluster).acquire("orders/42")
-    expect(page.get_by_text("worker-1 got the lock orders/42")).to_be_visible()
+    expect(page.get_by_text("worker-1 acquired lock orders/42")).to_be_visible()
 
 
-def test_many_locks_are_leafed_through(window: Open, raftcoord_cluster: MemoryCluster) -> None:
+def test_many_locks_are_paginated(window: Open, raftcoord_cluster: MemoryCluster) -> None:
     def fill(house: InMemory) -> None:
         for first in range(0, 20_000, 50):
             names = tuple(f"job/{number:06}" for number in range(first, first + 50))
@@ -212,9 +214,9 @@ def test_many_locks_are_leafed_through(window: Open, raftcoord_cluster: MemoryCl
     expect(rows).to_have_count(50)
     page.get_by_role("button", name="Next").click()
     expect(rows.first).to_contain_text("job/000050")
-    page.get_by_label("Begins with").fill("job/01999")
+    page.get_by_label("Prefix").fill("job/01999")
     expect(rows).to_have_count(10)
-    expect(page.get_by_label("Begins with")).to_be_focused()
+    expect(page.get_by_label("Prefix")).to_be_focused()
 
 
 def test_a_ring_is_drawn_and_a_member_drained(
@@ -230,7 +232,7 @@ def test_a_ring_is_drawn_and_a_member_drained(
     page.get_by_role("button", name="Drain: c").click()
     page.get_by_role("dialog").get_by_role("button", name="Drain").click()
     expect(card.locator(".share")).to_have_count(2)
-    expect(card).to_contain_text("c drains;")
+    expect(card).to_contain_text("c is draining;")
     members = {member["id"]: member for member in api("GET", "rings", "cache")["members"]}
     assert members["c"] == {"id": "c", "weight": 1.0, "state": "draining", "zone": "z-c"}
 

@@ -13,7 +13,7 @@ LINK = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch
 
 
 @in_loop
-async def test_a_browser_gets_a_page_and_a_program_the_way() -> None:
+async def test_browsers_get_html_and_other_clients_get_json() -> None:
     async with served() as house:
         page = await house.get("/", BROWSER)
         index = await house.get("/")
@@ -51,7 +51,7 @@ def test_no_file_names_another_host() -> None:
 
 
 @in_loop
-async def test_a_file_that_is_known_is_not_sent_again() -> None:
+async def test_a_cached_file_is_not_sent_again() -> None:
     async with served() as house:
         for target in ("/", "/console/main.js"):
             first = await house.get(target, BROWSER)

@@ -58,12 +58,12 @@ def test_no_text_is_missing_and_none_is_left_over() -> None:
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_every_event_that_is_told_has_its_sentence(language: str) -> None:
+def test_every_visible_event_has_a_text(language: str) -> None:
     expected = {f"event.{kind}" for kind, shown in SHOWN.items() if shown is not None}
     assert {key for key in texts(language) if key.startswith("event.")} == expected
 
 
-def test_every_sentence_about_the_cluster_s_health_is_known() -> None:
+def test_every_health_message_has_a_translation() -> None:
     """The node reports problems in English; `health.js` recognizes them by pattern."""
     patterns = dict(re.findall(r'\[\s*"([\w-]+)",\s*/\^(.+)\$/', SCRIPTS["health.js"]))
     assert {f"wrong.{key}" for key in patterns} == {

@@ -234,7 +234,7 @@ def development(
     """
     for name in _CLUSTER_ONLY:
         if name in (flags or {}):
-            raise ConfigInvalid(f"{name} does not go with --dev", field=name)
+            raise ConfigInvalid(f"{name} cannot be used with --dev", field=name)
     found = {"node.data": Setting(data, "--dev"), "http.port": Setting(port, "--dev")}
     found |= {**from_environment(environment or {}), **from_flags(flags or {})}
     own = {"node.id": "dev", "cluster.name": "dev", "peers.host": "127.0.0.1", "peers.port": 0}
@@ -272,8 +272,8 @@ def _build(
         raise invalid(
             "node.id",
             path,
-            f"{me!r} is no member of the cluster",
-            f"one of cluster.members: {', '.join(members) or 'none is there'}",
+            f"{me!r} is not a member of the cluster",
+            f"one of cluster.members: {', '.join(members) or '(empty)'}",
         )
     tls = _tls(found, path)
     for name in ("http.host", "peers.host"):

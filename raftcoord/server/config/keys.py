@@ -37,8 +37,8 @@ _ALLOWED: dict[Kind, str] = {
     "host": "a host name or an IP address",
     "port": "a whole number from 1 to 65535",
     "names": "a list of host names",
-    "urls": 'a list of beginnings of http and https URLs, "https://hooks.example/raft/"',
-    "networks": 'a list of networks, "10.1.0.0/16"',
+    "urls": 'a list of http or https URL prefixes, such as "https://hooks.example/raft/"',
+    "networks": 'a list of networks, such as "10.1.0.0/16"',
     "switch": "true or false",
     "url": "an http or https URL",
 }
@@ -116,7 +116,7 @@ class Key:
     def problem(self, value: Any) -> str | None:
         """Return why a value is invalid, or None if it is valid."""
         if self.kind == "switch":
-            return None if isinstance(value, bool) else f"{value!r} is not a switch"
+            return None if isinstance(value, bool) else f"{value!r} is not a boolean"
         if self.kind in LISTS:
             problem, what = LISTS[self.kind]
             texts = isinstance(value, list | tuple) and all(isinstance(one, str) for one in value)
@@ -127,18 +127,18 @@ class Key:
         if self.kind == "port":
             if not isinstance(value, int) or isinstance(value, bool):
                 return f"{value!r} is not a whole number"
-            return None if 0 < value <= 65535 else f"{value} is no port"
+            return None if 0 < value <= 65535 else f"{value} is not a valid port"
         if not isinstance(value, str) or not value:
             return f"{value!r} is not text" if value != "" else "is empty"
         if self.kind == "choice":
-            return None if value in self.choices else f"{value!r} is none of them"
+            return None if value in self.choices else f"{value!r} is not a valid choice"
         if self.kind == "url":
             return _url_problem(value)
         if self.kind == "name":
             return name_problem(value)
         if self.kind == "host":
             return host_problem(value)
-        return "holds a zero character" if "\0" in value else None
+        return "contains a NUL character" if "\0" in value else None
 
     def _range_problem(self, value: Any) -> str | None:
         numbers = int | float if self.kind == "seconds" else int
@@ -190,7 +190,7 @@ def _unquoted(text: str) -> str:
 
 def name_problem(name: str) -> str | None:
     """Return why a node or cluster name is invalid, or None."""
-    return None if _NAME.fullmatch(name) else f"{name!r} is no name"
+    return None if _NAME.fullmatch(name) else f"{name!r} is not a valid name"
 
 
 def host_problem(host: str) -> str | None:
@@ -198,7 +198,7 @@ def host_problem(host: str) -> str | None:
     try:
         ipaddress.ip_address(host)
     except ValueError:
-        return None if _HOST.fullmatch(host) else f"{host!r} is no host"
+        return None if _HOST.fullmatch(host) else f"{host!r} is not a valid host"
     return None
 
 
@@ -206,7 +206,7 @@ def address_problem(address: str) -> str | None:
     """Return why a "host:port" is invalid, or None."""
     host, colon, port = address.rpartition(":")
     if not colon or host_problem(host.removeprefix("[").removesuffix("]")):
-        return "is no host:port"
+        return "is not host:port"
     if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) <= 65535):
         return "has no port from 1 to 65535"
     return None
@@ -250,17 +250,17 @@ def _table(*keys: Key) -> dict[str, Key]:
 
 
 KEYS = _table(
-    Key("node", "id", "name", "this node's name in the cluster"),
-    Key("node", "data", "path", "the folder of this node's data"),
+    Key("node", "id", "name", "this node's id in the cluster"),
+    Key("node", "data", "path", "this node's data folder"),
     Key(
         "node",
         "allow_plaintext",
         "switch",
-        "listen beyond this machine though nothing is encrypted",
+        "allow non-loopback addresses without TLS",
         default=False,
     ),
-    Key("http", "host", "host", "where callers come in", default="127.0.0.1"),
-    Key("http", "port", "port", "where callers come in", default=8080),
+    Key("http", "host", "host", "listen address for clients", default="127.0.0.1"),
+    Key("http", "port", "port", "listen port for clients", default=8080),
     Key(
         "http",
         "hosts",
@@ -268,43 +268,43 @@ KEYS = _table(
         "host names, besides localhost and those of the members, by which clients reach this node",
         default=(),
     ),
-    Key("http", "simple_protocol", "switch", "answer /lock and /transaction", default=True),
+    Key("http", "simple_protocol", "switch", "serve /lock and /transaction", default=True),
     Key(
         "http",
         "simple_identity",
         "name",
-        "who the simple protocol is for those who show no credential",
+        "identity of simple-protocol requests without a credential",
         default="nobody",
     ),
-    Key("peers", "host", "host", "where the other members come in", default="127.0.0.1"),
-    Key("peers", "port", "port", "where the other members come in", default=18080),
-    Key("peers", "secret_file", "path", "a file with the secret that all members know"),
-    Key("tls", "cert_file", "path", "this node's certificate; with it all is encrypted"),
-    Key("tls", "key_file", "path", "the certificate's key"),
-    Key("tls", "ca_file", "path", "the authorities that sign the members' certificates"),
-    Key("tls", "clients_ca_file", "path", "the authorities that sign callers' certificates"),
+    Key("peers", "host", "host", "listen address for other members", default="127.0.0.1"),
+    Key("peers", "port", "port", "listen port for other members", default=18080),
+    Key("peers", "secret_file", "path", "file with the secret shared by all members"),
+    Key("tls", "cert_file", "path", "this node's certificate; enables TLS for all traffic"),
+    Key("tls", "key_file", "path", "the certificate's private key"),
+    Key("tls", "ca_file", "path", "CA certificates for verifying members"),
+    Key("tls", "clients_ca_file", "path", "CA certificates for verifying clients"),
     Key("cluster", "name", "name", "the cluster's name"),
     Key(
         "audit",
         "file",
         "path",
-        "a file that is told who changed what, and who was refused; /dev/stderr is one too",
+        "audit log of changes and denied requests; may be /dev/stderr",
     ),
-    Key("audit", "reads", "switch", "tell it of reads too", default=False),
-    Key("callbacks", "allow", "urls", "URLs that may be told of decisions", default=()),
-    Key("callbacks", "secret_file", "path", "a file with what callbacks are signed with"),
+    Key("audit", "reads", "switch", "also record reads in the audit log", default=False),
+    Key("callbacks", "allow", "urls", "URL prefixes allowed for callbacks", default=()),
+    Key("callbacks", "secret_file", "path", "file with the key for signing callbacks"),
     Key(
         "callbacks",
         "private",
         "networks",
-        "networks that are not public and may be called all the same",
+        "non-public networks that callbacks may connect to",
         default=(),
     ),
     Key(
         "limits",
         "requests_per_second",
         "count",
-        "what one caller may ask; 0: as often as he likes",
+        "requests per second allowed per caller; 0 disables the limit",
         default=0,
         high=1_000_000,
     ),
@@ -312,7 +312,7 @@ KEYS = _table(
         "limits",
         "burst",
         "count",
-        "requests that one caller may save up; 0: as many as in a second",
+        "requests that a caller may send in a burst; 0 means one second's worth",
         default=0,
         high=1_000_000,
     ),
@@ -320,7 +320,7 @@ KEYS = _table(
         "limits",
         "connections",
         "count",
-        "open at once; 0: as many as there are files for",
+        "maximum open connections; 0 derives it from the open-file limit",
         default=0,
         high=1_000_000,
     ),
@@ -328,7 +328,7 @@ KEYS = _table(
         "limits",
         "connections_per_address",
         "count",
-        "open at once from one address; 0: as many as there are",
+        "maximum open connections per address; 0 disables the limit",
         default=0,
         high=1_000_000,
     ),
@@ -336,7 +336,7 @@ KEYS = _table(
         "limits",
         "target_latency",
         "seconds",
-        "that a request may take at least before others are refused",
+        "request latency above which the node may shed load",
         default=0.025,
         low=0.001,
         high=60,
@@ -345,7 +345,7 @@ KEYS = _table(
         "limits",
         "max_pending_commands",
         "count",
-        "without an outcome at once",
+        "maximum commands waiting for their outcome",
         default=4_096,
         low=64,
         high=8_192,
@@ -354,7 +354,7 @@ KEYS = _table(
         "limits",
         "max_lock_waiters",
         "count",
-        "acquires that wait at once, reads, and waits for decisions; of each",
+        "maximum waiting acquires; also applies separately to reads and to waits for decisions",
         default=16_384,
         low=64,
         high=1_000_000,
@@ -363,7 +363,7 @@ KEYS = _table(
         "limits",
         "watches",
         "count",
-        "open at once",
+        "maximum open watches",
         default=1_024,
         low=1,
         high=100_000,
@@ -372,7 +372,7 @@ KEYS = _table(
         "raft",
         "election_timeout",
         "seconds",
-        "silence of the leader after which another is elected",
+        "time without contact to the leader before an election starts",
         default=0.5,
         low=0.05,
         high=60,
@@ -399,7 +399,8 @@ KEYS = _table(
         "raft",
         "snapshot_bytes",
         "bytes",
-        "a snapshot is due when the log behind the last one exceeds this and its size, or earlier",
+        "a snapshot is taken at the latest when the log since the last one exceeds both this and"
+        " that snapshot's size",
         default=8 << 20,
         low=64 << 10,
         high=1 << 40,
@@ -408,7 +409,7 @@ KEYS = _table(
         "raft",
         "keep_entries",
         "count",
-        "log entries kept behind a snapshot, for followers that are not far behind",
+        "log entries kept after compaction, so that lagging followers need no snapshot",
         default=10_000,
         low=10,
         high=1_000_000,
@@ -417,16 +418,16 @@ KEYS = _table(
         "log",
         "format",
         "choice",
-        "a line of text for each event, or a JSON object",
+        "log each event as a line of text or as a JSON object",
         "text",
         choices=FORMATS,
     ),
-    Key("log", "level", "choice", "what is less than this is not written", "info", choices=LEVELS),
+    Key("log", "level", "choice", "lowest level that is logged", "info", choices=LEVELS),
     Key(
         "log",
         "slow",
         "seconds",
-        "from how long on the log tells of a request, of a sync and the like; 0: never",
+        "log requests, syncs and other operations slower than this; 0 disables it",
         default=1.0,
         high=3600,
     ),
@@ -434,7 +435,7 @@ KEYS = _table(
         "telemetry",
         "endpoint",
         "url",
-        "where spans for callers' traces go, by OTLP over HTTP; OTEL_ variables can say it too",
+        "OTLP/HTTP endpoint for spans of traced requests; the OTEL_ variables also work",
     ),
 )
 """All keys by full name, such as "http.port"."""

@@ -81,7 +81,7 @@ def pop_members(document: dict[str, Any], path: str | None) -> dict[str, tuple[s
             path or "no configuration file",
             "is missing",
             'a table for each member with "peer" and "http" as "host:port"'
-            + ("" if path else "; pass --config FILE, or --dev for a cluster of one"),
+            + ("" if path else "; pass --config FILE, or --dev for a single node"),
         )
     table = cluster.pop("members")
     if not isinstance(table, dict):
@@ -122,7 +122,7 @@ def _refuse_shared_addresses(members: dict[str, tuple[str, str]], path: str | No
                     f"cluster.members.{name}",
                     path,
                     f"has the address {address} of {owners[address]}",
-                    "an address of its own for each member's peer and http",
+                    "a distinct address for each member's peer and http",
                 )
             owners[address] = name
 

@@ -1,18 +1,19 @@
-// Draws a ring: inside how much each member has, around it whose each piece is, as the points lie, and
-// outermost what the last change moved.
+// Draws a hash ring. From the inside out: each member's share, the owner of each position, and the
+// ranges that the last change moved.
 
 import { h } from "./dom.js";
 import { percent, t } from "./texts.js";
 
-const GOLDEN = 137.508; // degrees between two colours, however many there are
+const GOLDEN = 137.508; // hue step in degrees; spreads any number of colours
 
-/** The colour of a member by its place. */
+/** Return the colour for a member's index. */
 export const hue = (place) => ({ "--hue": ((150 + place * GOLDEN) % 360).toFixed(0) });
 
 /**
- * @param ring.now, ring.before: {members: [{id, share}], around}; before: of the version before, or null
- * @param colours member → place
- * @param chosen the member that is pointed at, or null
+ * @param ring.now the current version: {members: [{id, share}], around}
+ * @param ring.before the previous version, or null
+ * @param colours map from member to colour index
+ * @param chosen the highlighted member, or null
  */
 export function circle({ name, now, before }, colours, chosen) {
   const ids = now.members.map(({ id }) => id);
@@ -68,12 +69,12 @@ const of = (id, colours, chosen) => ({
   "data-faded": chosen !== null && chosen !== id,
 });
 
-/** Which positions have another owner than before. */
+/** Return which positions have changed owner. */
 function changed({ members, around }, owners) {
   return owners.map((owner, place) => owner !== members[around[place]]?.id);
 }
 
-/** How much of a ring has another owner than before. */
+/** Return the fraction of the ring that has changed owner. */
 export function movedShare({ now, before }) {
   const moves = changed(
     before,
@@ -82,7 +83,7 @@ export function movedShare({ now, before }) {
   return moves.filter(Boolean).length / (moves.length || 1);
 }
 
-/** Where values are wanted ones, as [from, to] in degrees. */
+/** Return the runs of wanted values as [from, to] in degrees. */
 function stretches(values, wanted) {
   const found = [];
   values.forEach((value, place) => {

@@ -1,4 +1,4 @@
-// The first thing that one sees: how the cluster is, who leads it, and what happens in it.
+// Start page: cluster health, leadership and activity.
 
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
@@ -139,7 +139,7 @@ export class Cluster {
   }
 }
 
-/** A link to another node's page. */
+/** Return a link to another node's console. */
 export const page = (text, http) => h("a", { href: `${location.protocol}//${http}/` }, text);
 
 function headline(status, cluster) {
@@ -163,7 +163,7 @@ function lagging(role, lag, { leader }) {
   return lag === 0 ? t("up-to-date") : t("behind", { n: lag });
 }
 
-/** The nodes in a circle, with lines from who leads to who follows. */
+/** Draw the nodes in a circle, with lines from the leader to its followers. */
 function figure({ members, leader, node }) {
   const first = Math.max(
     0,

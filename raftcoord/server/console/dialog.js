@@ -1,4 +1,4 @@
-// The one dialog: it asks before anything is changed, and shows why the node refused.
+// Confirmation dialog for every change; it also shows the node's error.
 
 import { draw, h } from "./dom.js";
 import { Refused } from "./node.js";
@@ -7,19 +7,21 @@ import { t } from "./texts.js";
 const dialog = document.getElementById("dialog");
 let asked = null;
 
-/** Say something to who cannot see the page, and show it for a while. */
+/** Show a message briefly and announce it to screen readers. */
 export function announce(text) {
-  const said = document.getElementById("said");
-  said.textContent = text;
-  said.classList.add("shown");
+  const notice = document.getElementById("said");
+  notice.textContent = text;
+  notice.classList.add("shown");
   clearTimeout(announce.timer);
-  announce.timer = setTimeout(() => said.classList.remove("shown"), 6_000);
+  announce.timer = setTimeout(() => notice.classList.remove("shown"), 6_000);
 }
 
 /**
- * Ask whether to do something.
- * @param what.title, what.text, what.verb: on the button
- * @param what.run does it; what it returns is announced. An error stays in the dialog.
+ * Ask the user to confirm an action.
+ * @param what.title dialog title
+ * @param what.text explanation
+ * @param what.verb button label
+ * @param what.run performs the action. Its result is announced; an error is shown in the dialog.
  */
 export function confirm(what) {
   asked = { ...what, busy: false, error: null };
@@ -55,9 +57,9 @@ async function go() {
   mine.busy = true;
   show();
   try {
-    const said = await mine.run();
+    const notice = await mine.run();
     if (asked === mine) dialog.close();
-    announce(said);
+    announce(notice);
     mine.done?.();
   } catch (error) {
     mine.busy = false;
@@ -67,12 +69,13 @@ async function go() {
   }
 }
 
-/** Whether somebody is just being asked. */
-export const asking = () => dialog.open;
+/** Return whether the dialog is open. */
+export const isDialogOpen = () => dialog.open;
 
 /**
- * A button for something that asks first. why: it cannot be done; then the button says so instead.
- * @param label for who cannot see beside what it stands
+ * Return a button for an action that needs confirmation.
+ * @param why if set, the reason why the action is unavailable, which the button shows
+ * @param label names the action's target for screen readers
  */
 export function action(text, label, why, what) {
   const props = { type: "button", class: "action", "aria-label": `${text}: ${label}` };

@@ -1,4 +1,4 @@
-// The API as a page, made of /openapi.json: what there is, what it takes, and a way to try it.
+// API explorer generated from /openapi.json: routes, parameters and a form to send requests.
 
 import { draw, h } from "./dom.js";
 import { top } from "./frame.js";
@@ -11,7 +11,7 @@ const ENDLESS = ["/v1/watch", "/v1/stream", "/v1/snapshot"];
 let api = null;
 let node = "";
 let wanted = "";
-/** Route → what was typed for it, and what came back. */
+/** Form input and last response, by route. */
 const tries = new Map();
 
 function render() {
@@ -141,7 +141,7 @@ function form(route, tried) {
           "div",
           { class: "acts" },
           h("button", { class: "strong" }, t("send")),
-          h("span", { role: "status" }, tried.said ?? ""),
+          h("span", { role: "status" }, tried.notice ?? ""),
         ),
     tried.answer && h("pre", { tabindex: "0", key: "answer" }, tried.answer),
     h(
@@ -156,7 +156,7 @@ function form(route, tried) {
   );
 }
 
-/** What may stand in a body: a line for each field. */
+/** Describe a request body, one line per field. */
 function fields(body) {
   const { properties = {} } = body.content["application/json"].schema;
   return Object.entries(properties).map(([name, about]) =>
@@ -164,7 +164,7 @@ function fields(body) {
   );
 }
 
-/** A body with the fields that are needed. */
+/** Return an example body with the required fields. */
 function example(operation) {
   const schema = operation.requestBody?.content["application/json"].schema;
   if (!schema) return "";
@@ -184,7 +184,7 @@ function valueOf(name, schema) {
   return name === "owner" ? "me" : "a";
 }
 
-/** Where a request goes, as it was filled in. */
+/** Return the request target for the entered values. */
 function target({ path, operation }, { values }) {
   const filled = path.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name] ?? ""));
   const asked = operation.parameters.filter((one) => one.in === "query" && values[one.name]);
@@ -202,10 +202,10 @@ async function attempt(route, tried) {
   try {
     if (body) JSON.parse(body);
   } catch (error) {
-    tried.said = t("not-json", { error: error.message });
+    tried.notice = t("not-json", { error: error.message });
     return render();
   }
-  tried.said = t("sending");
+  tried.notice = t("sending");
   render();
   const began = performance.now();
   try {
@@ -215,10 +215,10 @@ async function attempt(route, tried) {
     });
     const text = await response.text();
     const time = latency((performance.now() - began) / 1000);
-    tried.said = t("answered-in", { status: `${response.status} ${response.statusText}`, time });
+    tried.notice = t("answered-in", { status: `${response.status} ${response.statusText}`, time });
     tried.answer = pretty(text);
   } catch {
-    tried.said = t("node-silent", { node });
+    tried.notice = t("node-silent", { node });
   }
   return render();
 }

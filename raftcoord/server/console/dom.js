@@ -1,20 +1,20 @@
-// Draws a part of the page from a plain description of it, and changes only what is different: focus,
-// selection and scrolling stay where they are. Text is set as text; nothing here can make HTML of it.
+// Minimal virtual DOM. It updates only the differences, which preserves focus, selection and scroll
+// position. Strings are always inserted as text, never as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 
 /**
- * What an element shall be.
+ * Describe an element.
  * @param {string} tag
- * @param {object | null} props attributes; `on…`: what to do; `key`: by which it is known among its
- *   neighbours; `style`: an object of CSS properties.
- * @param children elements, texts, lists of them; null and false are left out.
+ * @param {object | null} props attributes, plus `on…` event handlers, a `key` that identifies the
+ *   element among its siblings, and `style` as an object of CSS properties.
+ * @param children elements, strings or lists of them; null and false are skipped.
  */
 export function h(tag, props, ...children) {
   return { tag, props: props ?? {}, children: flat(children) };
 }
 
-/** Let an element hold exactly this. */
+/** Update an element's children to match the description. */
 export function draw(parent, ...wanted) {
   const focused = document.activeElement;
   fill(parent, flat(wanted));

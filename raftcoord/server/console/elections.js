@@ -1,8 +1,8 @@
-// Elections: who leads, and what he proclaims.
+// Elections: leaders and their published values.
 
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
-import { List, example, invite, table, whyNot } from "./lists.js";
+import { List, example, emptyState, table, whyNot } from "./lists.js";
 import { holder } from "./locks.js";
 import { ask, path } from "./node.js";
 import { left, passed } from "./state.js";
@@ -39,7 +39,7 @@ export class Elections {
       h("div", { class: "head" }, h("h1", null, t("elections")), this.list.filter()),
       this.list.show(
         (found) => table(t("elections"), columns, rows(found)),
-        () => invite(t("no-elections"), first),
+        () => emptyState(t("no-elections"), first),
       ),
     ];
   }

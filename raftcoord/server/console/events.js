@@ -1,4 +1,4 @@
-// The latest events, as the watch tells them.
+// List of the latest events from the watch.
 
 import { h } from "./dom.js";
 import { takeLock, whyNot } from "./lists.js";
@@ -10,7 +10,7 @@ const latest = [];
 let all = 0;
 let reason = null;
 
-/** Remember what happened. */
+/** Record new events. */
 export function happened(events) {
   const at = new Date();
   events.forEach((event, place) => {
@@ -20,10 +20,10 @@ export function happened(events) {
   latest.length = Math.min(latest.length, SHOWN);
 }
 
-/** Why none are told; null where they are. */
-export const untold = (why) => (reason = why);
+/** Set the reason why events are unavailable, or null if they are available. */
+export const setUnavailable = (why) => (reason = why);
 
-/** The list of them. */
+/** Render the event list. */
 export function events() {
   const title = h("h2", { id: "events" }, t("events"), h("small", null, toldOf()));
   const why = state.access && toldOf() === null ? whyNot("read", "*") : reason;
@@ -50,12 +50,12 @@ function event({ kind, path, data, at, key }) {
   const words = { ...data, name: about, reason: reasonOf(data.reason), state: stateOf(data) };
   for (const word of ["owner", "slot"])
     if (word in data) words[word] = h("span", { class: "name" }, data[word]);
-  const said = has(`event.${kind}`) ? say(`event.${kind}`, words) : [kind, " ", about];
+  const notice = has(`event.${kind}`) ? say(`event.${kind}`, words) : [kind, " ", about];
   return h(
     "li",
     { key, class: kind.split(".")[0] },
     h("time", null, clock(at)),
-    h("p", null, said),
+    h("p", null, notice),
   );
 }
 

@@ -1,24 +1,25 @@
-// Reads /v1/watch for as long as the page is seen. Not by EventSource: that cannot show a credential.
+// Streams /v1/watch while the page is visible. EventSource is not used: it cannot send a
+// credential.
 
 import { Refused, send } from "./node.js";
 import { toldOf } from "./state.js";
 
-const QUIET = 25_000; // a heartbeat comes every 15 s
+const QUIET = 25_000; // the node sends a heartbeat every 15 s
 const PAUSE = 700;
 const REFUSED = 3_000;
 
 /**
- * Follow every change, and go on behind the last one after each interruption.
- * @param told is called with {revision, events}, or with null where something was missed.
- * @param refused is called with the reason where the node will not tell, and with null once it does.
+ * Follow all changes, resuming after the last one if the connection breaks.
+ * @param onChange called with {revision, events}, or with null if events were missed.
+ * @param refused called with the reason if the node rejects the watch, and with null on success.
  */
-export async function follow(told, refused) {
+export async function follow(onChange, refused) {
   let last = null;
   for (;;) {
     let pause = PAUSE;
     await visible();
     try {
-      if (toldOf() !== null) last = await read(last, told, refused);
+      if (toldOf() !== null) last = await read(last, onChange, refused);
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       pause = REFUSED;
@@ -29,7 +30,7 @@ export async function follow(told, refused) {
   }
 }
 
-/** Return when somebody sees the page: a browser has few connections for all its tabs. */
+/** Wait until the page is visible: all tabs share the browser's few connections. */
 function visible() {
   return new Promise((resolve) => {
     const look = () => {
@@ -42,8 +43,8 @@ function visible() {
   });
 }
 
-/** Read one connection to its end; the id of the last message that came. */
-async function read(last, told, refused) {
+/** Read one connection until it closes; return the id of the last message. */
+async function read(last, onChange, refused) {
   const stop = new AbortController();
   const hide = () => document.hidden && stop.abort();
   document.addEventListener("visibilitychange", hide);
@@ -55,11 +56,11 @@ async function read(last, told, refused) {
     if (!response) return last;
     if (!response.ok) {
       const problem = await response.json().catch(none);
-      if (!problem) return last; // no answer of a node, or half of one
+      if (!problem) return last; // truncated, or not from a node
       throw new Refused(response.status, problem);
     }
     refused(null);
-    if (!last) told(null);
+    if (!last) onChange(null);
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
@@ -69,7 +70,7 @@ async function read(last, told, refused) {
       timer = setTimeout(() => stop.abort(), QUIET);
       const messages = (rest + piece.value).split("\n\n");
       rest = messages.pop();
-      for (const message of messages) last = tell(message, told) ?? last;
+      for (const message of messages) last = deliver(message, onChange) ?? last;
     }
   } finally {
     clearTimeout(timer);
@@ -78,17 +79,17 @@ async function read(last, told, refused) {
   }
 }
 
-/** The connection is gone. */
+/** Map a connection error to null. */
 const none = () => null;
 
-/** Tell of one message; its id. */
-function tell(message, told) {
+/** Deliver one message and return its id. */
+function deliver(message, onChange) {
   const fields = {};
   for (const line of message.split("\n")) {
     const colon = line.indexOf(": ");
     fields[line.slice(0, colon)] = line.slice(colon + 2);
   }
-  if (fields.event === "resync") told(null);
-  else if (!fields.event && fields.data) told(JSON.parse(fields.data));
+  if (fields.event === "resync") onChange(null);
+  else if (!fields.event && fields.data) onChange(JSON.parse(fields.data));
   return fields.id;
 }

@@ -1,4 +1,4 @@
-// What stands around every page: its name, the ways through it, the switches, and how the node is.
+// Frame around every page: title, navigation, switches and node status.
 
 import { h } from "./dom.js";
 import { credential, signIn } from "./node.js";
@@ -6,7 +6,7 @@ import { changeLanguage, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
 
-/** The skip link, the name and the switches. changed: draws all anew. */
+/** Render the skip link, title and switches. `changed` redraws the page. */
 export function top(name, links, changed) {
   return [
     h("a", { class: "skip", href: "#main", onclick: skip }, t("skip")),
@@ -60,7 +60,7 @@ function dark() {
   return chosen ? chosen === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
 }
 
-/** The other colours; what the system prefers is not kept, so that the page goes on following it. */
+/** Toggle the theme. The system's own theme is not saved, so that the page keeps following it. */
 function changeTheme() {
   const wanted = dark() ? "light" : "dark";
   const preferred = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
@@ -73,8 +73,8 @@ function changeTheme() {
   }
 }
 
-/** Asks for a credential. why: the one that was given is refused. */
-export function door(why) {
+/** Render the sign-in form. `why` is set if the current credential was rejected. */
+export function signInForm(why) {
   const enter = (event) => {
     event.preventDefault();
     signIn(event.target.elements.credential.value.trim());

@@ -1,32 +1,32 @@
-// What is wrong, in the reader's language: the node says it in English.
+// Translates the node's English problem messages into the user's language.
 
 import { has, t } from "./texts.js";
 
-/** Sentences of the node, as `raftcoord/server/operations/health.py` makes them; the names in their order. */
+/** Patterns for the messages of `operations/health.py`; the groups become {a}, {b}, and so on. */
 const SENTENCES = [
-  ["no-member", /^(.+) is no member of the cluster, as far as it knows$/],
+  ["no-member", /^(.+) is not a member of the cluster, as far as it knows$/],
   [
     "hears-no-majority",
-    /^(.+) hears no majority of the voters: it decides nothing, and cannot tell whether the others have a leader$/,
+    /^(.+) cannot reach a majority of the voters: it commits nothing and cannot tell whether the others have a leader$/,
   ],
   [
     "hears-no-leader",
-    /^(.+) knows no leader, and hears a majority: either one is being elected, or (.+) was taken out of the cluster$/,
+    /^(.+) knows no leader but reaches a majority: either an election is in progress, or (.+) was removed from the cluster$/,
   ],
   ["not-caught-up", /^(.+) has not caught up with (.+) yet$/],
   ["apart", /^(.+) is not connected to (.+)$/],
   ["silent", /^(.+) is connected to (.+) and does not answer$/],
   ["entries-behind", /^(.+) is (\d+) entries behind$/],
-  ["disk-full", /^the disk of (.+) is full: it takes no more writes$/],
-  ["level-held", /^the cluster stays at feature level (\d+) until (.+) can do level (\d+) too$/],
+  ["disk-full", /^the disk of (.+) is full: it rejects writes$/],
+  ["level-held", /^the cluster stays at feature level (\d+) until (.+) can support level (\d+) too$/],
   [
     "address-differs",
     /^the configuration of (.+) gives (.+) the (.+) address (.+); the cluster has recorded (.+)$/,
   ],
-  ["bug-undone", /^entry (\d+) met a bug and was undone: (.+)$/],
+  ["bug-undone", /^entry (\d+) hit a bug and was rolled back: (.+)$/],
 ];
 
-/** The problems of a cluster as sentences. */
+/** Return the translated problems. */
 export function wrong(problems) {
   return problems.map((problem) => {
     for (const [key, pattern] of SENTENCES) {
@@ -40,6 +40,6 @@ export function wrong(problems) {
   });
 }
 
-/** Whether nothing is wrong, as far as the node knows. */
+/** Return whether the node knows of no problem. */
 export const healthy = (status, cluster) =>
   Boolean(status.leader && status.ready && !cluster?.problems.length);

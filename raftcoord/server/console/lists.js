@@ -1,4 +1,4 @@
-// A list of the API, of which the page holds one page at a time, however long it is.
+// Paginated view of an API list. Only one page is loaded at a time.
 
 import { h } from "./dom.js";
 import { Refused, curl, look } from "./node.js";
@@ -10,16 +10,16 @@ const SIZE = 50;
 export class List {
   /**
    * @param what locks, elections, rings, sessions or transactions
-   * @param changed is called when the reader wants to see other entries
-   * @param query what else is asked, anew each time
+   * @param changed called when the user selects other entries
+   * @param query returns extra query parameters for each request
    */
   constructor(what, changed, { named = false, size = SIZE, query = () => ({}) } = {}) {
     Object.assign(this, { what, changed, named, size, query });
-    /** Entries as the API gives them; null before the first came. */
+    /** Entries from the API; null until the first response. */
     this.rows = null;
-    /** When they were read, by performance.now(). */
+    /** Time of the last read, by performance.now(). */
     this.read = 0;
-    /** Why there are none. */
+    /** Reason why the node rejected the last read, if it did. */
     this.refused = null;
     this.prefix = null;
     this.befores = [null];
@@ -27,7 +27,7 @@ export class List {
     this.asked = 0;
   }
 
-  /** Read the page that is shown. */
+  /** Fetch the current page. */
   async load() {
     const asked = ++this.asked;
     const query = { limit: this.size, after: this.befores.at(-1), ...this.query() };
@@ -52,13 +52,13 @@ export class List {
     this.changed();
   }
 
-  /** Begin with the first page again. */
+  /** Return to the first page. */
   restart() {
     this.befores = [null];
     this.changed();
   }
 
-  /** Where to say what names begin with. */
+  /** Render the prefix filter. */
   filter() {
     const type = (event) => {
       this.prefix = event.target.value;
@@ -79,7 +79,7 @@ export class List {
     );
   }
 
-  /** Leaf through the pages, where there are several. */
+  /** Render the page buttons if there are several pages. */
   pager() {
     if (!this.next && this.befores.length === 1) return null;
     const turn = (text, direction, possible) =>
@@ -97,7 +97,7 @@ export class List {
     );
   }
 
-  /** The entries, or why there are none. table: makes something of them; empty: where there are none. */
+  /** Render the entries with `table`, or else `empty` or the error. */
   show(table, empty) {
     if (this.refused) return h("p", { class: "empty card" }, this.refused);
     if (!this.rows) return h("p", { class: "empty" }, t("loading"));
@@ -108,8 +108,9 @@ export class List {
 }
 
 /**
- * A table that becomes a list of cards where there is little room; the roles say what it is then too.
- * @param columns [text, class?] of each; @param rows {key, cells}
+ * Render a table that collapses into cards on narrow screens; ARIA roles keep its semantics.
+ * @param columns [text, class?] for each column
+ * @param rows {key, cells} for each row
  */
 export function table(label, columns, rows) {
   const head = ([text, kind]) => {
@@ -130,13 +131,13 @@ export function table(label, columns, rows) {
   );
 }
 
-/** Why the reader cannot do this; null where he can. */
+/** Return why the user may not perform an action, or null if it is allowed. */
 export function whyNot(verb, kind, name) {
   return may(verb, kind, name) ? null : t("no-right", { verb, kind });
 }
 
-/** An invitation: nothing is there yet, and this is how it comes. */
-export function invite(text, command) {
+/** Render an empty state with a command that creates the first entry. */
+export function emptyState(text, command) {
   return h(
     "div",
     { class: "empty card" },
@@ -145,9 +146,9 @@ export function invite(text, command) {
   );
 }
 
-/** The first thing to try. */
+/** Return an example command that acquires a lock. */
 export const takeLock = () =>
   example("POST", "/v1/locks/orders/acquire", { owner: "me", ttl: 60 });
 
-/** A request to begin with, for a shell. */
+/** Return an example request as a curl command. */
 export const example = (method, path, body) => curl(method, path, { body: JSON.stringify(body) });

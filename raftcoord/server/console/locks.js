@@ -1,8 +1,8 @@
-// Locks: who has them, for how long, and how many wait.
+// Locks: holders, remaining time and waiters.
 
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
-import { List, invite, table, takeLock, whyNot } from "./lists.js";
+import { List, emptyState, table, takeLock, whyNot } from "./lists.js";
 import { ask, path } from "./node.js";
 import { left } from "./state.js";
 import { duration, number, t } from "./texts.js";
@@ -14,7 +14,7 @@ export class Locks {
     this.changed = changed;
     this.concerns = ["locks"];
     this.list = new List("locks", changed, { named: true });
-    /** Token → the longest time that it was seen to have left: the whole of its bar. */
+    /** Longest remaining time seen for each token; the full length of its progress bar. */
     this.whole = new Map();
   }
 
@@ -44,7 +44,7 @@ export class Locks {
       h("div", { class: "head" }, h("h1", null, t("locks")), list.filter()),
       list.show(
         (locks) => table(t("locks"), columns, rows(locks)),
-        () => invite(t("no-locks"), takeLock()),
+        () => emptyState(t("no-locks"), takeLock()),
       ),
     ];
   }
@@ -95,10 +95,10 @@ export class Locks {
   }
 }
 
-/** What is said of each holder, beside what other columns say of him. */
+/** Render one value per holder, aligned with the other columns. */
 const column = (parts) => h("div", { class: parts.length > 1 ? "many" : null }, parts);
 
-/** Who holds something, and what he says of himself. */
+/** Render a holder and its metadata. */
 export function holder({ owner, session, meta }) {
   return h(
     "div",

@@ -1,12 +1,12 @@
-// The console: looks at the node every two seconds, and at once when something happened.
+// Entry point of the console. Polls the node every two seconds, and immediately after an event.
 
 import { Cluster } from "./cluster.js";
 import { announce } from "./dialog.js";
 import { draw, h } from "./dom.js";
 import { Elections } from "./elections.js";
-import { happened, untold } from "./events.js";
+import { happened, setUnavailable } from "./events.js";
 import { follow } from "./feed.js";
-import { door, top } from "./frame.js";
+import { signInForm, top } from "./frame.js";
 import { Locks } from "./locks.js";
 import { Gone, Refused, ask, credential, look } from "./node.js";
 import { other, seek, way } from "./others.js";
@@ -32,7 +32,7 @@ const views = Object.fromEntries(
 );
 let from = null;
 
-/** Which part is shown, by the address; where it leads from another node, which one that was. */
+/** Read the current section from the URL, and the previous node after a failover. */
 function place() {
   const [, name = "", query] = /^#\/(\w*)(?:\?(.*))?$/.exec(location.hash) ?? [];
   if (query) {
@@ -51,7 +51,7 @@ function render() {
   draw(document.getElementById("top"), top(status?.cluster, links(), render), banner());
   draw(
     document.getElementById("main"),
-    state.locked ? door(credential() && t("credential-unknown")) : views[shown].show(),
+    state.locked ? signInForm(credential() && t("credential-unknown")) : views[shown].show(),
   );
 }
 
@@ -103,14 +103,14 @@ function banner() {
   );
 }
 
-/** Look at the node itself: whether it answers, who leads, and what the reader may see. */
-async function lookAround() {
+/** Fetch the node's status, the cluster's members and the user's permissions. */
+async function pollNode() {
   const leader = state.status?.leader;
   state.status = await ask("GET", "/v1/status");
   state.seen = new Date();
   if (state.gone !== null) announce(t("node-back", { node: state.status.node }));
   state.gone = null;
-  if (state.status.cut_off) seek(); // not waited for: members that are gone take their time
+  if (state.status.cut_off) seek(); // not awaited: probing dead members is slow
   if (leader !== undefined && leader !== state.status.leader) {
     announce(state.status.leader ? t("now-leads", { node: state.status.leader }) : t("no-leader"));
   }
@@ -130,7 +130,7 @@ async function lookAround() {
 let running = false;
 let again = false;
 
-/** Read anew what is shown; once more where somebody asked for it meanwhile. */
+/** Reload the current section; repeat if another refresh was requested meanwhile. */
 async function refresh() {
   if (running) {
     again = true;
@@ -143,10 +143,10 @@ async function refresh() {
     try {
       if (!state.locked && state.access) await views[shown].load();
     } catch (error) {
-      met(error);
+      onRequestError(error);
     }
     render();
-    // A busy cluster is looked at as often as this page keeps up with.
+    // On a busy cluster, refresh only as fast as the page can keep up.
     if (again) await pause(Math.max(SOON, 3 * (performance.now() - began)));
   } while (again);
   running = false;
@@ -159,11 +159,11 @@ async function watchNode() {
     const began = performance.now();
     if (!document.hidden) {
       try {
-        await lookAround();
-        refresh(); // not waited for: where much happens, it goes on and on
+        await pollNode();
+        refresh(); // not awaited: on a busy cluster it may never finish
       } catch (error) {
-        met(error);
-        if (error instanceof Gone) await lose(began);
+        onRequestError(error);
+        if (error instanceof Gone) await onUnreachable(began);
         render();
       }
     }
@@ -171,21 +171,21 @@ async function watchNode() {
   }
 }
 
-/** Say why something was not to be had; that nobody answers is said above all else anyway. */
-function met(error) {
+/** Report a failed request. An unreachable node is already reported at the top of the page. */
+function onRequestError(error) {
   if (error instanceof Refused) announce(error.message);
   else if (!(error instanceof Gone)) reportError(error);
 }
 
-/** The node does not answer: say so, and look whether another one does. */
-async function lose(since) {
+/** Report that the node is unreachable and look for another. */
+async function onUnreachable(since) {
   const node = state.status?.node ?? location.host;
   if (state.gone === null) announce(t("node-silent", { node }));
   state.gone ??= since;
   await seek();
 }
 
-function told(news) {
+function onChange(news) {
   if (news) happened(news.events);
   const { concerns } = views[shown];
   const kinds = new Set((news?.events ?? []).map(({ path }) => path.slice(0, path.indexOf("/"))));
@@ -197,7 +197,7 @@ addEventListener("hashchange", () => {
   render();
   refresh();
 });
-setInterval(render, 1_000); // what counts down
+setInterval(render, 1_000); // updates the countdowns
 render();
 watchNode();
-follow(told, untold);
+follow(onChange, setUnavailable);

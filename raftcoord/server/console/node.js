@@ -1,10 +1,10 @@
-// Asks this node. The credential stays in this tab, and goes nowhere but into the header of requests
-// to the node that served the page.
+// API client. The credential stays in this tab and is sent only in the header of requests to the
+// node that served the page.
 
 const KEPT = "raftcoord-credential";
-const PATIENCE = 6_000;
+const TIMEOUT = 6_000;
 
-/** The node answered, and refused: `type`, `detail` and the rest of its problem. */
+/** Error response of the node, with `type`, `detail` and the other problem fields. */
 export class Refused extends Error {
   constructor(status, problem) {
     super(problem.detail ?? `${status}`);
@@ -13,18 +13,18 @@ export class Refused extends Error {
   }
 }
 
-/** No answer came, or none that can be read. */
+/** The response is missing or unreadable. */
 export class Gone extends Error {}
 
 export const credential = () => sessionStorage.getItem(KEPT);
 
-/** Be somebody, or with null nobody. */
+/** Store the credential; null signs out. */
 export function signIn(text) {
   if (text) sessionStorage.setItem(KEPT, text);
   else sessionStorage.removeItem(KEPT);
 }
 
-/** Send a request; the response, whatever its status. Throws what fetch does where none comes. */
+/** Send a request and return the response, whatever its status. Network errors propagate. */
 export function send(method, path, { body, headers = {}, signal } = {}) {
   const all = new Headers(headers);
   if (credential()) all.set("Authorization", `Bearer ${credential()}`);
@@ -32,7 +32,7 @@ export function send(method, path, { body, headers = {}, signal } = {}) {
   return fetch(path, { method, headers: all, body, signal, cache: "no-store", redirect: "error" });
 }
 
-/** Such a request as text for a shell, which has the reader's credential in a variable. */
+/** Return a request as a curl command that reads the credential from a shell variable. */
 export function curl(method, path, { body, headers = {} } = {}) {
   const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
   const how = method === (body === undefined ? "GET" : "POST") ? "" : ` -X ${method}`;
@@ -44,12 +44,12 @@ export function curl(method, path, { body, headers = {} } = {}) {
   return parts.join(" \\\n  ");
 }
 
-/** The revision of the last change from here: what is read after it must show it. */
+/** Revision of this page's last write; later reads must include it. */
 let changed = 0;
 
-/** What the node answers. Throws Refused or Gone. */
+/** Send a request and return the parsed body. Throws Refused or Gone. */
 export async function ask(method, path, body, headers) {
-  const signal = AbortSignal.timeout(PATIENCE);
+  const signal = AbortSignal.timeout(TIMEOUT);
   const sent = body === undefined ? undefined : JSON.stringify(body);
   let response;
   let value;
@@ -64,18 +64,18 @@ export async function ask(method, path, body, headers) {
   return value;
 }
 
-/** What the node has, as it is there, also where there is no leader. Throws Refused or Gone. */
+/** Perform a stale read, which works without a leader. Throws Refused or Gone. */
 export async function look(path, query = {}) {
   const wanted = Object.entries(query).filter(([, value]) => value !== null && value !== "");
   const how = new URLSearchParams([...wanted, ["consistency", "stale"], ["min_revision", changed]]);
   try {
     return await ask("GET", `${path}?${how}`);
   } catch (error) {
-    // A cluster that was made anew may need long to get there.
+    // A recreated cluster may take a long time to reach that revision.
     if (error instanceof Refused && error.status === 504) changed = 0;
     throw error;
   }
 }
 
-/** A path of names: each part is one, whatever it holds. */
+/** Build an API path, escaping each segment. */
 export const path = (...parts) => `/v1/${parts.map(encodeURIComponent).join("/")}`;

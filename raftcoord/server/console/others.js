@@ -1,28 +1,28 @@
-// Finds another node, where the one that served this page does not answer.
+// Failover to another node if the one that served this page stops responding.
 //
-// The page cannot read what another node says: to that one it is a page of another site, and such
-// pages get nothing. It learns that somebody answers there, and goes there; that node's own page has
-// all rights again. The credential stays behind, so who has one is only shown the way.
+// Another node is a different origin, so the page cannot read its responses. It only detects that
+// the node responds, then navigates to that node's own console. The credential is not carried over,
+// so a signed-in user gets a link instead of a redirect.
 
-import { asking } from "./dialog.js";
+import { isDialogOpen } from "./dialog.js";
 import { credential } from "./node.js";
 import { state } from "./state.js";
 
-const PATIENCE = 6_000; // a node that is started again is back by then
+const FAILOVER_DELAY = 6_000; // long enough for a node to restart
 
-/** A member that answers: {id, http}; null where none is known. */
+/** A reachable member as {id, http}, or null. */
 export let other = null;
 
-/** Look for one, and go there where this node is gone for long. */
+/** Find a reachable member, and navigate to it if this node has been down for long. */
 export async function seek() {
   const members = (state.cluster?.members ?? []).filter(({ id }) => id !== state.cluster.node);
   other = await Promise.any(members.map(answers)).catch(() => null);
   if (
     other &&
     state.gone !== null &&
-    performance.now() - state.gone > PATIENCE &&
+    performance.now() - state.gone > FAILOVER_DELAY &&
     !credential() &&
-    !asking()
+    !isDialogOpen()
   ) {
     location.href = way();
   }
@@ -38,7 +38,7 @@ async function answers(member) {
   return member;
 }
 
-/** The address of the same part of the other node's page. */
+/** Return the URL of the current section on the other node. */
 export function way() {
   const from = encodeURIComponent(state.status?.node ?? "");
   return `${location.protocol}//${other.http}/${location.hash.split("?")[0] || "#/"}?from=${from}`;

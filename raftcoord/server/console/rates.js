@@ -1,4 +1,4 @@
-// Makes rates and latencies of what /metrics counts: each look is compared with earlier ones.
+// Computes rates and latencies from the differences between samples of /metrics.
 
 import { h } from "./dom.js";
 import { Gone, send } from "./node.js";
@@ -6,20 +6,20 @@ import { state } from "./state.js";
 import { latency, number, t } from "./texts.js";
 
 const KEPT = 60;
-const WINDOW = 6; // looks, so some 12 s
+const WINDOW = 6; // samples, about 12 s
 const LINE = /^raftcoord_(\w+?)(?:\{(.*)\})? (\S+)$/;
 const MAY_WAIT = /acquire$|\/campaign$/;
 const READS = ["/v1/locks/{name}/check", "/v1/rings/{name}/lookup"];
 
-/** One entry for each look: {at, writes, answered, synced, gauges}. */
-const looks = [];
+/** Recent samples: {at, writes, answered, synced, gauges}. */
+const samples = [];
 
-/** Look at the counters. */
+/** Take a sample. */
 export async function count() {
   const found = read(await metrics());
-  if (looks.at(-1)?.writes > found.writes) looks.length = 0; // the node began anew
-  looks.push(found);
-  if (looks.length > KEPT) looks.shift();
+  if (samples.at(-1)?.writes > found.writes) samples.length = 0; // the node restarted
+  samples.push(found);
+  if (samples.length > KEPT) samples.shift();
   state.numbers = found.gauges;
 }
 
@@ -41,9 +41,9 @@ function read(text) {
     gauges: {},
   };
   for (const line of text.split("\n")) {
-    const [, name, labels = "", said] = LINE.exec(line) ?? [];
+    const [, name, labels = "", raw] = LINE.exec(line) ?? [];
     if (!name) continue;
-    const value = Number(said);
+    const value = Number(raw);
     const of = Object.fromEntries(
       [...labels.matchAll(/(\w+)="([^"]*)"/g)].map(([, key, label]) => [key, label]),
     );
@@ -62,9 +62,9 @@ const writes = ({ method, route }) =>
 
 const add = (buckets, limit, value) => buckets.set(limit, (buckets.get(limit) ?? 0) + value);
 
-/** The time within which that part of what was counted lately was done; null where nothing was. */
+/** Return a latency quantile over the recent samples, or null without data. */
 function within(part, which) {
-  const [before, now] = [looks.at(-1 - WINDOW) ?? looks[0], looks.at(-1)];
+  const [before, now] = [samples.at(-1 - WINDOW) ?? samples[0], samples.at(-1)];
   const lately = [...now[which]].map(([limit, value]) => [
     Number(limit.replace("+Inf", "Infinity")),
     value - (before[which].get(limit) ?? 0),
@@ -84,19 +84,19 @@ function within(part, which) {
 }
 
 const speeds = () =>
-  looks
+  samples
     .slice(1)
     .map(
-      (look, place) => (look.writes - looks[place].writes) / ((look.at - looks[place].at) / 1000),
+      (look, place) => (look.writes - samples[place].writes) / ((look.at - samples[place].at) / 1000),
     );
 
-/** Writes a second as a line, and how long they take. */
+/** Render the graph of writes per second and their latencies. */
 export function rates() {
-  if (!looks.length) return null;
+  if (!samples.length) return null;
   const speed = speeds();
   const last = speed.slice(-3);
   const lately = last.reduce((sum, value) => sum + value, 0) / (last.length || 1);
-  const said = (part, which) => {
+  const raw = (part, which) => {
     const found = within(part, which);
     return found === null ? "–" : latency(found);
   };
@@ -114,9 +114,9 @@ export function rates() {
     h(
       "dl",
       { class: "facts" },
-      fact(t("half-within"), said(0.5, "answered")),
-      fact(t("most-within"), said(0.99, "answered")),
-      fact(t("durable-within"), said(0.5, "synced")),
+      fact(t("half-within"), raw(0.5, "answered")),
+      fact(t("most-within"), raw(0.99, "answered")),
+      fact(t("durable-within"), raw(0.5, "synced")),
     ),
     h("small", null, t("waits-apart")),
   );

@@ -1,9 +1,9 @@
-// Rings: who has how much of each, and what the last change moved.
+// Rings: each member's share, and the effect of the last change.
 
 import { circle, hue, movedShare } from "./circle.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
-import { List, example, invite, whyNot } from "./lists.js";
+import { List, example, emptyState, whyNot } from "./lists.js";
 import { Refused, ask, look, path } from "./node.js";
 import { percent, say, t } from "./texts.js";
 
@@ -15,9 +15,9 @@ export class Rings {
     this.changed = changed;
     this.concerns = ["rings"];
     this.list = new List("rings", changed, { size: SIZE });
-    /** Name → what is drawn of it: {version, ring, past, now, before}. */
+    /** Drawing data by ring name: {version, ring, past, now, before}. */
     this.known = new Map();
-    /** Name → member → place of its colour, which it keeps while the page is open. */
+    /** Colour index by ring name and member; stable while the page is open. */
     this.colours = new Map();
     this.all = new Set();
     this.chosen = null;
@@ -33,7 +33,7 @@ export class Rings {
     for (const one of read.filter(Boolean)) this.known.set(one.ring.name, one);
   }
 
-  /** All about a ring; null where it is gone. */
+  /** Fetch a ring's drawing data; return null if the ring was deleted. */
   async read(name) {
     try {
       const ring = await look(path("rings", name));
@@ -61,7 +61,7 @@ export class Rings {
       );
     return [
       h("div", { class: "head" }, h("h1", null, t("rings"))),
-      this.list.show(cards, () => invite(t("no-rings"), first)),
+      this.list.show(cards, () => emptyState(t("no-rings"), first)),
     ];
   }
 
@@ -139,7 +139,7 @@ export class Rings {
       verb: t("drain"),
       done: this.changed,
       run: async () => {
-        // Only while the ring is as it was seen: a member's own change must not be lost.
+        // A conditional write, so that a concurrent change by the member is not overwritten.
         const guard = { "If-Match": `"${ring.version}"` };
         await ask(
           "PUT",
@@ -158,7 +158,7 @@ function forgotten(error) {
   throw error;
 }
 
-/** What the last change was, as far as the members show it. */
+/** Describe the last change by comparing the member lists. */
 function change(past, ring, moved) {
   const before = new Map(past.members.map((member) => [member.id, member]));
   const now = new Map(ring.members.map((member) => [member.id, member]));

@@ -1,7 +1,7 @@
-// Sessions: who lives, and for how long without a word.
+// Sessions: TTL and remaining time.
 
 import { h } from "./dom.js";
-import { List, example, invite, table } from "./lists.js";
+import { List, example, emptyState, table } from "./lists.js";
 import { left } from "./state.js";
 import { duration, t } from "./texts.js";
 
@@ -22,7 +22,7 @@ export class Sessions {
       h("div", { class: "head" }, h("h1", null, t("sessions"))),
       this.list.show(
         (found) => table(t("sessions"), columns, rows(found)),
-        () => invite(t("no-sessions"), example("POST", "/v1/sessions", { ttl: 60 })),
+        () => emptyState(t("no-sessions"), example("POST", "/v1/sessions", { ttl: 60 })),
       ),
     ];
   }

@@ -1,23 +1,23 @@
-// What the page knows of the node that serves it, and of who reads it.
+// Shared state about the serving node and the user.
 
 export const state = {
-  /** /v1/status, /v1/cluster, /v1/access: null where nothing came yet, or may not be read. */
+  /** /v1/status, /v1/cluster and /v1/access; null if not loaded yet or not permitted. */
   status: null,
   cluster: null,
   access: null,
-  /** What /metrics counts, see `rates.js`. */
+  /** Gauges from /metrics; see `rates.js`. */
   numbers: null,
-  /** Since when the node does not answer, by performance.now(); null where it does. */
+  /** When the node stopped responding, by performance.now(); null while it responds. */
   gone: null,
-  /** When it answered last, a Date. */
+  /** Date of the last response. */
   seen: null,
-  /** A credential is asked for. */
+  /** Whether the user has to sign in. */
   locked: false,
 };
 
 const VERBS = ["read", "write", "admin"];
 
-/** Whether the reader may do this, as far as the page knows: the node has the last word. */
+/** Return whether the user seems to have a permission. The node makes the real check. */
 export function may(verb, kind, name = "") {
   return (state.access?.rules ?? []).some(
     (rule) =>
@@ -27,7 +27,7 @@ export function may(verb, kind, name = "") {
   );
 }
 
-/** What a list of names has to begin with, for the reader to be allowed to see it; null: nothing. */
+/** Return the name prefix under which the user may list this kind, or null. */
 export function prefixFor(kind) {
   if (may("read", kind)) return "";
   const rules = (state.access?.rules ?? []).filter(
@@ -37,8 +37,8 @@ export function prefixFor(kind) {
 }
 
 /**
- * Of which changes the reader may be told, as the beginning of their paths: of all, or of what his
- * first rule is about. null: of none, or it is not known yet.
+ * Return the path prefix that the user may watch: everything, or the scope of the first rule.
+ * Return null if the user may watch nothing or the permissions are not loaded yet.
  */
 export function toldOf() {
   if (may("read", "*")) return "";
@@ -46,8 +46,8 @@ export function toldOf() {
   return rule ? `${rule.kind === "*" ? "locks" : rule.kind}/${rule.prefix ?? ""}` : null;
 }
 
-/** Seconds left of what had so many when it was read. */
+/** Return the remainder of a duration that was read at time `read`. */
 export const left = (seconds, read) => Math.max(0, seconds - passed(read));
 
-/** Seconds since something was read; none pass in the cluster while nobody leads it. */
+/** Return the seconds since a read. Cluster time stops while there is no leader. */
 export const passed = (read) => (state.status?.leader ? (performance.now() - read) / 1000 : 0);

@@ -1,4 +1,4 @@
-// All that the pages say, in the reader's language.
+// Translation and locale-specific formatting.
 
 import en from "./en.js";
 import zh from "./zh.js";
@@ -16,7 +16,7 @@ function preferred() {
 let language = preferred();
 document.documentElement.lang = language;
 
-/** Change to the other language. */
+/** Switch to the other language. */
 export function changeLanguage() {
   language = language === "en" ? "zh" : "en";
   localStorage.setItem(KEPT, language);
@@ -24,8 +24,8 @@ export function changeLanguage() {
 }
 
 /**
- * A sentence as a list of its parts, so that a value may be an element.
- * `{n}` is the value n; `{n|lock|locks}` that number and the word for it.
+ * Return a translated text as a list of parts, so that values can be elements.
+ * `{n}` inserts the value n; `{n|lock|locks}` also appends the singular or plural.
  */
 export function say(key, values = {}) {
   const parts = LANGUAGES[language][key].split(/\{([^}]+)\}/);
@@ -38,24 +38,24 @@ export function say(key, values = {}) {
   });
 }
 
-/** The same as text. */
+/** Return a translated text as a string. */
 export const t = (key, values) => say(key, values).join("");
 
-/** Whether there is such a text. */
+/** Return whether a text exists. */
 export const has = (key) => key in LANGUAGES[language];
 
-/** A number as it is written here. */
+/** Format a number. */
 export function number(value, digits = 0) {
   return value.toLocaleString(language, { maximumFractionDigits: digits });
 }
 
-/** A part of a whole. */
+/** Format a fraction as a percentage. */
 export function percent(share) {
   const digits = share > 0 && share < 0.1 ? 1 : 0;
   return share.toLocaleString(language, { style: "percent", maximumFractionDigits: digits });
 }
 
-/** A duration in the two units that say most of it. */
+/** Format a duration with its two largest units. */
 export function duration(seconds) {
   const whole = Math.max(0, Math.round(seconds));
   if (whole < 60) return t("seconds", { n: whole });
@@ -63,14 +63,14 @@ export function duration(seconds) {
   return t("hours", { h: Math.floor(whole / 3600), n: Math.floor((whole % 3600) / 60) });
 }
 
-/** A short one, as latencies are. */
+/** Format a latency. */
 export function latency(seconds) {
   return seconds < 1
     ? `${number(seconds * 1000, seconds < 0.01 ? 1 : 0)} ms`
     : `${number(seconds, 1)} s`;
 }
 
-/** The time of day. */
+/** Format a time of day. */
 export function clock(date) {
   return date.toLocaleTimeString(language, { hour12: false });
 }

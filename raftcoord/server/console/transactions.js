@@ -1,8 +1,8 @@
-// Transactions: what is decided, who was told, and what stands still.
+// Transactions: decisions, acknowledgements and failing callbacks.
 
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
-import { List, example, invite, table, whyNot } from "./lists.js";
+import { List, example, emptyState, table, whyNot } from "./lists.js";
 import { ask, path } from "./node.js";
 import { left, state } from "./state.js";
 import { duration, has, number, t } from "./texts.js";
@@ -41,7 +41,7 @@ export class Transactions {
         (found) => table(t("transactions"), columns, rows(found)),
         () =>
           this.state === "open"
-            ? invite(t("no-transactions"), first)
+            ? emptyState(t("no-transactions"), first)
             : h("p", { class: "empty card" }, t("none-so")),
       ),
     ];
@@ -91,7 +91,7 @@ export class Transactions {
       h(
         "ul",
         { class: "participants" },
-        Object.entries(one.participants).map(([name, said]) => participant(name, said, one)),
+        Object.entries(one.participants).map(([name, part]) => participant(name, part, one)),
       ),
       one.expires_in === undefined ? "" : duration(left(one.expires_in, this.list.read)),
       this.actions(one),
@@ -126,20 +126,20 @@ export class Transactions {
 }
 
 function participant(name, { vote, acked, callback }, { decision }) {
-  const said = vote ? t(`vote.${vote}`) : t("no-vote");
+  const voteText = vote ? t(`vote.${vote}`) : t("no-vote");
   const done = decision && (acked ? t("carried-out") : t("not-carried-out"));
   return h(
     "li",
     { key: `_${name}`, class: acked ? "acked" : null },
     h("span", { "aria-hidden": "true" }, MARKS[vote] ?? "·"),
     h("span", { class: "name" }, name),
-    h("small", null, done ? `${said}, ${done}` : said),
+    h("small", null, done ? `${voteText}, ${done}` : voteText),
     callback?.error &&
       !acked &&
       h(
         "small",
         { class: "refusal" },
-        t("told-in-vain", { n: callback.attempts, error: callback.error }),
+        t("callback-failed", { n: callback.attempts, error: callback.error }),
       ),
   );
 }

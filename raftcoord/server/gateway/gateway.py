@@ -116,7 +116,7 @@ class Gateway:
             self.reads.send()
             self.submissions.send_gathered()
         except Exception:  # noqa: BLE001
-            _log.exception("requests of a turn were not sent; they end when their time is over")
+            _log.exception("requests of a turn were not sent; they will time out")
 
     def after_turn(self, callback: Callable[[], None]) -> None:
         """Run `callback` after consensus has sent this turn's messages."""
@@ -405,7 +405,7 @@ class Gateway:
     def _check_open(self) -> None:
         if not self.is_open:
             reason = "stopping" if self._closed else "starting"
-            raise NotReady(f"this node is {reason}; ask another", reason=reason)
+            raise NotReady(f"this node is {reason}; try another node", reason=reason)
 
     def close(self) -> None:
         """Reject new requests and end all waits. Commands already sent continue."""
@@ -417,7 +417,7 @@ class Gateway:
 
     def abort(self) -> None:
         """Fail all pending commands, with OutcomeUnknown if they may have been executed."""
-        self.submissions.close(NotReady("this node stops", reason="stopping"))
+        self.submissions.close(NotReady("this node is stopping", reason="stopping"))
 
 
 class TransactionAges:

@@ -155,7 +155,7 @@ class Submission:
         """Fail the command because its deadline has passed."""
         self._owner.limiter.discard_sample()
         if self.may_have_executed():
-            message = "no answer in time: it may have been executed, or may be yet"
+            message = "the command timed out: it may have been executed, or may still be"
             error: RaftcoordError = outcome_unknown(message, "timeout", self.key)
         else:
             error = NoLeader("no leader was found in time; nothing was executed", retry_after=1)

@@ -56,7 +56,7 @@ def to_outcome(
     """
     if isinstance(reply, Stale) and unsure:
         # An earlier attempt was executed, and its stored reply has been discarded.
-        message = "an earlier attempt was settled and its answer is gone"
+        message = "an earlier attempt has completed, but its reply was discarded"
         return outcome_unknown(message, "stale", key)
     if isinstance(reply, Replayed):
         return CommandResult(decode_reply(reply.answer), revision, replayed=True)
@@ -71,17 +71,17 @@ def outcome_unknown(message: str, reason: str, key: str | None) -> OutcomeUnknow
         key: idempotency key with which the request can be retried safely.
     """
     if key is None:
-        advice = (
-            "ask for the state before repeating it; under an Idempotency-Key it could be sent again"
-        )
+        advice = "read the state before retrying, or use an Idempotency-Key to make retries safe"
     else:
-        advice = "it is safe to repeat it under the same Idempotency-Key"
+        advice = "it is safe to retry with the same Idempotency-Key"
     return OutcomeUnknown(f"{message}; {advice}", reason=reason, idempotency_key=key)
 
 
 def too_many() -> Overloaded:
     """Return the error for a command rejected because too many are pending."""
-    return Overloaded("too many requests wait at this node; try again", retry_after=RETRY_AFTER)
+    return Overloaded(
+        "too many requests are pending at this node; try again", retry_after=RETRY_AFTER
+    )
 
 
 def resolve_future(future: asyncio.Future[CommandResult]) -> OnDone:

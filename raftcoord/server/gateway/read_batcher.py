@@ -291,7 +291,7 @@ class ReadBatcher:
             try:
                 on_done(revision)
             except Exception:  # noqa: BLE001  # the others shall have their answers
-                _log.exception("a check behind a barrier failed")
+                _log.exception("a read barrier callback failed")
 
     def _park(self, batch: _Batch) -> None:
         self.limiter.discard_sample()
@@ -317,7 +317,7 @@ class ReadBatcher:
 
 
 def _too_many() -> Overloaded:
-    return Overloaded("too many reads wait at this node; try again", retry_after=RETRY_AFTER)
+    return Overloaded("too many reads are pending at this node; try again", retry_after=RETRY_AFTER)
 
 
 def _time_out(future: asyncio.Future[Any]) -> None:
@@ -326,4 +326,4 @@ def _time_out(future: asyncio.Future[Any]) -> None:
 
 
 def _no_leader() -> NoLeader:
-    return NoLeader("no leader could say in time what is current", retry_after=1)
+    return NoLeader("no leader confirmed the read in time", retry_after=1)

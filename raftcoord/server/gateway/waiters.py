@@ -232,7 +232,7 @@ class LockWaiters:
         if wait.outcome is not None:
             return
         if wait.abandoned:
-            self.finish(wait, NoLeader("the caller went away before it was sent"))
+            self.finish(wait, NoLeader("the client disconnected before the acquire was sent"))
             return
         error = None if revision is None else self._refusal(wait)
         if revision is None or error is None:
@@ -290,7 +290,7 @@ class LockWaiters:
         if wait.outcome is not None:
             self.release_abandoned(wait, wait.outcome)
         elif wait.queued:
-            self.finish(wait, OutcomeUnknown("the caller went away"))
+            self.finish(wait, OutcomeUnknown("the client disconnected"))
         # Otherwise wait for the outcome: a cancel that overtook the acquire would do nothing.
 
     def release_abandoned(self, acquire: SentAcquire, outcome: CommandOutcome) -> None:
@@ -381,7 +381,7 @@ class LockWaiters:
     def _outcome_from_tables(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
         """Return a wait's outcome according to the lock tables, or None if it is still queued."""
         command, locks = wait.command, self._machine.locks
-        assert not isinstance(command, SimpleLock), "only the others are queued"
+        assert not isinstance(command, SimpleLock), "simple locks are never queued"
         request = RequestId(self.submissions.gateway, self.submissions.boot, wait.seq)
         holder = holder_of(command.session, wait.caller.identity, command.owner)
         names = _names(command)
@@ -399,7 +399,7 @@ class LockWaiters:
         if command.session is not None and self._machine.sessions.live(command.session) is None:
             gone = SessionGone(f"session {command.session} has ended", session=command.session)
             return CommandResult(gone, revision)
-        message = "the wait ended in entries that this node was not shown; it holds nothing now"
+        message = "the wait ended in entries that a snapshot skipped; the request holds no lock now"
         return outcome_unknown(message, "snapshot", wait.key)
 
     def close(self) -> None:
@@ -421,9 +421,9 @@ class LockWaiters:
         def on_done(outcome: CommandOutcome) -> None:
             error: RaftcoordError
             if isinstance(outcome, CommandResult) and isinstance(outcome.reply, AcquireCancelled):
-                error = NotReady("this node stops; the wait was cancelled", reason="stopping")
+                error = NotReady("this node is stopping; the wait was cancelled", reason="stopping")
             else:
-                error = outcome_unknown("this node stops", "stopping", wait.key)
+                error = outcome_unknown("this node is stopping", "stopping", wait.key)
             self.finish(wait, error)
 
         self.cancel(wait, on_done)
@@ -449,7 +449,7 @@ def _may_hold(outcome: CommandOutcome) -> bool:
 
 
 def _too_many_wait() -> Overloaded:
-    return Overloaded("too many wait at this node; try again", retry_after=1)
+    return Overloaded("too many requests are waiting at this node; try again", retry_after=1)
 
 
 class DecisionWaiters:

@@ -112,7 +112,7 @@ class Watches:
         if not feed.knows(since):
             raise forgotten(since, feed.forgotten)
         if len(self._open) >= self._limit:
-            raise Overloaded("too many watch at this node; ask another", retry_after=5)
+            raise Overloaded("too many watches at this node; try another node", retry_after=5)
         watch = Watch(self, prefix, since)
         self._open[watch] = None
         self._lengths[len(prefix)] += 1
@@ -153,7 +153,7 @@ class Watches:
     def check_open(self) -> None:
         """Raise NotReady if the node is stopping."""
         if self._closed:
-            raise NotReady("this node stops; watch at another", reason="stopping")
+            raise NotReady("this node is stopping; watch at another node", reason="stopping")
 
     async def wait_for_events(self, watch: Watch, seconds: float) -> bool:
         """Wait for new events for a watch that has caught up. Return False on timeout."""
@@ -209,7 +209,7 @@ class Watches:
 def forgotten(since: int, oldest: int) -> RevisionForgotten:
     """Return the error for a watch that cannot resume after `since`."""
     return RevisionForgotten(
-        f"what happened after revision {since} is not all kept; read the state, and watch from its"
+        f"some events after revision {since} were discarded; read the state and watch from its"
         " revision",
         revision=since,
         oldest=oldest,

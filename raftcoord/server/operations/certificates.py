@@ -87,7 +87,7 @@ class Certificates:
         found = [self._reload_error] if self._reload_error else []
         if time.time() > self._expires_at - EXPIRY_WARNING:
             ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires_at))
-            found.append(f"the certificate of {self._node} ends at {ends}: renew it")
+            found.append(f"the certificate of {self._node} expires at {ends}: renew it")
         return found
 
     def watch(self) -> None:
@@ -113,7 +113,7 @@ class Certificates:
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
                 self._seen = []  # retry: the issuer's clock may be a few seconds ahead
-            refused = f"{self._node}: {error.detail}; the one before stays in use"
+            refused = f"{self._node}: {error.detail}; the previous certificate stays in use"
             if refused != self._reload_error:
                 _log.error("%s", refused)
             self._reload_error = refused
@@ -179,10 +179,10 @@ def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, float]:
             wrong.early = error.verify_code == NOT_YET_VALID
         raise wrong from error
     except ssl.SSLError as error:
-        raise _invalid("cert", files.cert, f"the certificate is of no use: {error}") from error
+        raise _invalid("cert", files.cert, f"the certificate is unusable: {error}") from error
     names = names_in(certificate)
     if node not in names:
-        text = f"the certificate is for {', '.join(sorted(names)) or 'nobody'}, and not for {node}"
+        text = f"the certificate is for {', '.join(sorted(names)) or 'no name'}, not for {node}"
         raise _invalid("cert", files.cert, f"{text}: it needs the DNS name {node}")
     return contexts, ssl.cert_time_to_seconds(certificate["notAfter"])
 
@@ -197,7 +197,7 @@ def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
         if error.reason == "KEY_VALUES_MISMATCH":
             text = f"the key does not belong to the certificate in {files.cert}"
             raise _invalid("key", files.key, text) from error
-        text = f"this and {files.key} are no certificate and its key, in PEM and without a password"
+        text = f"this file and {files.key} are not a PEM certificate and its unencrypted key"
         raise _invalid("cert", files.cert, text) from error
     return context
 
@@ -207,7 +207,7 @@ def _trust(context: ssl.SSLContext, key: str, path: str) -> None:
     try:
         context.load_verify_locations(path)
     except ssl.SSLError as error:
-        raise _invalid(key, path, "holds no certificate in PEM") from error
+        raise _invalid(key, path, "contains no PEM certificate") from error
 
 
 def _handshake(contexts: TlsContexts) -> Any:

@@ -42,22 +42,24 @@ def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[str]:
         found += differences(status.id, name, configured, MemberAddress(member.peer, member.http))
     found += _level_problems(status)
     for alarm in alarms:
-        found.append(f"entry {alarm.index} met a bug and was undone: {alarm.what}, {alarm.error}")
+        found.append(
+            f"entry {alarm.index} hit a bug and was rolled back: {alarm.what}, {alarm.error}"
+        )
     return found
 
 
 def _node_problems(status: NodeStatus) -> Iterator[str]:
     if status.own is None:
-        yield f"{status.id} is no member of the cluster, as far as it knows"
+        yield f"{status.id} is not a member of the cluster, as far as it knows"
     if is_cut_off(status):
         yield (
-            f"{status.id} hears no majority of the voters: it decides nothing, and cannot tell"
-            " whether the others have a leader"
+            f"{status.id} cannot reach a majority of the voters: it commits nothing and cannot"
+            " tell whether the others have a leader"
         )
     elif status.leader is None:
         yield (
-            f"{status.id} knows no leader, and hears a majority: either one is being elected, or"
-            f" {status.id} was taken out of the cluster"
+            f"{status.id} knows no leader but reaches a majority: either an election is in"
+            f" progress, or {status.id} was removed from the cluster"
         )
     elif not status.ready:
         yield f"{status.id} has not caught up with {status.leader} yet"
@@ -82,7 +84,7 @@ def _member_problems(observer: str, name: str, member: PeerStatus) -> Iterator[s
     if member.lag is not None and member.lag > LAGGING:
         yield f"{name} is {member.lag} entries behind"
     if member.full:
-        yield f"the disk of {name} is full: it takes no more writes"
+        yield f"the disk of {name} is full: it rejects writes"
 
 
 def _level_problems(status: NodeStatus) -> Iterator[str]:
@@ -91,6 +93,6 @@ def _level_problems(status: NodeStatus) -> Iterator[str]:
     behind = [name for name, level in known.items() if level < highest]
     if status.level < highest and behind:
         yield (
-            f"the cluster stays at feature level {status.level} until {', '.join(behind)} can do"
-            f" level {highest} too"
+            f"the cluster stays at feature level {status.level} until {', '.join(behind)} can"
+            f" support level {highest} too"
         )

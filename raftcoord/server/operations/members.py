@@ -82,7 +82,7 @@ class Members:
             async with asyncio.timeout(REMOVE_TIMEOUT):
                 outcome = await future
         if outcome is None or outcome.kind == "unknown":
-            detail = f"nobody can tell yet whether {name} is out: look at the members"
+            detail = f"{name} may or may not have been removed: check the member list"
             raise OutcomeUnknown(detail, reason="timeout", idempotency_key=None)
         if outcome.error is not None:
             raise outcome.error
@@ -115,10 +115,13 @@ class Members:
             await self._gateway.read(lambda: None)
         now = self._node.status()
         if now.leader is None:
-            text = f"{status.id} stopped leading and finds no leader: is it cut off? Ask the others"
+            text = (
+                f"{status.id} stepped down and knows no leader: it may be cut off; check the"
+                " other nodes"
+            )
             raise OutcomeUnknown(text, reason="no-leader", idempotency_key=None)
         if now.leader == status.id or to not in (None, now.leader):
-            text = f"{now.leader} leads, and not {to or 'another member'}"
+            text = f"{now.leader} is the leader instead of {to or 'another member'}"
             raise TransferFailed(text, leader=now.leader, member=to)
         return now
 
@@ -139,7 +142,7 @@ def _check_known(status: NodeStatus, name: str) -> None:
     known = members_of(status)
     if name not in known:
         raise UnknownMember(
-            f"the cluster has no member {name}; there are {', '.join(known)}", member=name
+            f"the cluster has no member {name}; its members are {', '.join(known)}", member=name
         )
 
 
@@ -151,24 +154,24 @@ def _check_remaining_quorum(status: NodeStatus, name: str) -> None:
     if is_quorum(reachable, frozenset(voters)):
         return
     if voters:
-        connected = f"only {', '.join(reachable)}" if reachable else "nobody"
+        connected = f"only {', '.join(reachable)}" if reachable else "none"
         text = (
-            f"{name} is needed: of {', '.join(voters)}, who would be left, {connected} is"
-            " connected, which is no majority; bring the others back first"
+            f"{name} is needed: the remaining voters {', '.join(voters)} would have no majority"
+            f" (connected: {connected}); bring the others back first"
         )
     else:
-        text = f"{name} is the last that votes, and a cluster needs one"
+        text = f"{name} is the last voter, and a cluster needs one"
     raise MemberNeeded(text, member=name, voters=voters, connected=reachable)
 
 
 def _transfer_failed(status: NodeStatus, to: str | None) -> TransferFailed:
     peer = None if to is None else status.peers[to]
     if peer is None:
-        why = "no other voter is connected and took it over within a second"
+        why = "no other connected voter took over within a second"
     elif not peer.voter:
-        why = f"{to} has no vote"
+        why = f"{to} is not a voter"
     elif not peer.connected:
         why = f"{to} is not connected"
     else:
-        why = f"{to} did not take it over within a second, or another transfer is under way"
-    return TransferFailed(f"{why}; {status.id} leads on", leader=status.id, member=to)
+        why = f"{to} did not take over within a second, or another transfer is in progress"
+    return TransferFailed(f"{why}; {status.id} remains the leader", leader=status.id, member=to)

@@ -72,15 +72,13 @@ class _NodeCollector(Collector):
         yield from _state(self._context)
         yield from _audit(self._context)
         problems = problems_of(self._context)
-        yield _gauge(
-            "problems", "Sentences that /v1/cluster has about what is wrong", len(problems)
-        )
+        yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
 
 
 def _requests(context: MetricSources) -> Metric:
     found = HistogramMetricFamily(
         "raftcoord_request_seconds",
-        "From a request to its answer, with the time that it was to wait",
+        "Request latency in seconds, including any wait that the client requested",
         labels=("method", "route", "status"),
     )
     for route, status, timing in context.requests.counted():
@@ -90,12 +88,12 @@ def _requests(context: MetricSources) -> Metric:
 
 
 def _consensus(status: NodeStatus) -> Iterator[Metric]:
-    yield _gauge("is_leader", "1 where this node leads", status.role == "leader")
-    yield _gauge("ready", "1 where it knows the leader and has what that had", status.ready)
-    yield _gauge("cut_off", "1 if it hears no majority of the voters", is_cut_off(status))
-    yield _gauge("term", "The term it is in", status.term)
-    yield _gauge("revision", "The revision of its state", status.revision)
-    yield _gauge("disk_full", "1 where its disk takes no more writes", status.full)
+    yield _gauge("is_leader", "1 if this node is the leader", status.role == "leader")
+    yield _gauge("ready", "1 if this node knows the leader and has caught up", status.ready)
+    yield _gauge("cut_off", "1 if this node cannot reach a majority of voters", is_cut_off(status))
+    yield _gauge("term", "Current Raft term", status.term)
+    yield _gauge("revision", "Revision of the local state", status.revision)
+    yield _gauge("disk_full", "1 if this node's disk is full", status.full)
     yield _gauge("level", "The cluster's feature level", status.level)
     for name, description in _COUNTERS.items():
         metric = CounterMetricFamily(f"raftcoord_{name}", description)
@@ -108,11 +106,11 @@ def _consensus(status: NodeStatus) -> Iterator[Metric]:
 
 
 _COUNTERS: Final = {
-    "leader_elections": "Elections of the cluster's leader in which this node stood",
-    "snapshots": "Snapshots it took",
-    "installs": "Snapshots it was sent because it was too far behind",
-    "peer_bytes_in": "Bytes from other members",
-    "peer_bytes_out": "Bytes to other members",
+    "leader_elections": "Raft elections in which this node was a candidate",
+    "snapshots": "Snapshots taken by this node",
+    "installs": "Snapshots received because this node was too far behind",
+    "peer_bytes_in": "Bytes received from other members",
+    "peer_bytes_out": "Bytes sent to other members",
 }
 _NAMES: Final = {
     "leader_elections": "elections",
@@ -121,15 +119,15 @@ _NAMES: Final = {
 }
 """Keys in `NodeStatus.counters`, for metrics that are named differently."""
 _TIMINGS: Final = {
-    "sync": "Until what was written to the journal is durable",
-    "apply": "Applying entries in one go, in which nothing else is done",
+    "sync": "Seconds until a journal write is durable",
+    "apply": "Seconds for which applying a run of entries blocks the event loop",
 }
 
 
 def _members(status: NodeStatus) -> Iterator[Metric]:
     """Yield metrics about the other members. Only the leader knows their lag."""
-    connected = _labelled("member_connected", "1 where a member is connected to this one", "member")
-    lag = _labelled("member_lag", "Entries a member is behind, as the leader knows", "member")
+    connected = _labelled("member_connected", "1 if the member is connected to this node", "member")
+    lag = _labelled("member_lag", "Replication lag in entries, reported by the leader", "member")
     for name, member in members_of(status).items():
         if name != status.id:
             connected.add_metric((name,), member.connected)
@@ -140,7 +138,7 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
 
 
 def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
-    queues = _labelled("waiting", "What waits at this node, by what for", "queue")
+    queues = _labelled("waiting", "Length of each queue at this node", "queue")
     gateway = context.gateway
     depths = {
         "acquires": len(gateway.acquires),
@@ -150,7 +148,7 @@ def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
     for name, depth in depths.items():
         queues.add_metric((name,), depth)
     yield queues
-    yield _gauge("watchers", "Who watches at this node", len(gateway.watches))
+    yield _gauge("watchers", "Open watches at this node", len(gateway.watches))
     yield from _refusals(context)
 
 
@@ -159,10 +157,10 @@ def _refusals(context: MetricSources) -> Iterator[Metric]:
         "commands": context.gateway.submissions.limiter,
         "reads": context.gateway.reads.limiter,
     }
-    limits = _labelled("concurrency_limit", "Requests that are worked on at once at most", "what")
+    limits = _labelled("concurrency_limit", "Current limit on concurrent requests", "what")
     refused = CounterMetricFamily(
         "raftcoord_refused",
-        "Requests that were refused because there were too many",
+        "Requests rejected by a concurrency limit or rate limit",
         labels=("why",),
     )
     for name, limiter in limiters.items():
@@ -179,26 +177,26 @@ _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 def _state(context: MetricSources) -> Iterator[Metric]:
     """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
     machine = context.machine
-    yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
-    yield _gauge(
-        "locks", "Locks and elections that are held or waited for", len(machine.locks.table)
-    )
+    yield _gauge("sessions", "Open sessions", len(machine.sessions.table))
+    yield _gauge("locks", "Locks and elections with holders or waiters", len(machine.locks.table))
     yield _gauge("rings", "Rings", len(machine.rings.table))
     transactions = _labelled("transactions", "Transactions by state", "state")
     for state, count in machine.transactions.count().items():
         transactions.add_metric((state,), count)
     yield transactions
-    ages = _labelled("transaction_age_seconds", "How long one has been in a state", "state")
+    ages = _labelled(
+        "transaction_age_seconds", "Longest time a transaction has been in a state", "state"
+    )
     for state in LISTED:
         ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
-    yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
+    yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
 
 
 def _audit(context: MetricSources) -> Iterator[Metric]:
     lines = CounterMetricFamily(
         "raftcoord_audit_lines",
-        "Lines for the audit log, by what became of them",
+        "Audit log lines written or dropped",
         labels=("state",),
     )
     file = None if context.audit is None else context.audit.file

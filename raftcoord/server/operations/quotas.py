@@ -81,8 +81,8 @@ class Quotas:
         if early > 1e-9:
             self.refused += 1
             raise RateLimited(
-                f"more than {self._rate} requests a second of one caller; ask again in"
-                f" {early:.3f} s",
+                f"more than {self._rate} requests per second from one caller; retry in {early:.3f}"
+                " s",
                 limit=self._rate,
                 retry_after=round(early, 3),
             )

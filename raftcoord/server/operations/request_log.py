@@ -89,7 +89,7 @@ class RequestLog:
         if self._failed.passes(self._requests.now()):
             about = self._fields(response, request, took, request.waited)
             about |= {key: problem[key] for key in ("type", "incident") if key in problem}
-            self._failed.say(logging.WARNING, "request without success", about)
+            self._failed.say(logging.WARNING, "request failed", about)
 
     def _fields(
         self, response: Response, request: PendingRequest, took: float, waited: float

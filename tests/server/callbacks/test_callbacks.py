@@ -27,7 +27,7 @@ from tests.server.house import in_loop, served
 
 
 @in_skipped_time
-async def test_everybody_with_a_url_is_told_and_acknowledges_by_its_answer() -> None:
+async def test_a_2xx_response_acknowledges_the_decision() -> None:
     leader = Leader()
     leader.sender.responses["http://r/b"] = 204
     number = await leader.decided(a="http://r/a", b="http://r/b")
@@ -49,7 +49,7 @@ async def test_everybody_with_a_url_is_told_and_acknowledges_by_its_answer() -> 
 
 
 @in_skipped_time
-async def test_an_answer_counts_where_callers_are_asked_who_they_are() -> None:
+async def test_acknowledgements_work_with_access_control() -> None:
     leader = Leader()
     leader.sender.responses["http://r/a"] = 503
     number = await leader.decided(a="http://r/a")
@@ -61,7 +61,7 @@ async def test_an_answer_counts_where_callers_are_asked_who_they_are() -> None:
 
 
 @in_skipped_time
-async def test_an_abort_is_told_too_with_the_vote_that_is_to_be_undone() -> None:
+async def test_an_abort_is_delivered_with_the_participants_vote() -> None:
     leader = Leader()
     urls = {"a": "http://r/a", "b": "http://r/b"}
     begin = BeginTransaction(("a", "b"), 9_000, votes={"a": "commit"}, callbacks=urls)
@@ -75,7 +75,7 @@ async def test_an_abort_is_told_too_with_the_vote_that_is_to_be_undone() -> None
 
 
 @in_skipped_time
-async def test_pauses_double_up_to_five_minutes_and_everybody_can_see_how_it_stands() -> None:
+async def test_backoff_doubles_up_to_five_minutes_and_is_visible() -> None:
     leader = Leader()
     leader.sender.responses["http://r/a"] = 503
     number = await leader.decided(a="http://r/a")
@@ -95,18 +95,18 @@ async def test_pauses_double_up_to_five_minutes_and_everybody_can_see_how_it_sta
 
 
 @in_skipped_time
-async def test_what_fails_within_a_second_is_one_entry() -> None:
+async def test_failures_within_a_second_share_an_entry() -> None:
     leader = Leader()
-    leader.sender.responses["http://r/a"] = "nobody is there"
+    leader.sender.responses["http://r/a"] = "connection refused"
     numbers = [await leader.decided(a="http://r/a") for _ in range(50)]
     before = leader.node.applied
     await asyncio.sleep(1.1)
     assert leader.node.applied == before + 1
-    assert {leader.callback(number, "a").error for number in numbers} == {"nobody is there"}
+    assert {leader.callback(number, "a").error for number in numbers} == {"connection refused"}
 
 
 @in_skipped_time
-async def test_one_who_hangs_holds_up_nobody_else() -> None:
+async def test_a_hanging_receiver_does_not_delay_others() -> None:
     leader = Leader(allow="http://s/")
     leader.notifier._allowed._all += Leader().notifier._allowed._all
     leader.sender.responses["http://r/a"] = None
@@ -120,7 +120,7 @@ async def test_one_who_hangs_holds_up_nobody_else() -> None:
 
 
 @in_skipped_time
-async def test_it_ends_at_once_with_the_lead_and_the_next_leader_goes_on() -> None:
+async def test_delivery_moves_to_the_next_leader() -> None:
     old = Leader()
     old.sender.responses.update({"http://r/a": None, "http://r/b": 500})
     number = await old.decided(a="http://r/a", b="http://r/b")
@@ -139,13 +139,13 @@ async def test_it_ends_at_once_with_the_lead_and_the_next_leader_goes_on() -> No
     new.sender.responses.update({"http://r/a": 200})
     await asyncio.sleep(60)
     again = {url: when for when, url, _ in reversed(new.sender.received[delivered:])}
-    assert again["http://r/a"] == now, "who was not told is told at once"
-    assert round(again["http://r/b"] * 1000) == noted.due, "the pace is kept"
+    assert again["http://r/a"] == now, "an interrupted callback is retried at once"
+    assert round(again["http://r/b"] * 1000) == noted.due, "the backoff continues"
     assert new.callback(number, "b").attempts > noted.attempts
 
 
 @in_skipped_time
-async def test_a_leader_that_begins_tells_what_was_decided_before() -> None:
+async def test_a_new_leader_delivers_earlier_decisions() -> None:
     leader = Leader()
     leader.step_down()
     numbers = [await leader.decided(a="http://r/a") for _ in range(notifier.PLAN_CHUNK + 5)]
@@ -179,7 +179,7 @@ async def test_a_message_is_the_same_from_a_cluster_that_was_made_from_a_backup(
 
 
 @in_skipped_time
-async def test_an_operator_can_have_it_tried_now() -> None:
+async def test_an_operator_can_skip_the_backoff() -> None:
     leader = Leader()
     leader.sender.responses["http://r/a"] = 500
     number = await leader.decided(a="http://r/a")
@@ -191,7 +191,7 @@ async def test_an_operator_can_have_it_tried_now() -> None:
 
 
 @in_skipped_time
-async def test_who_acknowledged_otherwise_is_not_told() -> None:
+async def test_an_acknowledgement_through_the_api_stops_retries() -> None:
     leader = Leader()
     leader.sender.responses["http://r/a"] = 500
     number = await leader.decided(a="http://r/a")
@@ -203,7 +203,7 @@ async def test_who_acknowledged_otherwise_is_not_told() -> None:
 
 
 @in_skipped_time
-async def test_an_acknowledgement_that_could_not_be_written_is_asked_for_again() -> None:
+async def test_an_uncommitted_acknowledgement_repeats_the_callback() -> None:
     leader = Leader()
     leader.step_down()
     number = await leader.decided(a="http://r/a")
@@ -224,7 +224,7 @@ async def test_a_url_that_is_not_allowed_any_more_is_not_called() -> None:
     assert "callbacks.allow" in leader.callback(number, "a").error
 
 
-def test_only_urls_below_the_operators_are_allowed() -> None:
+def test_only_urls_under_an_allowed_prefix_pass() -> None:
     allowed = AllowList(["https://hooks.example/raft", "http://[2001:db8::1]:8080/"])
     for url in (
         "https://hooks.example/raft",
@@ -349,7 +349,7 @@ async def test_the_address_behind_a_name_is_checked_where_the_connection_is_made
 
 
 @in_loop
-async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_receiver_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.callbacks.sender.TIMEOUT", 0.05)
     sender = HttpSender(AddressPolicy(["127.0.0.0/8"]))
     async with receiving(b"") as (port, _):
@@ -360,7 +360,7 @@ async def test_who_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) 
 
 
 @in_skipped_time
-async def test_the_example_of_the_documentation_knows_who_speaks() -> None:
+async def test_the_documented_example_verifies_signatures() -> None:
     page = (Path(__file__).parents[3] / "docs" / "callbacks.md").read_text()
     (example,) = re.findall(r"```python\n(.*?)```", page, re.S)
     names: dict[str, Any] = {}
@@ -380,7 +380,7 @@ async def test_the_example_of_the_documentation_knows_who_speaks() -> None:
 
 
 @in_loop
-async def test_the_door_takes_urls_of_the_operators_list_alone() -> None:
+async def test_the_api_accepts_only_allowed_urls() -> None:
     body = {"participants": ["a"], "timeout": 5, "callbacks": {"a": "http://r/a"}}
     async with served() as house:
         refused = await house.post("/v1/transactions", body)

@@ -103,20 +103,20 @@ def test_too_many_are_refused_and_the_others_served_in_time(cost: float, factor:
     assert found.quantile(0.99) < 1.5 * max(TARGET_LATENCY, MIN_LIMIT * cost)
 
 
-def test_with_less_patience_who_is_let_in_is_served_sooner() -> None:
+def test_a_lower_target_latency_serves_admitted_requests_faster() -> None:
     _, found = loaded(0.0003, 3, target_latency=0.005)
     assert found.served > 0.9 * 3 / 0.0003
     assert found.quantile(0.99) < 0.012 < MIN_LIMIT * 0.0003
 
 
-def test_what_came_before_it_was_noticed_is_done_soon() -> None:
+def test_the_backlog_at_the_onset_of_overload_is_short() -> None:
     server = Server(0.0002)
     server.run(2, 1_500)
     found = server.run(3, 15_000)
     assert max(found.times) < 0.3  # 6 s without the limiter
 
 
-def test_when_the_crowd_is_gone_nobody_is_refused() -> None:
+def test_the_limit_recovers_after_overload() -> None:
     server, _ = loaded(0.0002, 3)
     assert server.limiter.limit < 200
     assert server.run(1, 2_500).refused == 0
@@ -132,7 +132,7 @@ def test_a_burst_after_silence_is_taken() -> None:
     assert burst.served > 2 * MIN_LIMIT
 
 
-def test_a_server_that_stands_still_for_a_moment_has_not_too_much_to_do() -> None:
+def test_a_brief_stall_is_not_overload() -> None:
     def stalled_until(now: float) -> float:
         """Stall for 0.3 s of every second."""
         return int(now) + 0.3 if now % 1 < 0.3 else now
@@ -142,13 +142,13 @@ def test_a_server_that_stands_still_for_a_moment_has_not_too_much_to_do() -> Non
     assert max(found.times) > 0.25
 
 
-def test_who_is_far_away_is_slow_and_not_overloaded() -> None:
+def test_network_latency_is_not_overload() -> None:
     server = Server(0.0001, delay=0.2)
     assert server.run(2, 20).refused == 0  # establishes the baseline
     assert server.run(5, 5_000).refused == 0
 
 
-def test_few_are_never_refused() -> None:
+def test_load_below_the_minimum_limit_is_never_rejected() -> None:
     server = Server(0.1)
     for _ in range(20):
         assert server.run(0.5, 100).refused == 0

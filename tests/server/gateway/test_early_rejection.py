@@ -71,7 +71,7 @@ async def test_a_refused_acquire_costs_no_entry() -> None:
 
 
 @in_loop
-async def test_the_simple_lock_does_not_know_its_holder() -> None:
+async def test_a_simple_lock_is_rejected_even_for_its_holder() -> None:
     async with served() as house:
         await house.get("/lock?key=k&expire=5&value=v")
         for _ in range(2):
@@ -83,7 +83,7 @@ async def test_the_simple_lock_does_not_know_its_holder() -> None:
 
 
 @in_loop
-async def test_a_free_lock_asks_nobody() -> None:
+async def test_a_free_lock_needs_no_barrier() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         await house.get("/lock?key=k&expire=5&value=v")
@@ -91,7 +91,7 @@ async def test_a_free_lock_asks_nobody() -> None:
 
 
 @in_loop
-async def test_who_waits_is_in_the_log() -> None:
+async def test_a_waiting_acquire_goes_through_the_log() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         task = asyncio.create_task(house.acquire("a", "w2", wait=60))
@@ -117,7 +117,7 @@ async def test_a_lock_that_was_freed_meanwhile_is_granted_through_a_node_that_la
 
 
 @in_loop
-async def test_a_refusal_names_who_has_the_lock_now_through_a_node_that_lags() -> None:
+async def test_a_lagging_node_reports_the_current_holder() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         lagging(house, ReleaseLock("a", "w1", 1), SimpleLock("a", 5_000, "v"))
@@ -131,7 +131,7 @@ async def test_a_refusal_names_who_has_the_lock_now_through_a_node_that_lags() -
 
 
 @in_loop
-async def test_what_is_left_of_a_lease_is_what_is_left_now() -> None:
+async def test_a_rejection_reports_the_current_remaining_lease() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.time += 29_500
@@ -144,7 +144,7 @@ async def test_what_is_left_of_a_lease_is_what_is_left_now() -> None:
 
 
 @in_loop
-async def test_a_lease_that_is_over_is_for_the_log() -> None:
+async def test_an_acquire_after_lease_expiry_goes_through_the_log() -> None:
     """The state machine's clock advances only with an entry."""
     async with served() as house:
         await house.acquire("a", "w1")
@@ -165,7 +165,7 @@ async def test_a_lost_answer_is_never_followed_by_a_refusal() -> None:
 
 
 @in_loop
-async def test_without_a_leader_nobody_is_told_that_a_lock_is_held() -> None:
+async def test_there_is_no_early_rejection_without_a_leader() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.has_leader = False
@@ -186,7 +186,7 @@ async def test_without_a_leader_nobody_is_told_that_a_lock_is_held() -> None:
 
 
 @in_loop
-async def test_who_goes_away_before_the_barrier_leaves_nothing() -> None:
+async def test_a_disconnect_before_the_barrier_proposes_nothing() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         held: list[Callable[[int | None], None]] = []

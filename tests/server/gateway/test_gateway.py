@@ -65,7 +65,7 @@ async def test_a_caller_gets_its_grant_once_whatever_happens_on_the_way(
 
 
 @in_loop
-async def test_the_simple_lock_is_never_refused_what_it_just_took() -> None:
+async def test_a_retried_simple_lock_does_not_conflict_with_itself() -> None:
     async with served() as house:
         house.node.faults.append("answer-lost")
         assert (await house.get("/lock?key=k&expire=5&value=v")).status == 200
@@ -78,7 +78,7 @@ async def test_the_simple_lock_is_never_refused_what_it_just_took() -> None:
     [("overloaded", 503, "overloaded"), ("storage-full", 503, "storage-full")],
 )
 @in_loop
-async def test_what_was_refused_is_said_at_once(fault: Fault, status: int, slug: str) -> None:
+async def test_a_rejected_proposal_fails_immediately(fault: Fault, status: int, slug: str) -> None:
     async with served() as house:
         house.node.faults.append(fault)
         reply = await house.acquire("a", "w")
@@ -88,7 +88,7 @@ async def test_what_was_refused_is_said_at_once(fault: Fault, status: int, slug:
 
 
 @in_loop
-async def test_without_a_leader_nothing_is_executed_and_the_caller_is_told() -> None:
+async def test_without_a_leader_a_command_fails_unexecuted() -> None:
     gateway, node = opened()
     node.has_leader = False
     with pytest.raises(NoLeader):
@@ -101,7 +101,7 @@ async def test_without_a_leader_nothing_is_executed_and_the_caller_is_told() -> 
 
 
 @in_loop
-async def test_a_new_leader_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_leader_triggers_an_immediate_retry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.pending_commands.MIN_BACKOFF", 1_000.0)
     monkeypatch.setattr("raftcoord.server.gateway.pending_commands.MAX_BACKOFF", 1_000.0)
     gateway, node = opened()
@@ -116,7 +116,7 @@ async def test_a_new_leader_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @in_loop
-async def test_a_pause_ends_without_anybody_saying_so() -> None:
+async def test_a_parked_command_is_retried_after_the_backoff() -> None:
     gateway, node = opened()
     node.has_leader = False
     waiting = asyncio.create_task(gateway.submit(OpenSession(2_000)))
@@ -127,7 +127,7 @@ async def test_a_pause_ends_without_anybody_saying_so() -> None:
 
 @pytest.mark.parametrize("faults", [["silent"], ["lost"] * 10_000, ["lost", "silent"]])
 @in_loop
-async def test_an_outcome_that_stays_unknown_is_said_to_be(faults: list[Fault]) -> None:
+async def test_a_timeout_after_an_attempt_is_an_unknown_outcome(faults: list[Fault]) -> None:
     gateway, node = opened()
     node.faults.extend(faults)
     with pytest.raises(OutcomeUnknown):
@@ -147,7 +147,7 @@ async def test_unknown_then_no_leader_stays_unknown() -> None:
 
 
 @in_loop
-async def test_a_late_outcome_of_a_caller_that_was_told_changes_nothing() -> None:
+async def test_an_outcome_after_the_timeout_is_ignored() -> None:
     gateway, node = opened()
     node.hold()
     with pytest.raises(OutcomeUnknown):
@@ -188,7 +188,7 @@ async def test_the_machine_keeps_few_answers_of_a_busy_gateway() -> None:
 
 
 @in_loop
-async def test_requests_in_flight_are_bounded_and_priority_has_its_own_room() -> None:
+async def test_pending_commands_are_limited_separately_by_priority() -> None:
     gateway, node = opened(max_in_flight=3)
     node.hold()
     waiting = [asyncio.create_task(gateway.submit(OpenSession(2_000))) for _ in range(3)]
@@ -203,7 +203,7 @@ async def test_requests_in_flight_are_bounded_and_priority_has_its_own_room() ->
 
 
 @in_loop
-async def test_who_waits_in_vain_is_no_crowd() -> None:
+async def test_a_stall_does_not_lower_the_concurrency_limit() -> None:
     """Latency is no sign of overload while no request completes."""
     gateway, node = opened()
     node.hold()
@@ -218,7 +218,7 @@ async def test_who_waits_in_vain_is_no_crowd() -> None:
 
 
 @in_loop
-async def test_numbers_do_not_run_away_from_one_that_has_no_answer() -> None:
+async def test_sequence_numbers_stay_within_the_window() -> None:
     gateway, node = opened()
     submissions: PendingCommands = gateway.submissions
     node.faults.extend(["silent"])
@@ -240,7 +240,7 @@ async def test_a_full_disk_is_a_refusal_with_a_reason() -> None:
 
 
 @in_loop
-async def test_a_caller_that_goes_away_leaves_its_command_to_itself() -> None:
+async def test_a_command_completes_after_its_client_disconnects() -> None:
     async with served() as house:
         house.node.hold()
         connection = await house.connect()
@@ -267,7 +267,7 @@ async def test_a_gateway_that_stops_takes_nothing_new() -> None:
 
 
 @in_loop
-async def test_a_callback_that_fails_takes_no_outcome_from_others() -> None:
+async def test_a_failing_callback_does_not_affect_other_commands() -> None:
     gateway, node = opened()
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
     outcomes: list[object] = []

@@ -67,7 +67,7 @@ async def test_a_wait_ends_by_cluster_time() -> None:
 
 
 @in_loop
-async def test_a_waiter_whose_session_ends_is_told() -> None:
+async def test_a_wait_fails_when_its_session_ends() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         await house.post("/v1/sessions", {"ttl": 10})
@@ -98,7 +98,7 @@ async def test_a_waiter_is_granted_once_whatever_happens_on_the_way(faults) -> N
 
 
 @in_loop
-async def test_a_grant_that_comes_before_the_word_of_the_queue_is_the_answer() -> None:
+async def test_a_grant_before_the_queued_reply_completes_the_acquire() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.faults.append("answer-lost")
@@ -116,7 +116,7 @@ def _release() -> bytes:
 
 
 @in_loop
-async def test_who_goes_away_waits_no_longer() -> None:
+async def test_a_disconnected_waiter_leaves_the_queue() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         connection = await leaving(house, "w2", wait=60)
@@ -131,7 +131,7 @@ async def test_who_goes_away_waits_no_longer() -> None:
 
 @pytest.mark.parametrize("wait", [0, 60])
 @in_loop
-async def test_who_goes_away_before_the_outcome_gives_the_grant_back(wait: int) -> None:
+async def test_a_grant_after_a_disconnect_is_released(wait: int) -> None:
     async with served() as house:
         house.node.hold()
         connection = await leaving(house, "w", wait=wait)
@@ -147,7 +147,7 @@ async def test_who_goes_away_before_the_outcome_gives_the_grant_back(wait: int) 
 
 @pytest.mark.parametrize("refusal", ["storage-full", "overloaded"])
 @in_loop
-async def test_a_cancel_for_which_there_was_no_room_is_sent_again(monkeypatch, refusal) -> None:
+async def test_a_rejected_cancel_is_retried(monkeypatch, refusal) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
     async with served() as house:
         await house.acquire("a", "w1")
@@ -162,7 +162,7 @@ async def test_a_cancel_for_which_there_was_no_room_is_sent_again(monkeypatch, r
 
 
 @in_loop
-async def test_a_cancel_for_which_the_machine_had_no_room_is_sent_again(monkeypatch) -> None:
+async def test_a_cancel_is_retried_if_the_reply_store_is_full(monkeypatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
     async with served() as house:
         await house.acquire("a", "w1")
@@ -193,7 +193,7 @@ async def test_cancels_are_not_sent_for_ever(monkeypatch) -> None:
 
 
 @in_loop
-async def test_who_goes_away_before_an_unknown_outcome_is_cancelled_too() -> None:
+async def test_a_disconnect_before_an_unknown_outcome_cancels_the_acquire() -> None:
     async with served() as house:
         house.node.faults.extend(["answer-lost", "answer-lost"])
         house.node.hold()
@@ -207,7 +207,7 @@ async def test_who_goes_away_before_an_unknown_outcome_is_cancelled_too() -> Non
 
 
 @in_loop
-async def test_a_refused_acquire_of_who_went_away_cancels_nothing() -> None:
+async def test_a_rejected_acquire_needs_no_cancel_after_a_disconnect() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         house.node.hold()
@@ -224,7 +224,7 @@ async def test_a_refused_acquire_of_who_went_away_cancels_nothing() -> None:
 
 
 @in_loop
-async def test_a_simple_lock_of_who_went_away_is_given_back() -> None:
+async def test_a_simple_lock_is_released_after_a_disconnect() -> None:
     async with served() as house:
         house.node.hold()
         connection = await house.connect()
@@ -263,7 +263,7 @@ async def test_a_waiting_acquire_does_not_hold_low_back() -> None:
 
 
 @in_loop
-async def test_after_a_snapshot_the_tables_say_what_became_of_a_wait() -> None:
+async def test_waits_are_resolved_from_the_tables_after_a_snapshot() -> None:
     async with served() as house:
         for name in "abcd":
             await house.acquire(name, "w1", ttl=3600)
@@ -322,7 +322,7 @@ async def test_waiters_are_bounded() -> None:
 
 
 @in_loop
-async def test_a_node_that_stops_takes_its_waits_back() -> None:
+async def test_shutdown_cancels_waits() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         task = await waiting(house, "w2")
@@ -340,7 +340,7 @@ async def test_a_node_that_stops_takes_its_waits_back() -> None:
 
 @pytest.mark.parametrize("passed_over", [False, True])
 @in_loop
-async def test_a_grant_in_front_of_the_taking_back_is_no_answer(passed_over: bool) -> None:
+async def test_a_grant_before_the_shutdown_cancel_is_not_delivered(passed_over: bool) -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         task = await waiting(house, "w2")
@@ -359,7 +359,7 @@ async def test_a_grant_in_front_of_the_taking_back_is_no_answer(passed_over: boo
 
 
 @in_loop
-async def test_a_taking_back_that_was_refused_leaves_the_outcome_open(monkeypatch) -> None:
+async def test_a_rejected_shutdown_cancel_gives_an_unknown_outcome(monkeypatch) -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         task = await waiting(house, "w2")
@@ -373,7 +373,7 @@ async def test_a_taking_back_that_was_refused_leaves_the_outcome_open(monkeypatc
 
 
 @in_loop
-async def test_a_grant_that_was_passed_over_is_worth_what_is_left_of_it() -> None:
+async def test_a_grant_skipped_by_a_snapshot_reports_its_remaining_lease() -> None:
     async with served() as house:
         await house.acquire("a", "w1")
         task = asyncio.create_task(house.acquire("a", "w2", ttl=10, wait=60))
@@ -388,7 +388,7 @@ async def test_a_grant_that_was_passed_over_is_worth_what_is_left_of_it() -> Non
 
 
 @in_loop
-async def test_an_answer_that_is_not_read_any_more_is_given_back() -> None:
+async def test_an_unread_grant_is_released() -> None:
     async with served() as house:
         house.node.hold()
         task = asyncio.create_task(house.gateway.acquire(AcquireLock("a", "w", ttl=30_000)))

@@ -164,7 +164,7 @@ async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
 
 
 @in_loop
-async def test_who_goes_away_does_not_get_around_it(tmp_path: Path) -> None:
+async def test_disconnecting_does_not_evade_the_audit(tmp_path: Path) -> None:
     async with audited(tmp_path / "audit") as (house, admin, log):
         house.node.hold()
         going = await house.connect()
@@ -186,7 +186,7 @@ async def test_who_goes_away_does_not_get_around_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("extra", [{}, {"X-Other": "the long way"}])
 @in_loop
-async def test_what_is_withheld_has_a_line(tmp_path: Path, extra: dict[str, str]) -> None:
+async def test_a_withheld_rejection_has_a_line(tmp_path: Path, extra: dict[str, str]) -> None:
     async with audited(tmp_path / "audit") as (house, admin, log):
         ann = await identity(admin, "ann", "write locks")
         await admin.acquire("a")
@@ -218,7 +218,7 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
 
 
 @in_loop
-async def test_a_line_is_found_by_what_the_answer_calls_its_request(tmp_path: Path) -> None:
+async def test_lines_have_the_request_id_of_the_response(tmp_path: Path) -> None:
     """Covers writes, waits, reads and denials, with and without a client-supplied id."""
     async with audited(tmp_path / "audit", reads=True) as (house, admin, log):
         acquire, body = "/v1/locks/a/acquire", {"owner": "w", "ttl": 9, "wait": 60}
@@ -282,7 +282,7 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     os.close(pipe)
 
 
-def test_a_full_disk_is_counted_and_goes_by(
+def test_a_full_disk_drops_lines_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit_file, "PAUSE", 0.01)
@@ -307,7 +307,7 @@ def test_a_full_disk_is_counted_and_goes_by(
     assert json.loads(missing)["dropped"] == 1
 
 
-def test_a_file_that_was_moved_away_is_made_anew(tmp_path: Path) -> None:
+def test_a_rotated_file_is_recreated(tmp_path: Path) -> None:
     path, old = tmp_path / "audit", tmp_path / "audit.1"
     file = AuditFile(str(path))
     file.add(b"1")
@@ -320,7 +320,7 @@ def test_a_file_that_was_moved_away_is_made_anew(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
-def test_a_line_that_a_killed_process_left_is_ended(tmp_path: Path) -> None:
+def test_a_partial_last_line_is_terminated(tmp_path: Path) -> None:
     path = tmp_path / "audit"
     path.write_bytes(b'{"time":')
     file = AuditFile(str(path))
@@ -329,6 +329,6 @@ def test_a_line_that_a_killed_process_left_is_ended(tmp_path: Path) -> None:
     assert path.read_bytes() == b'{"time":\n2\n'
 
 
-def test_a_place_that_cannot_be_written_is_said_at_the_start(tmp_path: Path) -> None:
+def test_an_unwritable_path_fails_at_startup(tmp_path: Path) -> None:
     with pytest.raises(ConfigInvalid, match=r"audit.file \(.*\) cannot be written: No such file"):
         AuditFile(str(tmp_path / "none" / "audit"))

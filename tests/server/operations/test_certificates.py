@@ -33,9 +33,7 @@ def office(tmp_path: Path) -> Office:
 
 
 @pytest.mark.parametrize("kind", MESSAGES)
-def test_a_node_with_a_certificate_that_nobody_takes_does_not_start(
-    office: Office, kind: str
-) -> None:
+def test_an_invalid_certificate_prevents_startup(office: Office, kind: str) -> None:
     with pytest.raises(ConfigInvalid, match=MESSAGES[kind].replace(")", r"\)")):
         Certificates(office.wrong(kind), "n1")
 
@@ -63,12 +61,12 @@ def not_there(files: TlsConfig, _: Office) -> TlsConfig:
     ("change", "field", "message"),
     [
         (other_key, "tls.key_file", "the key does not belong to the certificate in"),
-        (half, "tls.cert_file", "are no certificate and its key"),
-        (no_authority, "tls.ca_file", "holds no certificate"),
+        (half, "tls.cert_file", "are not a PEM certificate"),
+        (no_authority, "tls.ca_file", "contains no PEM certificate"),
         (not_there, "tls.key_file", "cannot be read: No such file"),
     ],
 )
-def test_files_that_do_not_fit(
+def test_unusable_files_are_reported(
     office: Office, change: Callable[[TlsConfig, Office], TlsConfig], field: str, message: str
 ) -> None:
     with pytest.raises(ConfigInvalid, match=message) as refused:
@@ -77,7 +75,7 @@ def test_files_that_do_not_fit(
 
 
 def test_a_certificate_has_to_name_its_node(office: Office) -> None:
-    with pytest.raises(ConfigInvalid, match="is for localhost, n1, and not for n2"):
+    with pytest.raises(ConfigInvalid, match="is for localhost, n1, not for n2"):
         Certificates(office.files("n1"), "n2")
 
 
@@ -163,7 +161,7 @@ class Greeter(asyncio.Protocol):
         transport.write(b"hello")  # type: ignore[attr-defined]
 
 
-def test_strangers_who_say_nothing_take_no_more_files_than_callers_may(office: Office) -> None:
+def test_pending_handshakes_count_against_the_connection_limit(office: Office) -> None:
     async def scenario() -> None:
         made = Certificates(office.files("n1"), "n1")
         sock = socket.create_server(("127.0.0.1", 0))
@@ -233,11 +231,11 @@ def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
     certificates = Certificates(office.files("n1", end=8), "n1")
     old = certificates.http_context()
     office.files("n1", begin=2 / 86_400, end=9)
-    until(lambda: certificates._poll() or certificates.http_context() is not old, "it is taken")
+    until(lambda: certificates._poll() or certificates.http_context() is not old, "it is loaded")
     assert certificates.problems() == []
 
 
-def test_a_new_certificate_is_taken_while_requests_go_on(
+def test_a_certificate_is_reloaded_without_interrupting_requests(
     office: Office, start: Callable[[], tuple[NodeProcess, int]]
 ) -> None:
     files = office.files("n1")
@@ -262,21 +260,21 @@ def test_a_new_certificate_is_taken_while_requests_go_on(
 
     whole = Path(files.cert).read_bytes()
     Path(files.cert).write_bytes(whole[:200])
-    until(lambda: connect() and "stays in use" in node.log.read_text(), "damage is told")
+    until(lambda: connect() and "stays in use" in node.log.read_text(), "damage is logged")
     assert connect().certificate == old.certificate
 
     office.files("n1")
     until(lambda: connect().certificate != old.certificate, "the new certificate is shown")
-    until(lambda: "get the new certificate" in node.log.read_text(), "it is told")
-    until(lambda: "the certificate of n1 ends at 20" in node.log.read_text(), "its end is near")
+    until(lambda: "get the new certificate" in node.log.read_text(), "it is logged")
+    until(lambda: "the certificate of n1 expires at 20" in node.log.read_text(), "its end is near")
     (problem,) = connect().read("/v1/cluster")["problems"]
-    assert problem.startswith("the certificate of n1 ends at 20")
-    assert node.log.read_text().count("are no certificate and its key") == 1
+    assert problem.startswith("the certificate of n1 expires at 20")
+    assert node.log.read_text().count("are not a PEM certificate") == 1
     node.process.send_signal(signal.SIGTERM)
     assert node.ended()[0] == 0
 
 
-def test_what_is_wrong_with_it_is_said_until_it_is_right(
+def test_certificate_problems_are_reported_until_fixed(
     office: Office, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Certificates, "watch", lambda self: None)
@@ -288,11 +286,11 @@ def test_what_is_wrong_with_it_is_said_until_it_is_right(
     certificates._poll()
     (problem,) = certificates.problems()
     assert problem.startswith("n1: tls.cert_file")
-    assert problem.endswith("the one before stays in use")
+    assert problem.endswith("the previous certificate stays in use")
     office.files("n1", end=6)
     certificates._poll()
     (problem,) = certificates.problems()
-    assert problem.startswith("the certificate of n1 ends at ")
+    assert problem.startswith("the certificate of n1 expires at ")
     office.files("n1", end=8)
     certificates._poll()
     assert certificates.problems() == []

@@ -70,7 +70,7 @@ async def test_each_gateway_finds_its_own_sessions_in_the_answer() -> None:
     assert outcome.reply == KeptAlive((20_000, 10_000, 30_000, 20_000, None), (2, 1, 3, 2, 99))
 
 
-def test_what_is_merged_has_no_request_id() -> None:
+def test_merged_keepalives_have_no_request_id() -> None:
     """It may be executed again, and must never get another request's stored reply."""
     both = [encode(Envelope("n1", 1, n, n, "", KeepAlive((n, "x")))) for n in (1, 2)]
     payload = merge_keepalives(both)
@@ -79,14 +79,14 @@ def test_what_is_merged_has_no_request_id() -> None:
     assert (merged.seq, merged.command) == (0, KeepAlive((1, "x", 2, "x")))
 
 
-def test_what_a_newer_node_gathers_is_left_as_it_is() -> None:
+def test_other_commands_are_not_merged() -> None:
     kept = encode(Envelope("n1", 1, 1, 1, "", KeepAlive((1,))))
     other = encode(Envelope("n1", 1, 2, 1, "", OpenSession(5_000)))
     assert merge_keepalives([kept, other]) is None
     assert merge_keepalives([kept, b"\x80"]) is None
 
 
-def test_the_entry_that_lets_time_pass_ends_what_is_due() -> None:
+def test_advancing_the_clock_expires_leases() -> None:
     machine = Machine()
     acquire = AcquireLock("a", "w", ttl=1_000)
     machine.apply(1, 1, 1_000, encode(Envelope("n1", 1, 1, 1, "", acquire)))
@@ -96,7 +96,7 @@ def test_the_entry_that_lets_time_pass_ends_what_is_due() -> None:
     assert [event.kind for event in applied.events] == ["lock.released"]
 
 
-def test_it_has_no_effect_in_another_term() -> None:
+def test_advancing_the_clock_has_no_effect_in_another_term() -> None:
     machine = Machine()
     machine.apply(1, 2, 1_000, advance_payload(1))
     assert machine.clock == 0

@@ -49,37 +49,40 @@ ALONE = {"peers": {"n2": member(connected=False), "n3": member()}}
     ("changes", "expected"),
     [
         ({}, []),
-        ({"leader": None, "role": "candidate"}, ["or n1 was taken out of the cluster"]),
+        ({"leader": None, "role": "candidate"}, ["or n1 was removed from the cluster"]),
         (
             {"leader": None, "peers": {"n2": member(connected=False)}},
-            ["n1 hears no majority of the voters", "n2 is not connected to n1"],
+            ["n1 cannot reach a majority of the voters", "n2 is not connected to n1"],
         ),
         (
             {"leader": None, "peers": {"n2": member(answers=False)}},
-            ["n1 hears no majority of the voters", "n2 is connected to n1 and does not answer"],
+            [
+                "n1 cannot reach a majority of the voters",
+                "n2 is connected to n1 and does not answer",
+            ],
         ),
         ({"leader": "n2", "role": "follower", "ready": False}, ["n1 has not caught up with n2"]),
-        ({"own": None}, ["n1 is no member"]),
+        ({"own": None}, ["n1 is not a member"]),
         (ALONE, ["n2 is not connected to n1"]),
         ({"peers": {"n2": member(answers=False)}}, ["n2 is connected to n1 and does not answer"]),
         ({"peers": {"n2": member(lag=1_000)}}, []),
         ({"peers": {"n2": member(lag=1_001)}}, ["n2 is 1001 entries behind"]),
         ({"peers": {"n2": member(full=True)}}, ["the disk of n2 is full"]),
         ({"own": member(full=True)}, ["the disk of n1 is full"]),
-        ({"own": member(level=2)}, ["stays at feature level 1 until n2, n3 can do level 2"]),
+        ({"own": member(level=2)}, ["stays at feature level 1 until n2, n3 can support level 2"]),
         ({"level": 2, "own": member(level=2), "peers": {}}, []),
         ({"own": member(level=2), "peers": {"n2": member(level=2)}}, []),
     ],
 )
-def test_what_is_wrong_is_said_in_sentences(changes: dict[str, Any], expected: list[str]) -> None:
+def test_each_problem_has_a_message(changes: dict[str, Any], expected: list[str]) -> None:
     found = problems(status(**changes), [])
     assert len(found) == len(expected)
     assert all(part in text for part, text in zip(expected, found, strict=True)), found
 
 
-def test_a_bug_that_was_met_is_a_problem() -> None:
+def test_an_alarm_is_a_problem() -> None:
     (message,) = problems(status(), [Alarm(7, "lock.acquire", "KeyError")])
-    assert message == "entry 7 met a bug and was undone: lock.acquire, KeyError"
+    assert message == "entry 7 hit a bug and was rolled back: lock.acquire, KeyError"
 
 
 class FakeNode:
@@ -124,7 +127,7 @@ async def test_the_members_are_shown() -> None:
 
 
 @in_loop
-async def test_a_member_is_taken_out() -> None:
+async def test_a_member_is_removed() -> None:
     async with served() as house:
         node = fake_cluster(house)
         reply = await house.delete("/v1/cluster/members/n2")
@@ -139,14 +142,14 @@ async def test_a_member_is_taken_out() -> None:
 
 
 @in_loop
-async def test_who_is_needed_stays() -> None:
+async def test_a_member_needed_for_quorum_is_not_removed() -> None:
     async with served() as house:
         node = fake_cluster(house, **ALONE)
         reply = await house.delete("/v1/cluster/members/n3")
         assert (reply.status, reply.json()["type"]) == (409, "member-needed")
         assert reply.json()["voters"] == ["n1", "n2"]
         assert reply.json()["connected"] == ["n1"]
-        assert (await house.delete("/v1/cluster/members/n2")).status == 200, "who is gone may go"
+        assert (await house.delete("/v1/cluster/members/n2")).status == 200, "n2 is already down"
         assert (await house.delete("/v1/cluster/members/n9")).status == 404
         node.known = status(peers={"n2": member(voter=False)})
         reply = await house.delete("/v1/cluster/members/n1")
@@ -156,7 +159,7 @@ async def test_who_is_needed_stays() -> None:
 
 
 @in_loop
-async def test_a_leader_hands_over_before_it_is_taken_out() -> None:
+async def test_the_leader_transfers_leadership_instead_of_removing_itself() -> None:
     async with served() as house:
         node = fake_cluster(house)
         reply = await house.delete("/v1/cluster/members/n1")
@@ -188,7 +191,7 @@ async def test_leadership_is_handed_over() -> None:
 
 
 @in_loop
-async def test_a_transfer_says_what_became_of_it() -> None:
+async def test_a_failed_transfer_reports_its_outcome() -> None:
     async with served() as house:
         node = fake_cluster(house)
         for leader, to, answered, code in (
@@ -204,7 +207,7 @@ async def test_a_transfer_says_what_became_of_it() -> None:
 
 
 @in_loop
-async def test_members_are_not_changed_under_a_key() -> None:
+async def test_membership_changes_reject_idempotency_keys() -> None:
     async with served() as house:
         fake_cluster(house)
         for method, path in (("DELETE", "members/n2"), ("POST", "transfer")):

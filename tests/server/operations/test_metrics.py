@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftcoord.commands import BeginTransaction
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import begun
+from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from tests.server.house import House, in_loop, served, until
 
@@ -85,7 +86,7 @@ async def test_an_alias_has_the_samples_of_its_metric() -> None:
 
 
 @in_loop
-async def test_what_waits_is_counted() -> None:
+async def test_waiting_acquires_are_counted() -> None:
     async with served() as house:
         await house.acquire("x", "a")
         connection = await house.connect()
@@ -96,11 +97,12 @@ async def test_what_waits_is_counted() -> None:
 
 
 @in_loop
-async def test_the_page_the_dashboard_and_the_alerts_name_what_there_is() -> None:
+async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
     async with served() as house:
         await house.get("/livez")
         names = {name for name, _ in await samples(house)}
     families = {re.sub("_(bucket|count|sum)$", "", name) for name in names}
+    families -= METRIC_ALIASES.keys()  # the manual lists them in its table of aliases
     files = {
         name: (PAGES / "monitoring" / name).read_text() for name in ("grafana.json", "alerts.yml")
     }
@@ -117,7 +119,7 @@ async def test_the_page_the_dashboard_and_the_alerts_name_what_there_is() -> Non
 
 
 @in_loop
-async def test_how_long_transactions_have_been_open_and_waited_for() -> None:
+async def test_transaction_ages_are_reported_by_state() -> None:
     async with served() as house:
         now = [100.0]
         house.gateway.ages = TransactionAges(house.machine, lambda: now[0])
@@ -138,7 +140,7 @@ async def test_how_long_transactions_have_been_open_and_waited_for() -> None:
         assert house.gateway.ages.longest("committed") == 0
 
 
-def test_transactions_that_are_over_are_forgotten() -> None:
+def test_ages_of_finished_transactions_are_discarded() -> None:
     machine = Machine()
     machine.transactions.table.rows[7] = begun(BeginTransaction(("db",), 900), 0)
     ages = TransactionAges(machine, lambda: 5.0)

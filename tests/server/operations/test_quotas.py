@@ -51,7 +51,7 @@ def exhaust(found: Quotas, caller: str, *, vital: bool = False) -> int:
     raise AssertionError("there is no limit")
 
 
-def test_a_burst_and_then_so_many_a_second() -> None:
+def test_a_caller_gets_a_burst_and_then_the_rate() -> None:
     clock = Clock()
     found = Quotas(10, 30, clock)
     assert exhaust(found, "a") == 30
@@ -63,7 +63,7 @@ def test_a_burst_and_then_so_many_a_second() -> None:
     assert exhaust(found, "a") == 30
 
 
-def test_who_comes_again_when_he_is_told_to_is_let_in() -> None:
+def test_a_request_succeeds_after_retry_after() -> None:
     clock = Clock()
     found = Quotas(3, 7, clock)
     for _ in range(20):
@@ -75,7 +75,7 @@ def test_who_comes_again_when_he_is_told_to_is_let_in() -> None:
         found.take("a", vital=False)
 
 
-def test_the_table_forgets_who_is_quiet_and_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_table_is_bounded_and_drops_idle_callers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "MAX_CALLERS", 100)
     clock = Clock()
     found = Quotas(1, 2, clock)
@@ -101,7 +101,7 @@ def test_the_table_forgets_who_is_quiet_and_has_a_bound(monkeypatch: pytest.Monk
         ("", ""),
     ],
 )
-def test_whom_an_address_stands_for(address: str, found: str) -> None:
+def test_addresses_map_to_rate_limit_keys(address: str, found: str) -> None:
     assert network(address) == found
 
 
@@ -121,7 +121,7 @@ def test_whom_an_address_stands_for(address: str, found: str) -> None:
         ("GET", "/v1/watch", False),
     ],
 )
-def test_what_has_room_of_its_own(method: str, target: str, vital: bool) -> None:
+def test_vital_requests_are_recognized(method: str, target: str, vital: bool) -> None:
     assert is_vital(method, target) is vital
 
 
@@ -131,7 +131,9 @@ async def statuses(ask: Any, *requests: tuple[Any, ...]) -> list[int]:
 
 @pytest.mark.parametrize("asked", [ACQUIRE, LIST], ids=["acquire", "list"])
 @in_loop
-async def test_all_ways_obey_alike(asked: tuple[Any, ...], each_way: None) -> None:
+async def test_the_rate_limit_applies_on_every_request_path(
+    asked: tuple[Any, ...], each_way: None
+) -> None:
     async with served() as house, streaming(house) as client:
         connection = await house.connect()
         clock = limited(house, 1, 3)
@@ -151,7 +153,7 @@ async def test_all_ways_obey_alike(asked: tuple[Any, ...], each_way: None) -> No
     ids=["body", "name", "id", "path", "method"],
 )
 @in_loop
-async def test_what_is_malformed_counts_too(asked: tuple[Any, ...], each_way: None) -> None:
+async def test_malformed_requests_count_too(asked: tuple[Any, ...], each_way: None) -> None:
     async with served() as house, streaming(house) as client:
         connection = await house.connect()
         clock = limited(house, 1, 3)
@@ -164,7 +166,7 @@ async def test_what_is_malformed_counts_too(asked: tuple[Any, ...], each_way: No
 
 
 @in_loop
-async def test_a_refusal_says_when_to_come_again() -> None:
+async def test_a_rejection_includes_retry_after() -> None:
     async with served() as house:
         limited(house, 1, 1)
         await house.get("/v1/locks")
@@ -176,7 +178,7 @@ async def test_a_refusal_says_when_to_come_again() -> None:
 
 
 @in_loop
-async def test_where_callers_say_who_they_are_each_identity_has_its_own() -> None:
+async def test_each_identity_has_its_own_allowance() -> None:
     async with served() as house:
         begun = (await house.post("/v1/access:begin", {"identity": "root"})).json()
         limited(house, 1, 2)
@@ -194,7 +196,7 @@ async def test_where_callers_say_who_they_are_each_identity_has_its_own() -> Non
 
 
 @in_loop
-async def test_credentials_that_are_made_up_cost_no_more_barriers_than_one_may_ask() -> None:
+async def test_barriers_for_unknown_credentials_are_rate_limited() -> None:
     async with locked_down() as (house, _):
         limited(house, 1, 3)
         before = house.node.barriers
@@ -207,7 +209,7 @@ async def test_credentials_that_are_made_up_cost_no_more_barriers_than_one_may_a
 
 
 @in_loop
-async def test_who_shares_the_identity_of_the_nameless_has_his_own_address() -> None:
+async def test_anonymous_simple_requests_are_limited_by_address() -> None:
     async with locked_down(simple="scripts") as (house, admin):
         await identity(admin, "scripts", "write locks")
         limited(house, 1, 2)
@@ -229,7 +231,7 @@ async def _answer(connection: Connection) -> Reply:
 
 
 @in_loop
-async def test_one_address_has_so_many_connections() -> None:
+async def test_connections_per_address_are_limited() -> None:
     async with served() as house:
         house.manager._of_one = 2
         kept = [await house.connect() for _ in range(2)]
@@ -249,7 +251,7 @@ async def test_one_address_has_so_many_connections() -> None:
 
 @pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"])
 @in_loop
-async def test_a_head_that_does_not_come_ends_the_connection(
+async def test_an_incomplete_request_head_times_out(
     before: bytes, each_way: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fast_path, "HEAD_PATIENCE", 0.05)

@@ -55,7 +55,7 @@ def test_a_caller_may_name_its_request(headers: dict[str, str], name: str) -> No
 
 
 @in_loop
-async def test_every_answer_says_which_request_it_answers() -> None:
+async def test_every_response_has_a_request_id() -> None:
     async with served() as house:
         replies = [await house.acquire("x", "a") for _ in range(2)]
         replies.append(await house.post("/v1/sessions", {"ttl": 9}))
@@ -69,7 +69,7 @@ async def test_every_answer_says_which_request_it_answers() -> None:
 
 
 @in_loop
-async def test_what_the_cluster_could_not_do_names_the_request(
+async def test_a_failed_request_is_logged_with_its_id(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with served() as house:
@@ -136,7 +136,7 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
 
 
 @in_loop
-async def test_what_a_caller_asked_to_wait_is_not_slow(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_requested_wait_does_not_count_as_slow(caplog: pytest.LogCaptureFixture) -> None:
     house = House()
     slow_from(house, 2.0)
     async with served(house=house):
@@ -154,7 +154,7 @@ async def test_what_a_caller_asked_to_wait_is_not_slow(caplog: pytest.LogCapture
     assert logged_fields(caplog) == []
 
 
-def test_a_bad_hour_does_not_fill_the_disk(caplog: pytest.LogCaptureFixture) -> None:
+def test_log_lines_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     line = RateLimitedLogger()
     written = [now for now in range(3_600) for _ in range(50) if line.passes(now)]
     assert len(written) == LINES + 59 * LINES + LINES - 1
@@ -163,7 +163,7 @@ def test_a_bad_hour_does_not_fill_the_disk(caplog: pytest.LogCaptureFixture) -> 
     assert logged_fields(caplog)[0]["unsaid"] == 3_600 * 50 - len(written)
 
 
-def test_slow_syncs_are_told_and_remembered(caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_syncs_are_logged_and_remembered(caplog: pytest.LogCaptureFixture) -> None:
     slowness = Slowness(0.5)
     slowness.took("sync", 1.0, 1.1)
     slowness.took("sync", 2.0, 2.7)
@@ -198,7 +198,7 @@ def formatted(log_format: str, made: logging.LogRecord) -> str:
             log.setLevel(level)
 
 
-def test_a_line_of_text_has_its_facts_behind_it() -> None:
+def test_the_text_format_appends_structured_fields() -> None:
     line = formatted("text", record("slow request", request="n1-1-2", path='/a "b"', seconds=1.5))
     assert line == (
         "2001-09-09T01:46:40.250Z WARNING raftcoord.slow: slow request"

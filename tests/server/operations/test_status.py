@@ -10,7 +10,7 @@ from tests.server.house import in_loop, served, until
 
 
 @in_loop
-async def test_a_node_says_what_it_is() -> None:
+async def test_status_describes_the_node() -> None:
     async with served() as house:
         await house.acquire("a", "w")
         reply = await house.get("/v1/status")
@@ -120,7 +120,7 @@ async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
 
 
 @in_loop
-async def test_a_read_hears_of_a_revision_that_a_snapshot_brought() -> None:
+async def test_a_snapshot_wakes_reads_that_wait_for_a_revision() -> None:
     async with served() as house:
         reads = [house.get(f"/v1/locks/a?consistency=stale&min_revision={at}") for at in (2, 3, 9)]
         waiting = [asyncio.create_task(read) for read in reads]

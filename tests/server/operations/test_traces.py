@@ -92,7 +92,7 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
 
 
 @in_loop
-async def test_a_request_whose_caller_goes_away_is_a_span_too() -> None:
+async def test_a_disconnected_request_has_a_span() -> None:
     house = House()
     _, exporter = traced(house)
     async with served(house=house):
@@ -192,7 +192,7 @@ def test_a_request_is_followed_from_its_caller_through_a_follower_to_the_leader(
     assert (log[0], log[3]) == (leader, request_span[2])
 
 
-def test_the_standard_variables_switch_it_on(tmp_path: Path) -> None:
+def test_otel_variables_enable_and_disable_tracing(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(b"0123456789abcdef")
     (tmp_path / "n1.toml").write_text(GOOD)
     path = str(tmp_path / "n1.toml")
@@ -228,7 +228,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., dict[str, st
         yield send
 
 
-def test_a_node_says_what_it_is_where_the_variables_do_not(
+def test_resource_attributes_have_defaults_that_variables_override(
     sent: Callable[..., dict[str, str]],
 ) -> None:
     """Also checks that a local collector is reached without the proxy."""
@@ -246,7 +246,7 @@ def test_a_node_says_what_it_is_where_the_variables_do_not(
     assert sent(OTEL_SERVICE_NAME="mine")["service.name"] == "mine"
 
 
-def test_a_protocol_that_nodes_do_not_speak_is_named(
+def test_an_unsupported_protocol_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
@@ -254,7 +254,7 @@ def test_a_protocol_that_nodes_do_not_speak_is_named(
     assert "OTEL_EXPORTER_OTLP_PROTOCOL is grpc" in caplog.text
 
 
-def test_without_the_packages_it_says_what_to_install(
+def test_missing_packages_are_reported(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)

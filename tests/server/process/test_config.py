@@ -62,7 +62,7 @@ def loaded(
     return load(str(path), environment or {}, flags)
 
 
-def test_a_file_says_everything(folder: Path) -> None:
+def test_a_file_alone_is_a_complete_configuration(folder: Path) -> None:
     config = loaded(folder)
     assert (config.id, config.cluster) == ("n1", "local")
     assert config.data == str(folder / "n1")
@@ -140,7 +140,7 @@ def test_variables_of_kubernetes_services_are_ignored(folder: Path) -> None:
         ("RAFTCOORD_LOG_LEVEL", "WARNING", "log.level", "warning"),
     ],
 )
-def test_a_value_may_be_written_as_people_do(
+def test_common_spellings_of_values_are_accepted(
     folder: Path, variable: str, text: str, key: str, value: Any
 ) -> None:
     assert attrgetter(key)(loaded(folder, environment={variable: text})) == value
@@ -184,7 +184,7 @@ def test_a_character_that_looks_like_another_is_named(folder: Path, wrong: str, 
         loaded(folder, GOOD.replace("port = 8080", wrong))
 
 
-def test_paths_of_a_file_lie_beside_it_and_others_where_one_stands(folder: Path) -> None:
+def test_paths_from_the_environment_are_not_relative_to_the_file(folder: Path) -> None:
     config = loaded(folder, environment={"RAFTCOORD_NODE_DATA": "here"})
     assert config.data == "here"
 
@@ -241,7 +241,7 @@ def test_paths_of_a_file_lie_beside_it_and_others_where_one_stands(folder: Path)
         ("[http]", '[callbacks]\nprivate = ["10.0.0.1/8"]\n[http]', "callbacks.private", "network"),
     ],
 )
-def test_what_is_wrong_is_one_sentence(
+def test_an_invalid_file_gives_a_one_line_error(
     folder: Path, old: str, new: str, key: str, message: str
 ) -> None:
     (folder / "short").write_text("short")
@@ -311,13 +311,13 @@ def test_plaintext_beyond_this_machine_has_to_be_allowed(folder: Path) -> None:
     assert loaded(folder, text, flags={"node.allow_plaintext": True}).http.host == "0.0.0.0"
 
 
-def test_a_cluster_of_one_needs_nothing() -> None:
+def test_dev_mode_needs_no_configuration() -> None:
     config = development(".dev", 8080, b"x" * 32)
     assert list(config.members) == [config.id]
     assert (config.http.port, config.peers.port) == (8080, 0)
 
 
-def test_every_key_says_what_it_is() -> None:
+def test_every_key_has_help_and_a_valid_default() -> None:
     for key in KEYS.values():
         assert key.help
         assert key.allowed
@@ -393,7 +393,7 @@ secret_file = "secret"
     assert (config.private, config.secret) == (("10.0.0.0/8",), b"0123456789abcdef")
 
 
-def test_limits_are_off_until_somebody_sets_them(folder: Path) -> None:
+def test_limits_have_defaults_and_can_be_set(folder: Path) -> None:
     assert loaded(folder).limits == LimitsConfig()
     text = "[limits]\nrequests_per_second = 50\ntarget_latency = 0.1\n"
     limits = loaded(folder, GOOD + text, {"RAFTCOORD_LIMITS_WATCHES": "9"}).limits
@@ -452,7 +452,7 @@ def test_every_limit_is_on_the_page_with_its_default() -> None:
     }
 
 
-def test_an_audit_log_and_the_authorities_of_callers(folder: Path) -> None:
+def test_audit_log_and_client_cas_are_configurable(folder: Path) -> None:
     added = """[audit]
 file = "audit.log"
 [tls]
@@ -467,7 +467,7 @@ clients_ca_file = "clients.pem"
     assert config.tls.clients == str(folder / "clients.pem")
 
 
-def test_callers_certificates_need_the_nodes_own(folder: Path) -> None:
+def test_client_cas_require_a_node_certificate(folder: Path) -> None:
     added = '[tls]\nclients_ca_file = "c"\n[http]'
     with pytest.raises(ConfigInvalid, match=r"tls.cert_file .* is missing"):
         loaded(folder, GOOD.replace("[http]", added))

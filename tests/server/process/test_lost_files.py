@@ -73,7 +73,7 @@ def written(data: Path) -> set[Path]:
     return {path for path in data.rglob("*") if path.is_file() and path.read_bytes().strip(b"\0")}
 
 
-def test_what_is_lost_is_refused_with_the_way_out(started: Any, tmp_path: Path) -> None:
+def test_lost_files_stop_startup_with_a_recovery_hint(started: Any, tmp_path: Path) -> None:
     http, peer = free_port(1), free_port(1)
     config, data, kept = tmp_path / "n1.toml", tmp_path / "n1", tmp_path / "kept"
     (tmp_path / "secret").write_text("0123456789abcdef0123456789abcdef")

@@ -87,7 +87,7 @@ def started(tmp_path: Path) -> Iterator[Any]:
         serving.process.wait()
 
 
-def test_a_cluster_of_one_keeps_what_it_was_given(started: Any, tmp_path: Path) -> None:
+def test_a_single_node_keeps_its_state_across_restarts(started: Any, tmp_path: Path) -> None:
     port = free_port(1)
     node = started("--dev", "--port", str(port))
     node.ready(port)
@@ -153,7 +153,7 @@ def test_a_node_counts_its_syncs_and_entries(started: Any) -> None:
     assert float(lines["raftcoord_revision"]) >= 1
 
 
-def test_a_stop_answers_who_waits(started: Any) -> None:
+def test_shutdown_responds_to_waiters(started: Any) -> None:
     port = free_port(1)
     node = started("--dev", "--port", str(port))
     node.ready(port)
@@ -176,7 +176,7 @@ def test_a_stop_answers_who_waits(started: Any) -> None:
     assert [(status, body["type"]) for status, body in replies] == [(503, "not-ready")]
 
 
-def test_no_proxy_is_asked_for_a_node(started: Any, tmp_path: Path) -> None:
+def test_commands_ignore_proxy_variables(started: Any, tmp_path: Path) -> None:
     port = free_port(1)
     started("--dev", "--port", str(port)).ready(port)
     names = ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY")
@@ -203,7 +203,7 @@ def test_a_port_in_use_is_named(started: Any) -> None:
     assert "Traceback" not in message
 
 
-def test_who_has_no_room_to_begin_is_told_how_much_it_takes(
+def test_a_full_disk_at_startup_reports_the_space_needed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def full(*_: object) -> None:
@@ -243,7 +243,7 @@ def test_a_name_may_stand_for_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -
             assert listener.family == family
 
 
-def test_a_port_for_root_alone_and_a_file_for_a_folder_are_named(
+def test_a_privileged_port_and_an_invalid_data_folder_are_reported(
     started: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(*_: object) -> None:
@@ -313,7 +313,7 @@ class Receiver(BaseHTTPRequestHandler):
         pass
 
 
-def test_a_decision_is_told_after_a_crash(started: Any, tmp_path: Path) -> None:
+def test_a_callback_is_delivered_after_a_crash(started: Any, tmp_path: Path) -> None:
     http, peer, receiver = free_port(1), free_port(1), free_port(1)
     url = f"http://127.0.0.1:{receiver}/told"
     (tmp_path / "secret").write_text("0123456789abcdef0123456789abcdef")
