@@ -314,7 +314,7 @@ class Process:
         self.gateway.open(self.node, name, boot)
         self.notifier.open()
         limits, available = self.config.limits, _connection_limit()
-        self.manager = HttpServer(
+        self.http_server = HttpServer(
             self.app,
             limit=min(limits.connections or available, available),
             of_one=limits.connections_per_address,
@@ -323,9 +323,9 @@ class Process:
         host, port = listener.getsockname()[:2]
         self.server: asyncio.Server | SecureListener
         if self.certificates is None:
-            self.server = await loop.create_server(self.manager, sock=listener, backlog=1_024)
+            self.server = await loop.create_server(self.http_server, sock=listener, backlog=1_024)
         else:
-            self.server = SecureListener(listener, self.manager, self.certificates.http_context)
+            self.server = SecureListener(listener, self.http_server, self.certificates.http_context)
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
         _log.info("%s: listening at %s://%s:%d", self.config.id, url, _bracketed(host), port)
@@ -342,10 +342,10 @@ class Process:
             self.certificates.close()
         await self.notifier.close()
         self.gateway.close()
-        self.manager.pre_shutdown()
+        self.http_server.pre_shutdown()
         await self.app.drained(DRAIN_TIMEOUT)
         self.gateway.abort()
-        await self.manager.shutdown(0.5)
+        await self.http_server.shutdown(0.5)
         await self.node.stop()
         if self.traces is not None:
             self.traces.close()

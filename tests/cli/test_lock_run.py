@@ -77,7 +77,7 @@ def test_signals_are_passed_on(here: Site) -> None:
 
 STOPPED_AT_ONCE = """
 import os, signal, subprocess, sys
-from raftcoord.cli import main
+from raftcoord.cli import child_process, main  # import before Popen is replaced
 
 def start(command, **how):
     process = begin(command, **how)
@@ -236,7 +236,7 @@ RUN = f"{sys.executable} -m raftcoord lock run"
 
 def test_a_job_in_the_background_leaves_the_terminal_alone(here: Site, shell: Shell) -> None:
     shell.type(f"{RUN} a -- sleep 60 &\n")
-    here.until(lambda house: len(house.machine.locks.get("a").holders) == 1)
+    here.until(lambda server: len(server.machine.locks.get("a").holders) == 1)
     shell.type("echo still-$((1 + 1))\n")
     shell.shows("still-2")
     shell.type("kill %1; wait; echo gone-$((1 + 1))\n")
@@ -275,7 +275,7 @@ def test_killing_lock_run_kills_the_command(here: Site) -> None:
 
 def test_a_lock_that_is_taken_by_force_ends_the_command(here: Site) -> None:
     with lock_run(here, "--ttl", "2", "--", "sleep", "60") as process:
-        here.until(lambda house: len(house.machine.locks.get("a").holders) == 1)
+        here.until(lambda server: len(server.machine.locks.get("a").holders) == 1)
         with Client(here.address) as operator:
             operator._core.ask("DELETE", "/v1/locks/a")
         assert "was lost (it was released by force)" in process.communicate(timeout=PATIENCE)[1]

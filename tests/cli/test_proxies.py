@@ -36,15 +36,15 @@ def proxy(here: Site) -> Iterator[FaultyProxy]:
 
 def number(here: Site, table: Callable[[InMemory], dict[int, object]]) -> str:
     """Return the only key of a table."""
-    (found,) = here.do(lambda house: list(table(house)))
+    (found,) = here.do(lambda server: list(table(server)))
     return str(found)
 
 
 COMMANDS: dict[str, Callable[[Site], list[str]]] = {
     "lock release": lambda here: ["a"],
-    "session end": lambda here: [number(here, lambda house: house.machine.sessions.table.rows)],
+    "session end": lambda here: [number(here, lambda server: server.machine.sessions.table.rows)],
     "tx resolve": lambda here: [
-        number(here, lambda house: house.machine.transactions.table.rows),
+        number(here, lambda server: server.machine.transactions.table.rows),
         "rollback",
     ],
     "access role": lambda here: ["old", "--delete"],

@@ -202,11 +202,11 @@ def test_the_watch_reconnects_after_an_invalid_response(
 
 
 def test_many_locks_are_paginated(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    def fill(house: InMemory) -> None:
+    def fill(server: InMemory) -> None:
         for first in range(0, 20_000, 50):
             names = tuple(f"job/{number:06}" for number in range(first, first + 50))
             command = AcquireLocks(names, "worker-1", ttl=600_000)
-            house.node.append(encode(Envelope("test", 1, 0, 0, "", command)))
+            server.node.append(encode(Envelope("test", 1, 0, 0, "", command)))
 
     raftcoord_cluster.do(fill)
     page = visit(window(), raftcoord_cluster, "locks")

@@ -14,9 +14,9 @@ LINK = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch
 
 @in_loop
 async def test_browsers_get_html_and_other_clients_get_json() -> None:
-    async with served() as house:
-        page = await house.get("/", BROWSER)
-        index = await house.get("/")
+    async with served() as server:
+        page = await server.get("/", BROWSER)
+        index = await server.get("/")
     assert page.headers["content-type"] == "text/html; charset=utf-8"
     assert page.body == FILES["console.html"].data
     assert page.headers["vary"] == index.headers["vary"] == "Accept"
@@ -26,9 +26,9 @@ async def test_browsers_get_html_and_other_clients_get_json() -> None:
 
 @in_loop
 async def test_the_pages_load_and_run_nothing_but_their_own_files() -> None:
-    async with served() as house:
+    async with served() as server:
         for target in ("/", "/docs"):
-            page = await house.get(target, BROWSER)
+            page = await server.get(target, BROWSER)
             policy = dict(
                 part.strip().partition(" ")[::2]
                 for part in page.headers["content-security-policy"].split(";")
@@ -39,7 +39,7 @@ async def test_the_pages_load_and_run_nothing_but_their_own_files() -> None:
             # The page may probe the other members, but contact no other host.
             assert policy["connect-src"] == "'self' 127.0.0.1:8080 127.0.0.1:8081"
             for path in re.findall(r'(?:src|href)="([^"]+)"', page.body.decode()):
-                part = await house.get(path)
+                part = await server.get(path)
                 assert part.status == 200, path
                 assert part.headers["x-content-type-options"] == "nosniff"
 
@@ -52,34 +52,34 @@ def test_no_file_names_another_host() -> None:
 
 @in_loop
 async def test_a_cached_file_is_not_sent_again() -> None:
-    async with served() as house:
+    async with served() as server:
         for target in ("/", "/console/main.js"):
-            first = await house.get(target, BROWSER)
-            again = await house.get(target, {**BROWSER, "If-None-Match": first.headers["etag"]})
+            first = await server.get(target, BROWSER)
+            again = await server.get(target, {**BROWSER, "If-None-Match": first.headers["etag"]})
             assert (again.status, again.body) == (304, b"")
-            other = await house.get(target, {**BROWSER, "If-None-Match": '"other"'})
+            other = await server.get(target, {**BROWSER, "If-None-Match": '"other"'})
             assert other.body == first.body
 
 
 @pytest.mark.parametrize("name", ["none.js", "__init__.py", "../app.py", "/etc/passwd", ""])
 @in_loop
 async def test_only_the_console_s_files_are_served(name: str) -> None:
-    async with served() as house:
-        assert (await house.get(f"/console/{quote(name, safe='')}")).status == 404
+    async with served() as server:
+        assert (await server.get(f"/console/{quote(name, safe='')}")).status == 404
 
 
 @in_loop
 async def test_a_link_on_another_site_leads_to_the_pages_alone() -> None:
-    async with served() as house:
-        assert (await house.get("/", {**BROWSER, **LINK})).status == 200
-        assert (await house.get("/docs", {**BROWSER, **LINK})).status == 200
+    async with served() as server:
+        assert (await server.get("/", {**BROWSER, **LINK})).status == 200
+        assert (await server.get("/docs", {**BROWSER, **LINK})).status == 200
         for target in ("/v1/locks", "/lock?key=a&expire=9&value=v", "/?a=/", "/console/main.js"):
-            assert (await house.get(target, LINK)).status == 403
+            assert (await server.get(target, LINK)).status == 403
         for changed in (
             {"Sec-Fetch-Dest": "iframe"},
             {"Sec-Fetch-Mode": "cors"},
             {"Host": "evil.example"},
             {"Origin": "http://evil.example"},
         ):
-            assert (await house.get("/", {**BROWSER, **LINK, **changed})).status == 403
-        assert house.node.applied == 0
+            assert (await server.get("/", {**BROWSER, **LINK, **changed})).status == 403
+        assert server.node.applied == 0

@@ -87,7 +87,7 @@ export default {
   "writes-a-second": "per second",
   "half-within": "p50 latency up to",
   "most-within": "p99 latency up to",
-  "durable-within": "on disk within",
+  "durable-within": "p50 disk sync up to",
   "waits-apart": "Latencies exclude acquires, which may wait for their lock.",
 
   "events": "Events",

@@ -96,7 +96,7 @@ export function rates() {
   const speed = speeds();
   const last = speed.slice(-3);
   const lately = last.reduce((sum, value) => sum + value, 0) / (last.length || 1);
-  const raw = (part, which) => {
+  const quantileText = (part, which) => {
     const found = within(part, which);
     return found === null ? "–" : latency(found);
   };
@@ -114,9 +114,9 @@ export function rates() {
     h(
       "dl",
       { class: "facts" },
-      fact(t("half-within"), raw(0.5, "answered")),
-      fact(t("most-within"), raw(0.99, "answered")),
-      fact(t("durable-within"), raw(0.5, "synced")),
+      fact(t("half-within"), quantileText(0.5, "answered")),
+      fact(t("most-within"), quantileText(0.99, "answered")),
+      fact(t("durable-within"), quantileText(0.5, "synced")),
     ),
     h("small", null, t("waits-apart")),
   );

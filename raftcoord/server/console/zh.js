@@ -87,7 +87,7 @@ export default {
   "writes-a-second": "每秒",
   "half-within": "p50 延迟上限",
   "most-within": "p99 延迟上限",
-  "durable-within": "落盘快于",
+  "durable-within": "p50 落盘耗时上限",
   "waits-apart": "用时不含获取锁的请求：它们可能在排队。",
 
   "events": "事件",

@@ -382,20 +382,20 @@ async def test_the_documented_example_verifies_signatures() -> None:
 @in_loop
 async def test_the_api_accepts_only_allowed_urls() -> None:
     body = {"participants": ["a"], "timeout": 5, "callbacks": {"a": "http://r/a"}}
-    async with served() as house:
-        refused = await house.post("/v1/transactions", body)
+    async with served() as server:
+        refused = await server.post("/v1/transactions", body)
         assert (refused.status, refused.json()["type"]) == (403, "forbidden")
         assert refused.json()["reason"] == "callbacks.allow"
-    async with served() as house:
-        house.allow("http://r/")
-        begun = await house.post("/v1/transactions", body)
+    async with served() as server:
+        server.allow("http://r/")
+        begun = await server.post("/v1/transactions", body)
         path = f"/v1/transactions/{begun.json()['id']}"
-        shown = (await house.get(path)).json()["participants"]["a"]["callback"]
+        shown = (await server.get(path)).json()["participants"]["a"]["callback"]
         assert shown == {"url": "http://r/a", "attempts": 0, "next_in": 0, "error": None}
-        undecided = await house.post(f"{path}/retry")
+        undecided = await server.post(f"{path}/retry")
         assert (undecided.status, undecided.json()["type"]) == (409, "transaction-open")
-        await house.post(f"{path}/rollback")
-        assert (await house.post(f"{path}/retry")).json()["state"] == "aborted"
+        await server.post(f"{path}/rollback")
+        assert (await server.post(f"{path}/retry")).json()["state"] == "aborted"
         for url in ("http://r/../a", "http://r/" + "a" * 1_020, "", "ftp://r/"):
-            bad = await house.post("/v1/transactions", {**body, "callbacks": {"a": url}})
+            bad = await server.post("/v1/transactions", {**body, "callbacks": {"a": url}})
             assert (bad.status, bad.json()["field"]) == (400, "callbacks"), url

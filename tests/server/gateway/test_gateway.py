@@ -40,12 +40,12 @@ FAULTS: list[list[Fault]] = [
 @pytest.mark.parametrize("faults", FAULTS)
 @in_loop
 async def test_a_command_is_executed_once_whatever_happens_on_the_way(faults: list[Fault]) -> None:
-    async with served() as house:
-        house.node.faults.extend(faults)
-        assert (await house.post("/v1/sessions", {"ttl": 10})).json()["id"] == 1
-        assert house.node.proposed == len(faults) + 1
-        assert {one.seq for one in sent(house.node.entries)} == {1}
-        assert (await house.post("/v1/sessions", {"ttl": 10})).json()["id"] == 2
+    async with served() as server:
+        server.node.faults.extend(faults)
+        assert (await server.post("/v1/sessions", {"ttl": 10})).json()["id"] == 1
+        assert server.node.proposed == len(faults) + 1
+        assert {one.seq for one in sent(server.node.entries)} == {1}
+        assert (await server.post("/v1/sessions", {"ttl": 10})).json()["id"] == 2
 
 
 @pytest.mark.parametrize("faults", FAULTS)
@@ -53,24 +53,24 @@ async def test_a_command_is_executed_once_whatever_happens_on_the_way(faults: li
 async def test_a_caller_gets_its_grant_once_whatever_happens_on_the_way(
     faults: list[Fault],
 ) -> None:
-    async with served() as house:
-        house.node.faults.extend(faults)
-        taken = await house.acquire("a", "w")
+    async with served() as server:
+        server.node.faults.extend(faults)
+        taken = await server.acquire("a", "w")
         assert (taken.status, taken.json()["token"]) == (200, 1)
-        assert {one.seq for one in sent(house.node.entries)} == {1}
-        house.node.faults.clear()
+        assert {one.seq for one in sent(server.node.entries)} == {1}
+        server.node.faults.clear()
         # Token 2 shows that the first acquire was granted only once.
-        await house.post("/v1/locks/a/release", {"owner": "w", "token": 1})
-        assert (await house.acquire("a", "w")).json()["token"] == 2
+        await server.post("/v1/locks/a/release", {"owner": "w", "token": 1})
+        assert (await server.acquire("a", "w")).json()["token"] == 2
 
 
 @in_loop
 async def test_a_retried_simple_lock_does_not_conflict_with_itself() -> None:
-    async with served() as house:
-        house.node.faults.append("answer-lost")
-        assert (await house.get("/lock?key=k&expire=5&value=v")).status == 200
-        house.node.faults.append("answer-lost")
-        assert (await house.get("/lock?key=k&expire=0&value=v")).status == 200
+    async with served() as server:
+        server.node.faults.append("answer-lost")
+        assert (await server.get("/lock?key=k&expire=5&value=v")).status == 200
+        server.node.faults.append("answer-lost")
+        assert (await server.get("/lock?key=k&expire=0&value=v")).status == 200
 
 
 @pytest.mark.parametrize(
@@ -79,12 +79,12 @@ async def test_a_retried_simple_lock_does_not_conflict_with_itself() -> None:
 )
 @in_loop
 async def test_a_rejected_proposal_fails_immediately(fault: Fault, status: int, slug: str) -> None:
-    async with served() as house:
-        house.node.faults.append(fault)
-        reply = await house.acquire("a", "w")
+    async with served() as server:
+        server.node.faults.append(fault)
+        reply = await server.acquire("a", "w")
         assert (reply.status, reply.json()["type"]) == (status, slug)
         assert int(reply.headers["retry-after"]) >= 1
-        assert house.node.proposed == 1
+        assert server.node.proposed == 1
 
 
 @in_loop
@@ -241,28 +241,28 @@ async def test_a_full_disk_is_a_refusal_with_a_reason() -> None:
 
 @in_loop
 async def test_a_command_completes_after_its_client_disconnects() -> None:
-    async with served() as house:
-        house.node.hold()
-        connection = await house.connect()
+    async with served() as server:
+        server.node.hold()
+        connection = await server.connect()
         connection.send("POST", "/v1/sessions", {"ttl": 10})
-        await until(lambda: len(house.gateway.submissions) == 1)
+        await until(lambda: len(server.gateway.submissions) == 1)
         connection.close()
-        await until(lambda: house.manager._open == 0)
-        house.node.let_go()
-        assert len(house.gateway.submissions) == 0
-        assert (await house.get("/v1/sessions/1")).status == 200
+        await until(lambda: server.manager._open == 0)
+        server.node.let_go()
+        assert len(server.gateway.submissions) == 0
+        assert (await server.get("/v1/sessions/1")).status == 200
 
 
 @in_loop
 async def test_a_gateway_that_stops_takes_nothing_new() -> None:
-    async with served() as house:
-        house.node.hold()
-        waiting = asyncio.create_task(house.post("/v1/sessions", {"ttl": 10}))
-        await until(lambda: len(house.gateway.submissions) == 1)
-        house.gateway.close()
-        late = await house.post("/v1/sessions", {"ttl": 10})
+    async with served() as server:
+        server.node.hold()
+        waiting = asyncio.create_task(server.post("/v1/sessions", {"ttl": 10}))
+        await until(lambda: len(server.gateway.submissions) == 1)
+        server.gateway.close()
+        late = await server.post("/v1/sessions", {"ttl": 10})
         assert (late.status, late.json()["reason"]) == (503, "stopping")
-        house.node.let_go()
+        server.node.let_go()
         assert (await waiting).status == 200
 
 

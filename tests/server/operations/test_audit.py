@@ -52,24 +52,24 @@ class AuditLog:
 async def audited(
     path: Path, *, host: str = "127.0.0.1", **how: bool
 ) -> AsyncIterator[tuple[House, Asker, AuditLog]]:
-    async with locked_down(simple="scripts", host=host) as (house, admin):
+    async with locked_down(simple="scripts", host=host) as (server, admin):
         log = AuditLog(path, **how)
-        log.audit.client_request_id = house.gateway.client_request_id
-        on_applied = house.node.on_applied
+        log.audit.client_request_id = server.gateway.client_request_id
+        on_applied = server.node.on_applied
 
         def applied(revision: int, what: Applied) -> None:
             for one in what.each():
                 log.audit.applied(one.revision, one)
             on_applied(revision, what)
 
-        house.node.on_applied = applied
-        object.__setattr__(house.front, "audit", log.audit)
-        yield house, admin, log
+        server.node.on_applied = applied
+        object.__setattr__(server.front, "audit", log.audit)
+        yield server, admin, log
 
 
 @in_loop
 async def test_each_write_has_a_line(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, log):
+    async with audited(tmp_path / "audit") as (server, admin, log):
         ann = await identity(admin, "ann", "write locks a", "write transactions")
         public = ann.headers["Authorization"].removeprefix("Bearer ").partition(".")[0]
         await ann("POST", "/v1/locks/a%2F1/acquire", {"owner": "w", "ttl": 9}, **KEY)
@@ -80,7 +80,7 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
         begun = await ann("POST", "/v1/transactions", {"participants": ["p"], "timeout": 5})
         await ann("POST", f"/v1/transactions/{begun.json()['id']}/commit")
         await ann("POST", "/v1/locks/b/acquire", {"owner": "w", "ttl": 9})
-        revision = house.node.applied
+        revision = server.node.applied
     lines = log.lines()
     assert [(line["what"], line["resource"], line["outcome"]) for line in lines] == [
         ("role.put", ["roles/ann"], "done"),
@@ -108,8 +108,8 @@ async def test_each_write_has_a_line(tmp_path: Path) -> None:
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="there is no IPv6 here")
 @in_loop
 async def test_an_ipv4_client_has_its_ipv4_address_on_every_listener(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit", host="::") as (house, _, log):
-        assert (await house.get("/v1/locks")).status == 401
+    async with audited(tmp_path / "audit", host="::") as (server, _, log):
+        assert (await server.get("/v1/locks")).status == 401
     assert [line["address"] for line in log.lines()] == ["127.0.0.1"]
 
 
@@ -118,19 +118,19 @@ KEY = {"Idempotency-Key": "k1"}
 
 @in_loop
 async def test_no_line_has_a_secret(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit", reads=True) as (house, admin, log):
+    async with audited(tmp_path / "audit", reads=True) as (server, admin, log):
         ann = await identity(admin, "ann", "write *")
         await identity(admin, "scripts", "write locks s")
         shown = [one.headers["Authorization"].removeprefix("Bearer ") for one in (admin, ann)]
         secrets = [text.partition(".")[2] for text in shown]
         secrets += ["V-of-lock", "V-of-deal", "no-credential-at-all", "V-refused", "half-a-secret"]
         for key, value in (("s", "V-of-lock"), ("x", "V-refused")):
-            await house.get(f"/lock?key={key}&expire=5&value={value}")
+            await server.get(f"/lock?key={key}&expire=5&value={value}")
         deal = {"key": "d", "expire": 5, "value": "V-of-deal"}
         await ann("POST", "/transaction", deal)
-        await house.post("/transaction", {**deal, "value": "V-refused"})
+        await server.post("/transaction", {**deal, "value": "V-refused"})
         for credential in ("no-credential-at-all", f"{shown[1]}half-a-secret", "half-a-secret.x"):
-            await Asker(house, credential)("GET", "/v1/locks")
+            await Asker(server, credential)("GET", "/v1/locks")
         await ann("DELETE", f"/v1/credentials/{shown[1]}")  # denied, with the secret in the path
         await admin("DELETE", f"/v1/credentials/{shown[1]}")
         await ann("GET", "/v1/locks")
@@ -146,13 +146,13 @@ async def test_no_line_has_a_secret(tmp_path: Path) -> None:
 @in_loop
 async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
     """Covers every route, and checks that permitted reads are not recorded."""
-    async with audited(tmp_path / "audit") as (house, admin, log):
+    async with audited(tmp_path / "audit") as (server, admin, log):
         nobody = await identity(admin, "nobody")
         refused = []
         for route in ALL:
             target = route.path.replace("{name}", "1").replace("{id}", "1").replace("{slot}", "1")
             target += QUERIES.get(route.path, "") if route.method == "GET" else ""
-            for asker in (Asker(house, None), nobody):
+            for asker in (Asker(server, None), nobody):
                 reply = await asker(route.method, target, body_of(route))
                 if reply.status in (401, 403):
                     refused.append((named(route), reply.json()["type"]))
@@ -165,17 +165,17 @@ async def test_each_refusal_has_a_line(tmp_path: Path) -> None:
 
 @in_loop
 async def test_disconnecting_does_not_evade_the_audit(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, log):
-        house.node.hold()
-        going = await house.connect()
+    async with audited(tmp_path / "audit") as (server, admin, log):
+        server.node.hold()
+        going = await server.connect()
         going.send("DELETE", "/v1/locks/a", None, admin.headers)
         until = time.monotonic() + PATIENCE
-        while not house.node.held and time.monotonic() < until:
+        while not server.node.held and time.monotonic() < until:
             await admin("GET", "/v1/locks")
         going.close()
-        while house.manager._door._active and time.monotonic() < until:
+        while server.manager._door._active and time.monotonic() < until:
             await asyncio.sleep(0.001)
-        house.node.let_go()
+        server.node.let_go()
     (line,) = log.lines()
     assert (line["what"], line["identity"], line["outcome"]) == (
         "lock.force-release",
@@ -187,10 +187,10 @@ async def test_disconnecting_does_not_evade_the_audit(tmp_path: Path) -> None:
 @pytest.mark.parametrize("extra", [{}, {"X-Other": "the long way"}])
 @in_loop
 async def test_a_withheld_rejection_has_a_line(tmp_path: Path, extra: dict[str, str]) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, log):
+    async with audited(tmp_path / "audit") as (server, admin, log):
         ann = await identity(admin, "ann", "write locks")
         await admin.acquire("a")
-        behind(house, PutIdentity("ann", ()))
+        behind(server, PutIdentity("ann", ()))
         body = {"owner": "w", "ttl": 9}
         answer = await ann("POST", "/v1/locks/a/acquire", body, **extra)
         assert answer.status == 403
@@ -201,12 +201,12 @@ async def test_a_withheld_rejection_has_a_line(tmp_path: Path, extra: dict[str, 
 
 @in_loop
 async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
-    async with audited(tmp_path / "audit") as (house, admin, log):
+    async with audited(tmp_path / "audit") as (server, admin, log):
         token = (await admin.acquire("a")).json()["token"]
-        waiting = await house.connect()
+        waiting = await server.connect()
         body = {"owner": "other", "ttl": 9, "wait": 60}
         waiting.send("POST", "/v1/locks/a/acquire", body, admin.headers)
-        while not house.machine.locks.get("a").queue:
+        while not server.machine.locks.get("a").queue:
             await admin("GET", "/v1/locks")
         await admin("POST", "/v1/locks/a/release", {"owner": "me", "token": token})
         assert (await waiting.answer()).status == 200
@@ -220,20 +220,20 @@ async def test_a_wait_has_two_lines_of_one_request(tmp_path: Path) -> None:
 @in_loop
 async def test_lines_have_the_request_id_of_the_response(tmp_path: Path) -> None:
     """Covers writes, waits, reads and denials, with and without a client-supplied id."""
-    async with audited(tmp_path / "audit", reads=True) as (house, admin, log):
+    async with audited(tmp_path / "audit", reads=True) as (server, admin, log):
         acquire, body = "/v1/locks/a/acquire", {"owner": "w", "ttl": 9, "wait": 60}
         answers = []
         for name in ({}, {"X-Request-Id": "mine"}):
             answers.append(await admin("POST", acquire, body, **name))
-            waiting = await house.connect()
+            waiting = await server.connect()
             waiting.send("POST", acquire, body | {"owner": "late"}, {**admin.headers, **name})
-            while not house.machine.locks.get("a").queue:
+            while not server.machine.locks.get("a").queue:
                 await admin("GET", "/livez")
             answers.append(await admin("DELETE", "/v1/locks/a", **name))
             answers.append(await waiting.answer())
             answers.append(await admin("DELETE", "/v1/locks/a", **name))
             answers.append(await admin("GET", "/v1/locks/a", **name))
-            answers.append(await Asker(house, None)("POST", acquire, body, **name))
+            answers.append(await Asker(server, None)("POST", acquire, body, **name))
     named = [answer.headers["x-request-id"] for answer in answers]
     lines = log.lines()  # public routes are not recorded
     assert sorted(line["request"] for line in lines) == sorted([*named, named[2], "mine"])

@@ -110,17 +110,17 @@ class FakeNode:
         done(self.moves)
 
 
-def fake_cluster(house: House, **changes: Any) -> FakeNode:
+def fake_cluster(server: House, **changes: Any) -> FakeNode:
     """Connect the membership routes to a fake node with this status."""
     node = FakeNode(status(**changes))
-    object.__setattr__(house.front, "members", Members(node, house.gateway))
+    object.__setattr__(server.front, "members", Members(node, server.gateway))
     return node
 
 
 @in_loop
 async def test_the_members_are_shown() -> None:
-    async with served() as house:
-        found = (await house.get("/v1/cluster")).json()
+    async with served() as server:
+        found = (await server.get("/v1/cluster")).json()
     assert (found["node"], found["leader"], found["problems"]) == ("n1", "n1", [])
     shown = [(one["id"], one["role"], one["voter"], one["lag"]) for one in found["members"]]
     assert shown == [("n1", "leader", True, 0), ("n2", "follower", True, 0)]
@@ -128,72 +128,72 @@ async def test_the_members_are_shown() -> None:
 
 @in_loop
 async def test_a_member_is_removed() -> None:
-    async with served() as house:
-        node = fake_cluster(house)
-        reply = await house.delete("/v1/cluster/members/n2")
+    async with served() as server:
+        node = fake_cluster(server)
+        reply = await server.delete("/v1/cluster/members/n2")
         assert (reply.json(), reply.headers["raftcoord-revision"]) == ({"id": "n2"}, "12")
         assert node.removed == ["n2"]
         node.outcome = refused(NOT_NOW)
-        reply = await house.delete("/v1/cluster/members/n3")
+        reply = await server.delete("/v1/cluster/members/n3")
         assert (reply.status, reply.json()["reason"]) == (503, "not-now")
         node.outcome = Outcome("unknown")
-        reply = await house.delete("/v1/cluster/members/n3")
+        reply = await server.delete("/v1/cluster/members/n3")
         assert (reply.status, reply.json()["type"]) == (503, "outcome-unknown")
 
 
 @in_loop
 async def test_a_member_needed_for_quorum_is_not_removed() -> None:
-    async with served() as house:
-        node = fake_cluster(house, **ALONE)
-        reply = await house.delete("/v1/cluster/members/n3")
+    async with served() as server:
+        node = fake_cluster(server, **ALONE)
+        reply = await server.delete("/v1/cluster/members/n3")
         assert (reply.status, reply.json()["type"]) == (409, "member-needed")
         assert reply.json()["voters"] == ["n1", "n2"]
         assert reply.json()["connected"] == ["n1"]
-        assert (await house.delete("/v1/cluster/members/n2")).status == 200, "n2 is already down"
-        assert (await house.delete("/v1/cluster/members/n9")).status == 404
+        assert (await server.delete("/v1/cluster/members/n2")).status == 200, "n2 is already down"
+        assert (await server.delete("/v1/cluster/members/n9")).status == 404
         node.known = status(peers={"n2": member(voter=False)})
-        reply = await house.delete("/v1/cluster/members/n1")
+        reply = await server.delete("/v1/cluster/members/n1")
         assert (reply.status, reply.json()["voters"]) == (409, [])
-        assert (await house.delete("/v1/cluster/members/n2")).status == 200
+        assert (await server.delete("/v1/cluster/members/n2")).status == 200
         assert node.removed == ["n2", "n2"]
 
 
 @in_loop
 async def test_the_leader_transfers_leadership_instead_of_removing_itself() -> None:
-    async with served() as house:
-        node = fake_cluster(house)
-        reply = await house.delete("/v1/cluster/members/n1")
+    async with served() as server:
+        node = fake_cluster(server)
+        reply = await server.delete("/v1/cluster/members/n1")
         assert (reply.json()["type"], reply.json()["leader"]) == ("not-leader", "n3")
         node.known, node.next_leader = status(), None
-        reply = await house.delete("/v1/cluster/members/n1")
+        reply = await server.delete("/v1/cluster/members/n1")
         assert reply.json()["type"] == "no-leader", "nothing was removed, and a retry is safe"
         assert node.removed == []
 
 
 @in_loop
 async def test_leadership_is_handed_over() -> None:
-    async with served() as house:
-        node = fake_cluster(house)
-        reply = await house.post("/v1/cluster/transfer", {"to": "n1"})
+    async with served() as server:
+        node = fake_cluster(server)
+        reply = await server.post("/v1/cluster/transfer", {"to": "n1"})
         assert reply.json() == {"leader": "n1", "term": 3}
-        reply = await house.post("/v1/cluster/transfer", {"to": "n2"})
+        reply = await server.post("/v1/cluster/transfer", {"to": "n2"})
         assert reply.json() == {"leader": "n2", "term": 4}
-        reply = await house.post("/v1/cluster/transfer")
+        reply = await server.post("/v1/cluster/transfer")
         assert (reply.status, reply.json()["type"]) == (421, "not-leader")
         assert (reply.json()["leader"], reply.json()["leader_http"]) == ("n2", "h:1")
         node.known, node.moves = status(**ALONE), False
         for to, why in (("n2", "n2 is not connected"), ("n3", "n3 did not"), (None, "no other")):
-            reply = await house.post("/v1/cluster/transfer", {} if to is None else {"to": to})
+            reply = await server.post("/v1/cluster/transfer", {} if to is None else {"to": to})
             assert (reply.status, reply.json()["type"]) == (409, "transfer-failed")
             assert why in reply.json()["detail"]
         node.known = status(role="candidate", leader=None)
-        assert (await house.post("/v1/cluster/transfer")).json()["type"] == "no-leader"
+        assert (await server.post("/v1/cluster/transfer")).json()["type"] == "no-leader"
 
 
 @in_loop
 async def test_a_failed_transfer_reports_its_outcome() -> None:
-    async with served() as house:
-        node = fake_cluster(house)
+    async with served() as server:
+        node = fake_cluster(server)
         for leader, to, answered, code in (
             (None, "n2", 503, "outcome-unknown"),
             (None, None, 503, "outcome-unknown"),
@@ -201,16 +201,16 @@ async def test_a_failed_transfer_reports_its_outcome() -> None:
             ("n1", None, 409, "transfer-failed"),
         ):
             node.known, node.next_leader = status(), leader
-            reply = await house.post("/v1/cluster/transfer", {} if to is None else {"to": to})
+            reply = await server.post("/v1/cluster/transfer", {} if to is None else {"to": to})
             assert (reply.status, reply.json()["type"]) == (answered, code)
             assert reply.json().get("leader") == leader
 
 
 @in_loop
 async def test_membership_changes_reject_idempotency_keys() -> None:
-    async with served() as house:
-        fake_cluster(house)
+    async with served() as server:
+        fake_cluster(server)
         for method, path in (("DELETE", "members/n2"), ("POST", "transfer")):
             key = {"Idempotency-Key": "a"}
-            reply = await house.request(method, f"/v1/cluster/{path}", None, key)
+            reply = await server.request(method, f"/v1/cluster/{path}", None, key)
             assert (reply.status, reply.json()["field"]) == (400, "Idempotency-Key")

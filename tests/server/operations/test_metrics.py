@@ -21,9 +21,9 @@ OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-async def samples(house: House) -> Samples:
+async def samples(server: House) -> Samples:
     """Scrape /metrics and return the values by name and labels."""
-    reply = await house.get("/metrics")
+    reply = await server.get("/metrics")
     assert reply.headers["content-type"].startswith("text/plain; version=")
     found = text_string_to_metric_families(reply.body.decode())
     return {
@@ -39,15 +39,15 @@ def value(found: Samples, name: str, **labels: str) -> float:
 
 @in_loop
 async def test_requests_are_counted_by_route_and_status_however_they_come() -> None:
-    async with served() as house:
+    async with served() as server:
         for owner in "ab":
-            await house.acquire("x", owner)  # the second is rejected
+            await server.acquire("x", owner)  # the second is rejected
         headers = {"Idempotency-Key": "k"}  # bypasses the fast path
-        await house.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
-        await house.get("/nowhere")
-        found = await samples(house)
-        assert house.manager.hot is not None
-        assert house.manager.hot.taken == 2
+        await server.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
+        await server.get("/nowhere")
+        found = await samples(server)
+        assert server.manager.hot is not None
+        assert server.manager.hot.taken == 2
     place = {"method": "POST", "route": "/v1/locks/{name}/acquire"}
     assert value(found, "raftcoord_request_seconds_count", **place, status="200") == 2
     assert value(found, "raftcoord_request_seconds_count", **place, status="409") == 1
@@ -59,13 +59,13 @@ async def test_requests_are_counted_by_route_and_status_however_they_come() -> N
 
 @in_loop
 async def test_the_state_is_counted() -> None:
-    async with served() as house:
-        await house.post("/v1/sessions", {"ttl": 10})
-        await house.acquire("x", "a")
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        await server.acquire("x", "a")
         for _ in range(2):
-            await house.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
-        await house.post("/v1/transactions/1/rollback")
-        found = await samples(house)
+            await server.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
+        await server.post("/v1/transactions/1/rollback")
+        found = await samples(server)
     assert value(found, "raftcoord_sessions") == 1
     assert value(found, "raftcoord_locks") == 1
     assert value(found, "raftcoord_transactions", state="open") == 1
@@ -77,8 +77,8 @@ async def test_the_state_is_counted() -> None:
 
 @in_loop
 async def test_an_alias_has_the_samples_of_its_metric() -> None:
-    async with served() as house:
-        found = await samples(house)
+    async with served() as server:
+        found = await samples(server)
     assert value(found, "raftcoord_leads") == value(found, "raftcoord_is_leader") == 1
     for what, limit in (("commands", 8_192), ("reads", 16_384)):
         assert value(found, "raftcoord_concurrency_limit", what=what) == limit
@@ -87,20 +87,20 @@ async def test_an_alias_has_the_samples_of_its_metric() -> None:
 
 @in_loop
 async def test_waiting_acquires_are_counted() -> None:
-    async with served() as house:
-        await house.acquire("x", "a")
-        connection = await house.connect()
+    async with served() as server:
+        await server.acquire("x", "a")
+        connection = await server.connect()
         connection.send("POST", "/v1/locks/x/acquire", {"owner": "b", "ttl": 9, "wait": 60})
-        await until(lambda: len(house.gateway.acquires) == 1)
-        assert value(await samples(house), "raftcoord_waiting", queue="acquires") == 1
+        await until(lambda: len(server.gateway.acquires) == 1)
+        assert value(await samples(server), "raftcoord_waiting", queue="acquires") == 1
         connection.close()
 
 
 @in_loop
 async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
-    async with served() as house:
-        await house.get("/livez")
-        names = {name for name, _ in await samples(house)}
+    async with served() as server:
+        await server.get("/livez")
+        names = {name for name, _ in await samples(server)}
     families = {re.sub("_(bucket|count|sum)$", "", name) for name in names}
     families -= METRIC_ALIASES.keys()  # the manual lists them in its table of aliases
     files = {
@@ -120,24 +120,24 @@ async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
 
 @in_loop
 async def test_transaction_ages_are_reported_by_state() -> None:
-    async with served() as house:
+    async with served() as server:
         now = [100.0]
-        house.gateway.ages = TransactionAges(house.machine, lambda: now[0])
+        server.gateway.ages = TransactionAges(server.machine, lambda: now[0])
         begin = {"participants": ["db"], "timeout": 900}
         for _ in range(3):
-            await house.post("/v1/transactions", begin)
+            await server.post("/v1/transactions", begin)
             now[0] += 10
-        found = await samples(house)
+        found = await samples(server)
         assert value(found, "raftcoord_transaction_age_seconds", state="open") == 30
         assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 0
-        await house.post("/v1/transactions/1/votes", {"participant": "db", "vote": "commit"})
-        await house.post("/v1/transactions/1/commit")
+        await server.post("/v1/transactions/1/votes", {"participant": "db", "vote": "commit"})
+        await server.post("/v1/transactions/1/commit")
         now[0] += 5
-        found = await samples(house)
+        found = await samples(server)
         assert value(found, "raftcoord_transaction_age_seconds", state="open") == 25
         assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 5
-        await house.post("/v1/transactions/1/acks", {"participant": "db"})
-        assert house.gateway.ages.longest("committed") == 0
+        await server.post("/v1/transactions/1/acks", {"participant": "db"})
+        assert server.gateway.ages.longest("committed") == 0
 
 
 def test_ages_of_finished_transactions_are_discarded() -> None:

@@ -34,10 +34,10 @@ class Clock:
         return self.now
 
 
-def limited(house: House, rate: int, burst: int) -> Clock:
+def limited(server: House, rate: int, burst: int) -> Clock:
     """Enable the rate limit and return its clock."""
     clock = Clock()
-    object.__setattr__(house.front, "quotas", Quotas(rate, burst, clock))
+    object.__setattr__(server.front, "quotas", Quotas(rate, burst, clock))
     return clock
 
 
@@ -134,9 +134,9 @@ async def statuses(ask: Any, *requests: tuple[Any, ...]) -> list[int]:
 async def test_the_rate_limit_applies_on_every_request_path(
     asked: tuple[Any, ...], each_way: None
 ) -> None:
-    async with served() as house, streaming(house) as client:
-        connection = await house.connect()
-        clock = limited(house, 1, 3)
+    async with served() as server, streaming(server) as client:
+        connection = await server.connect()
+        clock = limited(server, 1, 3)
         for ask in (connection.request, client.ask):
             found = await statuses(ask, *[asked] * 4)
             assert 429 not in found[:3]
@@ -154,9 +154,9 @@ async def test_the_rate_limit_applies_on_every_request_path(
 )
 @in_loop
 async def test_malformed_requests_count_too(asked: tuple[Any, ...], each_way: None) -> None:
-    async with served() as house, streaming(house) as client:
-        connection = await house.connect()
-        clock = limited(house, 1, 3)
+    async with served() as server, streaming(server) as client:
+        connection = await server.connect()
+        clock = limited(server, 1, 3)
         for ask in (connection.request, client.ask):
             found = await statuses(ask, *[asked] * 4)
             assert 429 not in found[:3]
@@ -167,10 +167,10 @@ async def test_malformed_requests_count_too(asked: tuple[Any, ...], each_way: No
 
 @in_loop
 async def test_a_rejection_includes_retry_after() -> None:
-    async with served() as house:
-        limited(house, 1, 1)
-        await house.get("/v1/locks")
-        reply = await house.get("/v1/locks")
+    async with served() as server:
+        limited(server, 1, 1)
+        await server.get("/v1/locks")
+        reply = await server.get("/v1/locks")
         assert (reply.status, reply.headers["retry-after"]) == (429, "1")
         assert reply.headers["content-type"] == "application/problem+json"
         problem = reply.json()
@@ -179,44 +179,44 @@ async def test_a_rejection_includes_retry_after() -> None:
 
 @in_loop
 async def test_each_identity_has_its_own_allowance() -> None:
-    async with served() as house:
-        begun = (await house.post("/v1/access:begin", {"identity": "root"})).json()
-        limited(house, 1, 2)
+    async with served() as server:
+        begun = (await server.post("/v1/access:begin", {"identity": "root"})).json()
+        limited(server, 1, 2)
         known = {"Authorization": f"Bearer {begun['credential']}"}
 
         async def ask(headers: dict[str, str]) -> int:
-            return (await house.get("/v1/locks", headers)).status
+            return (await server.get("/v1/locks", headers)).status
 
         assert [await ask({}) for _ in range(3)] == [401, 401, 429]  # limited by address
         assert [await ask(known) for _ in range(3)] == [200, 200, 429]
-        refused = await house.request(*ACQUIRE, headers=known)  # on the fast path too
+        refused = await server.request(*ACQUIRE, headers=known)  # on the fast path too
         assert refused.status == 429
-        assert house.manager.hot is not None
-        assert house.manager.hot.taken == 1
+        assert server.manager.hot is not None
+        assert server.manager.hot.taken == 1
 
 
 @in_loop
 async def test_barriers_for_unknown_credentials_are_rate_limited() -> None:
-    async with locked_down() as (house, _):
-        limited(house, 1, 3)
-        before = house.node.barriers
+    async with locked_down() as (server, _):
+        limited(server, 1, 3)
+        before = server.node.barriers
         found = [
-            (await Asker(house, f"{number:016}.x")("GET", "/v1/locks")).status
+            (await Asker(server, f"{number:016}.x")("GET", "/v1/locks")).status
             for number in range(5)
         ]
         assert found == [401, 401, 401, 429, 429]
-        assert house.node.barriers == before + 3
+        assert server.node.barriers == before + 3
 
 
 @in_loop
 async def test_anonymous_simple_requests_are_limited_by_address() -> None:
-    async with locked_down(simple="scripts") as (house, admin):
+    async with locked_down(simple="scripts") as (server, admin):
         await identity(admin, "scripts", "write locks")
-        limited(house, 1, 2)
+        limited(server, 1, 2)
 
         async def ask(address: str) -> int:
             connection = Connection(
-                *await asyncio.open_connection("127.0.0.1", house.port, local_addr=(address, 0))
+                *await asyncio.open_connection("127.0.0.1", server.port, local_addr=(address, 0))
             )
             reply = await connection.request("GET", "/lock?key=a&expire=0&value=v")
             connection.close()
@@ -232,21 +232,21 @@ async def _answer(connection: Connection) -> Reply:
 
 @in_loop
 async def test_connections_per_address_are_limited() -> None:
-    async with served() as house:
-        house.manager._of_one = 2
-        kept = [await house.connect() for _ in range(2)]
+    async with served() as server:
+        server.manager._of_one = 2
+        kept = [await server.connect() for _ in range(2)]
         assert [(await _answer(one)).status for one in kept] == [200, 200]
-        refused = await (await house.connect()).answer()
+        refused = await (await server.connect()).answer()
         assert refused.status == 429
         assert refused.json()["field"] == "connections_per_address"
         kept.pop().close()
-        await until(lambda: house.manager._open == 1)
-        again = await house.connect()
+        await until(lambda: server.manager._open == 1)
+        again = await server.connect()
         assert (await _answer(again)).status == 200
         for one in (again, *kept):
             one.close()
-        await until(lambda: house.manager._open == 0)
-        assert not house.manager._from
+        await until(lambda: server.manager._open == 0)
+        assert not server.manager._from
 
 
 @pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"])
@@ -255,8 +255,8 @@ async def test_an_incomplete_request_head_times_out(
     before: bytes, each_way: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fast_path, "HEAD_PATIENCE", 0.05)
-    async with served() as house:
-        connection = await house.connect()
+    async with served() as server:
+        connection = await server.connect()
         if before:
             connection.writer.write(before)
             assert (await connection.answer()).status == 200
@@ -264,4 +264,4 @@ async def test_an_incomplete_request_head_times_out(
         assert (await connection.answer()).status == 408
         assert await asyncio.wait_for(connection.reader.read(), 60) == b""
         connection.close()
-        assert isinstance(house.manager, HttpServer)
+        assert isinstance(server.manager, HttpServer)

@@ -22,9 +22,9 @@ def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
     return [vars(record)["about"] for record in caplog.records if hasattr(record, "about")]
 
 
-def slow_from(house: House, seconds: float) -> None:
+def slow_from(server: House, seconds: float) -> None:
     """Set the slow-request threshold. Call this before the server starts."""
-    object.__setattr__(house.front, "slow", seconds)
+    object.__setattr__(server.front, "slow", seconds)
 
 
 # Request ids.
@@ -56,13 +56,13 @@ def test_a_caller_may_name_its_request(headers: dict[str, str], name: str) -> No
 
 @in_loop
 async def test_every_response_has_a_request_id() -> None:
-    async with served() as house:
-        replies = [await house.acquire("x", "a") for _ in range(2)]
-        replies.append(await house.post("/v1/sessions", {"ttl": 9}))
-        replies += [await house.get(path) for path in ("/v1/locks/x", "/nowhere")]
-        named = await house.get("/v1/locks/x", {"X-Request-Id": "mine"})
-        assert house.manager.hot is not None
-        assert house.manager.hot.taken == 3
+    async with served() as server:
+        replies = [await server.acquire("x", "a") for _ in range(2)]
+        replies.append(await server.post("/v1/sessions", {"ttl": 9}))
+        replies += [await server.get(path) for path in ("/v1/locks/x", "/nowhere")]
+        named = await server.get("/v1/locks/x", {"X-Request-Id": "mine"})
+        assert server.manager.hot is not None
+        assert server.manager.hot.taken == 3
     made = [reply.headers["x-request-id"] for reply in replies]
     assert made == ["n1-1-1", "n1-1-2", "n1-1-3", "n1-1-r1", "n1-1-r2"]
     assert named.headers["x-request-id"] == "mine"
@@ -72,13 +72,13 @@ async def test_every_response_has_a_request_id() -> None:
 async def test_a_failed_request_is_logged_with_its_id(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with served() as house:
-        house.node.faults.append("overloaded")
-        short = await house.acquire("x", "a")
-        house.node.faults.append("storage-full")
+    async with served() as server:
+        server.node.faults.append("overloaded")
+        short = await server.acquire("x", "a")
+        server.node.faults.append("storage-full")
         headers = {"X-Request-Id": "mine", "Content-Type": "application/json"}
         body = json.dumps({"ttl": 9}).encode()
-        long = await house.request("POST", "/v1/sessions?", body, headers)
+        long = await server.request("POST", "/v1/sessions?", body, headers)
     assert (short.status, long.status) == (503, 503)
     assert [reply.json()["request_id"] for reply in (short, long)] == ["n1-1-1", "mine"]
     first, second = logged_fields(caplog)
@@ -100,9 +100,9 @@ async def test_a_failed_request_is_logged_with_its_id(
 async def test_a_bug_is_an_incident_of_its_request(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with served() as house:
-        monkeypatch.setattr(house.machine.sessions, "page", None)
-        reply = await house.get("/v1/sessions")
+    async with served() as server:
+        monkeypatch.setattr(server.machine.sessions, "page", None)
+        reply = await server.get("/v1/sessions")
     assert reply.status == 500
     problem, (about,) = reply.json(), logged_fields(caplog)
     assert (problem["incident"], problem["request_id"]) == ("i1", reply.headers["x-request-id"])
@@ -114,20 +114,20 @@ async def test_a_bug_is_an_incident_of_its_request(
 
 @in_loop
 async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCaptureFixture) -> None:
-    house = House()
-    slow_from(house, 0.05)
-    object.__setattr__(house.front, "held_up", lambda began: {"sync": 0.04})
-    async with served(house=house):
-        requests = house.front.requests
+    server = House()
+    slow_from(server, 0.05)
+    object.__setattr__(server.front, "held_up", lambda began: {"sync": 0.04})
+    async with served(house=server):
+        requests = server.front.requests
         requests.now = lambda: 0.0  # no time passes
-        await house.acquire("x", "a")
+        await server.acquire("x", "a")
         assert logged_fields(caplog) == []
         requests.now = time.monotonic
-        house.node.has_leader = False
-        waiting = asyncio.create_task(house.acquire("y", "a"))
+        server.node.has_leader = False
+        waiting = asyncio.create_task(server.acquire("y", "a"))
         await asyncio.sleep(0.1)  # makes the request slow
-        house.node.has_leader = True
-        house.gateway.leader_changed()
+        server.node.has_leader = True
+        server.gateway.leader_changed()
         assert (await waiting).status == 200
     (about,) = logged_fields(caplog)
     assert (about["request"], about["method"], about["status"]) == ("n1-1-2", "POST", 200)
@@ -137,19 +137,19 @@ async def test_a_slow_request_says_where_its_time_went(caplog: pytest.LogCapture
 
 @in_loop
 async def test_a_requested_wait_does_not_count_as_slow(caplog: pytest.LogCaptureFixture) -> None:
-    house = House()
-    slow_from(house, 2.0)
-    async with served(house=house):
-        now = house.front.requests.now
+    server = House()
+    slow_from(server, 2.0)
+    async with served(house=server):
+        now = server.front.requests.now
         began = now()
-        token = (await house.acquire("x", "a")).json()["token"]
-        wait = asyncio.create_task(house.acquire("x", "b", wait=60))
-        await until(lambda: any(wait.queued for wait in house.gateway.acquires._waits.values()))
-        asked = await house.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
+        token = (await server.acquire("x", "a")).json()["token"]
+        wait = asyncio.create_task(server.acquire("x", "b", wait=60))
+        await until(lambda: any(wait.queued for wait in server.gateway.acquires._waits.values()))
+        asked = await server.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
         target = f"/v1/transactions/{asked.json()['id']}?wait=3"
-        look = asyncio.create_task(house.get(target))
+        look = asyncio.create_task(server.get(target))
         await until(lambda: now() - began > 2.5)
-        await house.post("/v1/locks/x/release", {"owner": "a", "token": token})
+        await server.post("/v1/locks/x/release", {"owner": "a", "token": token})
         assert (await wait).status == (await look).status == 200
     assert logged_fields(caplog) == []
 

@@ -11,9 +11,9 @@ from tests.server.house import in_loop, served, until
 
 @in_loop
 async def test_status_describes_the_node() -> None:
-    async with served() as house:
-        await house.acquire("a", "w")
-        reply = await house.get("/v1/status")
+    async with served() as server:
+        await server.acquire("a", "w")
+        reply = await server.get("/v1/status")
         status = reply.json()
         assert reply.headers["raftcoord-revision"] == "1"
         assert reply.headers["cache-control"] == "no-store"
@@ -27,74 +27,74 @@ async def test_status_describes_the_node() -> None:
 
 @in_loop
 async def test_a_node_is_live_before_it_is_ready() -> None:
-    async with served() as house:
-        assert (await house.get("/readyz")).status == 200
-        house.node.has_leader = False
-        assert (await house.get("/livez")).status == 200
-        reply = await house.get("/readyz")
+    async with served() as server:
+        assert (await server.get("/readyz")).status == 200
+        server.node.has_leader = False
+        assert (await server.get("/livez")).status == 200
+        reply = await server.get("/readyz")
         assert (reply.status, reply.json()["type"]) == (503, "not-ready")
         assert (reply.json()["reason"], reply.headers["retry-after"]) == ("no-leader", "1")
-        house.node.has_leader = True
-        house.gateway.close()
-        assert (await house.get("/livez")).status == 200
-        assert (await house.get("/readyz")).status == 503
+        server.node.has_leader = True
+        server.gateway.close()
+        assert (await server.get("/livez")).status == 200
+        assert (await server.get("/readyz")).status == 503
 
 
 @in_loop
 async def test_reads_of_one_turn_share_a_barrier() -> None:
-    async with served() as house:
-        connections = [await house.connect() for _ in range(20)]
-        before = house.node.barriers
+    async with served() as server:
+        connections = [await server.connect() for _ in range(20)]
+        before = server.node.barriers
         for connection in connections:
             connection.send("GET", "/v1/locks/a")
         for connection in connections:
             assert (await connection.answer()).status == 200
             connection.close()
-        assert house.node.barriers - before < 20
+        assert server.node.barriers - before < 20
 
 
 @pytest.mark.parametrize("query", ["", "?consistency=stale"])
 @in_loop
 async def test_a_refused_read_says_the_revision_at_which_it_was_refused(query: str) -> None:
-    async with served() as house:
-        await house.acquire("a", "w")
-        loop, append = asyncio.get_running_loop(), house.node.append
-        get = house.machine.rings.get
+    async with served() as server:
+        await server.acquire("a", "w")
+        loop, append = asyncio.get_running_loop(), server.node.append
+        get = server.machine.rings.get
 
         def refused_before_an_entry(name: str, version: int | None) -> Any:
             entry = encode(Envelope("other", 1, 1, 1, "", AcquireLock("b", "w", ttl=1_000)))
             loop.call_soon(append, entry)
             return get(name, version)
 
-        house.machine.rings.get = refused_before_an_entry
-        reply = await house.get(f"/v1/rings/none{query}")
+        server.machine.rings.get = refused_before_an_entry
+        reply = await server.get(f"/v1/rings/none{query}")
         assert (reply.status, reply.headers["raftcoord-revision"]) == (404, "1")
-        await until(lambda: house.node.applied == 2)
+        await until(lambda: server.node.applied == 2)
 
 
 @in_loop
 async def test_a_read_without_a_leader_waits_for_one_or_is_refused(monkeypatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 0.15)
-    async with served() as house:
-        house.node.has_leader = False
-        reply = await house.get("/v1/locks/a")
+    async with served() as server:
+        server.node.has_leader = False
+        reply = await server.get("/v1/locks/a")
         assert (reply.status, reply.json()["type"]) == (503, "no-leader")
         monkeypatch.setattr("raftcoord.server.gateway.read_batcher.READ_TIMEOUT", 10)
-        waiting = asyncio.create_task(house.get("/v1/locks/a"))
-        await until(lambda: bool(house.gateway.reads._parked))
-        house.node.has_leader = True
-        house.gateway.leader_changed()
+        waiting = asyncio.create_task(server.get("/v1/locks/a"))
+        await until(lambda: bool(server.gateway.reads._parked))
+        server.node.has_leader = True
+        server.gateway.leader_changed()
         assert (await waiting).status == 200
 
 
 @in_loop
 async def test_a_stale_read_says_how_old_it_may_be() -> None:
-    async with served() as house:
-        first = await house.get("/v1/locks/a?consistency=stale")
+    async with served() as server:
+        first = await server.get("/v1/locks/a?consistency=stale")
         assert (first.status, first.headers["raftcoord-age"]) == (200, "unknown")
-        await until(lambda: house.gateway.reads._fresh_at is not None)
-        house.node.has_leader = False
-        second = await house.get("/v1/locks/a?consistency=stale")
+        await until(lambda: server.gateway.reads._fresh_at is not None)
+        server.node.has_leader = False
+        second = await server.get("/v1/locks/a?consistency=stale")
         assert second.status == 200
         assert 0 <= float(second.headers["raftcoord-age"]) < 5
         assert "raftcoord-age" not in first.body.decode()
@@ -102,47 +102,47 @@ async def test_a_stale_read_says_how_old_it_may_be() -> None:
 
 @in_loop
 async def test_a_read_waits_for_the_revision_it_asks_for(monkeypatch) -> None:
-    async with served() as house:
-        waiting = asyncio.create_task(house.get("/v1/locks/a?consistency=stale&min_revision=2"))
-        await until(lambda: bool(house.gateway.reads._reaching))
-        await house.acquire("a", "w1")
+    async with served() as server:
+        waiting = asyncio.create_task(server.get("/v1/locks/a?consistency=stale&min_revision=2"))
+        await until(lambda: bool(server.gateway.reads._reaching))
+        await server.acquire("a", "w1")
         assert not waiting.done()
-        await house.acquire("b", "w2")
+        await server.acquire("b", "w2")
         reply = await waiting
         assert reply.json()["holders"][0]["owner"] == "w1"
         assert reply.headers["raftcoord-revision"] == "2"
 
         monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.05)
-        late = await house.get("/v1/locks/a?min_revision=99")
+        late = await server.get("/v1/locks/a?min_revision=99")
         assert (late.status, late.json()["type"]) == (504, "revision-not-reached")
         assert (late.json()["revision"], late.json()["wanted"]) == (2, 99)
-        assert not house.gateway.reads._reaching
+        assert not server.gateway.reads._reaching
 
 
 @in_loop
 async def test_a_snapshot_wakes_reads_that_wait_for_a_revision() -> None:
-    async with served() as house:
-        reads = [house.get(f"/v1/locks/a?consistency=stale&min_revision={at}") for at in (2, 3, 9)]
+    async with served() as server:
+        reads = [server.get(f"/v1/locks/a?consistency=stale&min_revision={at}") for at in (2, 3, 9)]
         waiting = [asyncio.create_task(read) for read in reads]
-        await until(lambda: len(house.gateway.reads._reaching) == 3)
-        house.node.applied = 5
-        house.gateway.resync()
+        await until(lambda: len(server.gateway.reads._reaching) == 3)
+        server.node.applied = 5
+        server.gateway.resync()
         revisions = [(await read).headers["raftcoord-revision"] for read in waiting[:2]]
         assert (revisions, waiting[2].done()) == (["5", "5"], False)
-        house.node.applied = 9
-        house.gateway.resync()
+        server.node.applied = 9
+        server.gateway.resync()
         assert (await waiting[2]).status == 200
 
 
 @in_loop
 async def test_reads_that_wait_for_a_revision_are_bounded() -> None:
-    async with served(max_waiting=2) as house:
+    async with served(max_waiting=2) as server:
         target = "/v1/locks/a?consistency=stale&min_revision=9"
-        waiting = [asyncio.create_task(house.get(target)) for _ in range(2)]
-        await until(lambda: house.gateway.reads._waiting == 2)
-        reply = await house.get(target)
+        waiting = [asyncio.create_task(server.get(target)) for _ in range(2)]
+        await until(lambda: server.gateway.reads._waiting == 2)
+        reply = await server.get(target)
         assert (reply.status, reply.json()["type"]) == (503, "overloaded")
-        house.node.applied = 9
-        house.gateway.resync()
+        server.node.applied = 9
+        server.gateway.resync()
         assert [(await read).status for read in waiting] == [200, 200]
-        assert (await house.get("/v1/locks/a")).status == 200
+        assert (await server.get("/v1/locks/a")).status == 200

@@ -31,38 +31,38 @@ from tests.server.process.test_config import GOOD
 ACQUIRE = {"owner": "a", "ttl": 9}
 
 
-def traced(house: House) -> tuple[Traces, InMemorySpanExporter]:
+def traced(server: House) -> tuple[Traces, InMemorySpanExporter]:
     """Enable tracing with an in-memory exporter."""
     exporter = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     made = Traces(provider)
-    object.__setattr__(house.front, "traces", made)
+    object.__setattr__(server.front, "traces", made)
     return made, exporter
 
 
 @in_loop
 async def test_a_request_is_a_span_of_its_callers_trace() -> None:
-    house = House()
-    made, exporter = traced(house)
-    async with served(house=house):
-        await house.acquire("x", "a")
+    server = House()
+    made, exporter = traced(server)
+    async with served(house=server):
+        await server.acquire("x", "a")
         assert exporter.get_finished_spans() == (), "it belongs to no trace"
         marks: list[str] = []
-        propose = house.node.propose
+        propose = server.node.propose
 
         def marked(*values: Any, mark: str = "", **how: Any) -> None:
             marks.append(mark)
             propose(*values, **how)
 
-        house.node.propose = marked  # type: ignore[method-assign]
-        reply = await house.request(
+        server.node.propose = marked  # type: ignore[method-assign]
+        reply = await server.request(
             "POST", "/v1/locks/y/acquire", ACQUIRE, {"traceparent": PARENT, "X-Request-Id": "mine"}
         )
-        house.node.faults.append("overloaded")
-        await house.request("POST", "/v1/locks/z/acquire", ACQUIRE, {"traceparent": PARENT})
+        server.node.faults.append("overloaded")
+        await server.request("POST", "/v1/locks/z/acquire", ACQUIRE, {"traceparent": PARENT})
         unsampled = {"traceparent": PARENT[:-1] + "0"}
-        await house.request("POST", "/v1/locks/z/acquire", ACQUIRE, unsampled)
+        await server.request("POST", "/v1/locks/z/acquire", ACQUIRE, unsampled)
     span, refused = exporter.get_finished_spans()
     assert (span.name, span.kind) == ("POST /v1/locks/{name}/acquire", SpanKind.SERVER)
     assert span.context is not None
@@ -93,14 +93,14 @@ async def test_a_request_is_a_span_of_its_callers_trace() -> None:
 
 @in_loop
 async def test_a_disconnected_request_has_a_span() -> None:
-    house = House()
-    _, exporter = traced(house)
-    async with served(house=house):
-        await house.acquire("x", "a")
-        connection = await house.connect()
+    server = House()
+    _, exporter = traced(server)
+    async with served(house=server):
+        await server.acquire("x", "a")
+        connection = await server.connect()
         wait = {**ACQUIRE, "owner": "b", "wait": 60}
         connection.send("POST", "/v1/locks/x/acquire", wait, {"traceparent": PARENT})
-        await until(lambda: len(house.gateway.acquires) == 1)
+        await until(lambda: len(server.gateway.acquires) == 1)
         connection.close()
         await until(lambda: len(exporter.get_finished_spans()) == 1)
 
