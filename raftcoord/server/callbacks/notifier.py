@@ -301,7 +301,7 @@ class DecisionNotifier:
             problem = str(error)
         except RaftcoordError as error:
             problem = f"it was told, and perhaps not written down: {error.detail}"
-        except Exception as bug:  # noqa: BLE001  # the others are to be told all the same
+        except Exception as bug:  # noqa: BLE001  # other callbacks must continue
             _log.exception("a callback failed: transaction %d, %s", *key)
             problem = f"a bug of raftcoord: {type(bug).__name__}"
         if problem is None:

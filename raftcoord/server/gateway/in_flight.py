@@ -325,7 +325,7 @@ class SentEntry:
                     submission.settle_in_batch(reply, offset, unsure=self.unsure)
                 else:
                     submission.settle(reply, revision, unsure=self.unsure)
-            except Exception as error:  # noqa: BLE001  # the others get their outcomes all the same
+            except Exception as error:  # noqa: BLE001  # the others still need their outcomes
                 failure = error
             offset += submission.size
         if failure is not None:

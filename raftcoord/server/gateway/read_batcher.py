@@ -290,7 +290,7 @@ class ReadBatcher:
         for on_done in checks:
             try:
                 on_done(revision)
-            except Exception:  # noqa: BLE001  # the others shall have their answers
+            except Exception:  # noqa: BLE001  # the other callbacks must still run
                 _log.exception("a read barrier callback failed")
 
     def _park(self, batch: _Batch) -> None:
