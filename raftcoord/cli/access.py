@@ -1,4 +1,4 @@
-"""`raftcoord access`: who may do what."""
+"""`raftcoord access`: manage access control."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, asks, fail, of, pages, show
+from raftcoord.cli.common import AS_JSON, OFFLINE, PLAINTEXT, fail, getter, pages, show, with_client
 from raftcoord.client import Client
 from raftcoord.commands.access import VERBS, Kind
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
@@ -18,20 +18,23 @@ from raftcoord.server.config.config import load
 
 @click.group()
 def access() -> None:
-    """Who may do what: identities, their roles, and the credentials that they show."""
+    """Manage identities, roles and credentials."""
 
 
 @access.command()
 @click.argument("identity", default="admin")
-@asks
+@with_client
 def begin(client: Client, identity: str) -> None:
-    """Ask everybody for a credential from now on, and print the first: IDENTITY may do all."""
+    """Enable access control and print the first credential.
+
+    IDENTITY gets all permissions. From now on every client must authenticate.
+    """
     try:
         found = client._core.ask("POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
         text = (
-            f"{error.detail}; if the cluster wants credentials now, make one with the credential"
-            " that `raftcoord access operator` prints"
+            f"{error.detail}; if the cluster now requires credentials, create one with the"
+            " credential that `raftcoord access operator` prints"
         )
         raise OutcomeUnknown(text, **error.fields) from error
     click.echo(found.value["credential"])
@@ -39,23 +42,27 @@ def begin(client: Client, identity: str) -> None:
 
 @access.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_identities(client: Client, as_json: bool) -> None:
-    """Identities by name."""
-    columns = {"identity": of("name"), "roles": of("roles"), "credentials": of("credentials")}
+    """List identities by name."""
+    columns = {
+        "identity": getter("name"),
+        "roles": getter("roles"),
+        "credentials": getter("credentials"),
+    }
     show(pages(client, "identities"), as_json, columns)
 
 
 @access.command("roles")
 @AS_JSON
-@asks
+@with_client
 def list_roles(client: Client, as_json: bool) -> None:
-    """Roles by name, and what they allow."""
+    """List roles and their rules."""
 
     def allowed(role: dict[str, Any]) -> list[str]:
         return [" ".join(filter(None, map(rule.get, _RULE))) for rule in role["rules"]]
 
-    show(pages(client, "roles"), as_json, {"role": of("name"), "allows": allowed})
+    show(pages(client, "roles"), as_json, {"role": getter("name"), "allows": allowed})
 
 
 _RULE = ("verb", "kind", "prefix")
@@ -64,13 +71,14 @@ _RULE = ("verb", "kind", "prefix")
 @access.command()
 @click.argument("name")
 @click.option("--allow", "rules", multiple=True, help='"write locks orders/": verb, kind, prefix.')
-@click.option("--delete", is_flag=True, help="Delete it.")
-@asks
+@click.option("--delete", is_flag=True, help="Delete the role.")
+@with_client
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
-    """Let the role NAME do this, and nothing else.
+    """Create the role NAME or replace its rules.
 
-    Verbs are read, write and admin, each with those before it; kinds are locks, elections, once,
-    rings, transactions, sessions, cluster, and * for all, access too. The prefix is of names.
+    The verbs are read, write and admin; each includes the previous ones. The kinds are locks,
+    elections, once, rings, transactions, sessions, cluster, and * for everything including access
+    control. The prefix restricts a rule to resource names that start with it.
     """
     _check(delete, rules)
     _change(client, "roles", name, None if delete else {"rules": [_rule(text) for text in rules]})
@@ -78,29 +86,29 @@ def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> Non
 
 @access.command()
 @click.argument("name")
-@click.option("--role", "roles", multiple=True, help="A role that it has; one for each.")
-@click.option("--delete", is_flag=True, help="Delete it, with its credentials.")
-@asks
+@click.option("--role", "roles", multiple=True, help="Role to assign; repeatable.")
+@click.option("--delete", is_flag=True, help="Delete the identity and its credentials.")
+@with_client
 def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) -> None:
-    """Give the identity NAME these roles, and no others."""
+    """Create the identity NAME or replace its roles."""
     _check(delete, roles)
     _change(client, "identities", name, None if delete else {"roles": roles})
 
 
 @access.command()
 @click.argument("identity")
-@asks
+@with_client
 def credential(client: Client, identity: str) -> None:
-    """Make one more credential for IDENTITY, and print it, this once."""
+    """Create a credential for IDENTITY and print it. It cannot be shown again."""
     path = f"/v1/identities/{quote(identity, safe='')}/credentials"
     click.echo(client._core.ask("POST", path, {}, once=True).value["credential"])
 
 
 @access.command()
 @click.argument("credential")
-@asks
+@with_client
 def revoke(client: Client, credential: str) -> None:
-    """Let CREDENTIAL stand for nobody. What is before its point is enough."""
+    """Revoke CREDENTIAL. The part before the dot is enough."""
     _change(client, "credentials", credential.partition(".")[0], None)
 
 
@@ -108,7 +116,10 @@ def revoke(client: Client, credential: str) -> None:
 @click.option("--config", metavar="FILE", required=True, help="The configuration of a node.")
 @PLAINTEXT
 def operator(config: str) -> None:
-    """Print the credential of the operator, who knows the members' secret and may do everything."""
+    """Print the operator credential.
+
+    It is derived from the members' shared secret and has all permissions.
+    """
     try:
         click.echo(operators(load(config, os.environ, OFFLINE).peers.secret))
     except RaftcoordError as error:
@@ -117,7 +128,7 @@ def operator(config: str) -> None:
 
 def _check(delete: bool, others: tuple[str, ...]) -> None:
     if delete and others:
-        raise click.UsageError("--delete goes alone")
+        raise click.UsageError("--delete cannot be combined with --allow or --role")
 
 
 def _rule(text: str) -> dict[str, str]:
@@ -125,7 +136,7 @@ def _rule(text: str) -> dict[str, str]:
     kind, _, prefix = rest.strip().partition(" ")
     if verb not in VERBS or kind not in get_args(Kind):
         kinds = ", ".join(get_args(Kind))
-        raise click.UsageError(f"{text!r}: say {', '.join(VERBS)}, then one of {kinds}")
+        raise click.UsageError(f"{text!r}: expected one of {', '.join(VERBS)}, then one of {kinds}")
     return {"verb": verb, "kind": kind, "prefix": prefix.strip()}
 
 

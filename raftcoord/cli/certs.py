@@ -1,4 +1,4 @@
-"""`raftcoord certs`: certificates for development, and for trying TLS out."""
+"""`raftcoord certs`: create certificates for development and for trying out TLS."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from raftcoord.server.config.keys import host_problem, name_problem
 if TYPE_CHECKING:
     from raftcoord.cli.authority import Authority
 
-HERE: Final = ("localhost", "127.0.0.1", "::1")
-"""Names in every node's certificate."""
-LIFE: Final = 3650
-"""Days for which the authority signs."""
-EARLY: Final = timedelta(hours=1)
-"""What is made is valid since then: other machines' clocks may be behind."""
+LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+"""Names included in every node certificate."""
+CA_DAYS: Final = 3650
+"""Validity of the CA certificate in days."""
+BACKDATE: Final = timedelta(hours=1)
+"""Certificates are backdated by this much, because other machines' clocks may be behind."""
 
 
 Names = tuple[str, ...]
@@ -29,26 +29,28 @@ Names = tuple[str, ...]
 
 @click.group()
 def certs() -> None:
-    """Make certificates for development."""
+    """Create certificates for development."""
 
 
 @certs.command()
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--node", "nodes", multiple=True, help="A node's id; one for each.")
-@click.option("--client", "clients", multiple=True, help="An identity of callers; one for each.")
-@click.option("--host", "hosts", multiple=True, help="A name or address the nodes are reached by.")
+@click.option("--node", "nodes", multiple=True, help="Node id; repeatable.")
+@click.option("--client", "clients", multiple=True, help="Client identity; repeatable.")
+@click.option(
+    "--host", "hosts", multiple=True, help="Host name or address of the nodes; repeatable."
+)
 @click.option(
     "--days",
-    type=click.IntRange(1, LIFE),
+    type=click.IntRange(1, CA_DAYS),
     default=365,
     show_default=True,
-    help="How long the certificates are valid.",
+    help="Validity of the certificates in days.",
 )
 def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> None:
-    """Make an authority in FOLDER (ca.pem, ca.key), and a certificate for each node and client
-    (n1.pem, n1.key).
+    """Create a CA and certificates in FOLDER.
 
-    An authority that is there signs further certificates. No file is ever overwritten.
+    Writes ca.pem and ca.key, and a pair such as n1.pem and n1.key for each node and client. An
+    existing CA in FOLDER is reused. No file is ever overwritten.
     """
     try:
         _check(nodes, clients, hosts)
@@ -60,19 +62,24 @@ def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) ->
     names = ", ".join((*nodes, *clients))
     click.echo(f"{folder} has certificates for {names}, signed by {folder / 'ca.pem'}")
     if more:
-        # Nodes whose certificates are elsewhere are not known here.
-        click.echo(f"! no other node may have the id {' or '.join(more)}: these could go by it")
+        # Certificates outside this folder cannot be checked for conflicting names.
+        click.echo(
+            f"! no other node may have the id {' or '.join(more)}: these certificates are valid"
+            " for it"
+        )
 
 
 def _check(nodes: Names, clients: Names, hosts: Names) -> None:
     if not nodes and not clients:
-        raise ConfigInvalid("say for whom: --node n1, or --client worker-1", field="node")
+        raise ConfigInvalid(
+            "name at least one node or client, such as --node n1 or --client worker-1", field="node"
+        )
     for client in clients:
         if (problem := name_problem(client)) or client in ("ca", *nodes):
             raise ConfigInvalid(f"--client: {problem or f'{client!r} is taken'}", field="client")
     for node in nodes:
-        # In every certificate there is such a name: any node could claim to be this one.
-        if (problem := name_problem(node)) or node in (*HERE, "ca"):
+        # Every node certificate contains LOCAL_HOSTS, so any node could claim such an id.
+        if (problem := name_problem(node)) or node in (*LOCAL_HOSTS, "ca"):
             raise ConfigInvalid(f"--node: {problem or f'{node!r} is taken'}", field="node")
     for host in hosts:
         if (problem := host_problem(host)) is not None:
@@ -80,7 +87,7 @@ def _check(nodes: Names, clients: Names, hosts: Names) -> None:
 
 
 def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> list[str]:
-    """Make them; the names that the nodes' certificates have beside their ids."""
+    """Write the certificates and return the extra DNS names that the node certificates contain."""
     try:
         from raftcoord.cli.authority import Authority, dns_names
     except ImportError as error:
@@ -89,67 +96,72 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
     for name in (*nodes, *clients):
         for file in (folder / f"{name}.pem", folder / f"{name}.key"):
             if file.exists():
-                raise ConfigInvalid(f"{file} is there already, and stays as it is", field="folder")
-    others = _others(folder, nodes)
+                raise ConfigInvalid(f"{file} already exists and was not changed", field="folder")
+    others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     now = datetime.now(UTC)
     authority = _authority(Authority, folder, now)
     end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
-    # Another node's id is a name of that one alone, also where it is its host's.
-    names = dict.fromkeys((*HERE, *(host for host in hosts if host not in (*nodes, *others))))
+    # A node's id may appear only in its own certificate, even if it is also a host name.
+    names = dict.fromkeys(
+        (*LOCAL_HOSTS, *(host for host in hosts if host not in (*nodes, *others)))
+    )
     more: list[str] = []
     for node in dict.fromkeys(nodes):
-        made = authority.issue(node, names, now - EARLY, end)
-        _keep(folder, node, made)
-        more = [name for name in dns_names(made[0]) if name not in (node, *HERE)]
+        made = authority.issue(node, names, now - BACKDATE, end)
+        _write_pair(folder, node, made)
+        more = [name for name in dns_names(made[0]) if name not in (node, *LOCAL_HOSTS)]
     for client in dict.fromkeys(clients):
-        _keep(folder, client, authority.issue_client(client, now - EARLY, end))
+        _write_pair(folder, client, authority.issue_client(client, now - BACKDATE, end))
     return more
 
 
-def _others(folder: Path, nodes: Names) -> list[str]:
-    """The nodes that have a certificate in the folder. Raises ConfigInvalid where one of them could
-    go by the id of a new one."""
+def _existing_nodes(folder: Path, nodes: Names) -> list[str]:
+    """Return the ids of the nodes that already have a certificate in the folder.
+
+    Raises:
+        ConfigInvalid: an existing certificate is also valid for one of the new nodes.
+    """
     from raftcoord.cli.authority import dns_names
 
     others = []
     for file in sorted(folder.glob("*.pem")):
         names, other = dns_names(file.read_bytes()), file.stem
         if other not in names:
-            continue  # a client's, or the authority's
+            continue  # a client or CA certificate
         for node in nodes:
             if node in names:
                 raise ConfigInvalid(
-                    f"{file} is valid for {node} too: remove it and its key, and make both anew in"
-                    f" one call, with --node {other} --node {node}",
+                    f"{file} is valid for {node} too: remove it and its key, and create both"
+                    f" certificates in one call with --node {other} --node {node}",
                     field="node",
                 )
         others.append(other)
     return others
 
 
-def _keep(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
+def _write_pair(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
     certificate, key = made
     _write(folder / f"{name}.key", key, 0o600)
     _write(folder / f"{name}.pem", certificate, 0o644)
 
 
 def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
-    """The one in the folder; a new one where there is none."""
+    """Load the folder's CA, creating it if there is none."""
     certificate, key = folder / "ca.pem", folder / "ca.key"
     if certificate.exists() or key.exists():
         try:
             return kind.read(certificate.read_bytes(), key.read_bytes())
         except (ValueError, TypeError) as error:
-            text = f"{certificate} and {key} are no authority that was made here: {error}"
+            text = f"{certificate} and {key} are not a CA created by this command: {error}"
             raise ConfigInvalid(text, field="folder") from error
-    made = kind.make(now - EARLY, now + timedelta(days=LIFE))
+    made = kind.make(now - BACKDATE, now + timedelta(days=CA_DAYS))
     for file, data, mode in zip((certificate, key), made.files(), (0o644, 0o600), strict=True):
         _write(file, data, mode)
     return made
 
 
 def _write(file: Path, data: bytes, mode: int) -> None:
-    """A new file. Raises FileExistsError."""
+    """Write a new file. Raises FileExistsError rather than overwriting."""
     with open(file, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as out:
         out.write(data)

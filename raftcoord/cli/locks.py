@@ -1,4 +1,4 @@
-"""`raftcoord lock`: look at locks, take them away, and hold one while a command runs."""
+"""`raftcoord lock`: inspect locks, force-release them, or run a command under one."""
 
 from __future__ import annotations
 
@@ -9,34 +9,45 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, CA, NODES, asks, duration, fail, get, of, pages, show
+from raftcoord.cli.common import (
+    AS_JSON,
+    NODES,
+    duration,
+    fail,
+    get,
+    getter,
+    pages,
+    show,
+    tls_options,
+    with_client,
+)
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import RaftcoordError
 
-NOT_FREE = 75
-"""Exit status where a lock was not free in time (sysexits: EX_TEMPFAIL)."""
+LOCK_TIMEOUT = 75
+"""Exit status if the lock was not acquired in time (sysexits: EX_TEMPFAIL)."""
 
 
 @click.group()
 def lock() -> None:
-    """Locks: who has them, and commands that run while you do."""
+    """Inspect and release locks, or run a command under one."""
 
 
 @lock.command("ls")
 @click.argument("prefix", default="")
 @AS_JSON
-@asks
+@with_client
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
-    """Locks that are held or waited for, by name."""
+    """List locks that have holders or waiters."""
     show(pages(client, "locks", prefix=prefix), as_json, _COLUMNS)
 
 
 @lock.command("get")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def get_lock(client: Client, name: str, as_json: bool) -> None:
-    """Who has a lock, and how many wait."""
+    """Show the holders of a lock and the number of waiters."""
     found = get(client, f"/v1/locks/{quote(name, safe='')}")
     if as_json or not found["holders"]:
         show(found, as_json, _COLUMNS)
@@ -46,25 +57,28 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
 
 @lock.command("release")
 @click.argument("name")
-@click.option("--token", type=int, help="Only the grant with this token.")
+@click.option("--token", type=int, help="Release only the grant with this token.")
 @AS_JSON
-@asks
+@with_client
 def release(client: Client, name: str, token: int | None, as_json: bool) -> None:
-    """Take a lock away from whoever has it; his token tells if he does not notice at once."""
+    """Release a lock by force.
+
+    The holder may not notice immediately, but its fencing token shows that it lost the lock.
+    """
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"
     found = client._core.ask("DELETE", target).value
-    show(found, as_json, {"name": of("name"), "ended tokens": of("tokens")})
+    show(found, as_json, {"name": getter("name"), "ended tokens": getter("tokens")})
     if not found["tokens"]:
-        click.echo(f"raftcoord: nobody has {name}{' under that token' if token else ''}", err=True)
+        click.echo(f"raftcoord: {name} is not held{' with that token' if token else ''}", err=True)
         sys.exit(1)
 
 
-class _Running(click.Command):
-    """Its options end where the command begins, also without `--`."""
+class _RunCommand(click.Command):
+    """Command that stops parsing options at the child command, even without `--`."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
-        """See `click.Command`."""
+        """Insert `--` before the child command, then parse as usual."""
         valued = {
             word for each in self.params if _has_value(each) for word in (*each.opts, "--nodes")
         }
@@ -76,7 +90,7 @@ class _Running(click.Command):
                 next(rest, None)
             elif not word.startswith("-"):
                 names += 1
-                if names == 2:  # the lock's name was the first
+                if names == 2:  # the first positional argument is the lock name
                     args = [*args[:at], "--", *args[at:]]
                     break
         return super().parse_args(context, args)
@@ -86,21 +100,21 @@ def _has_value(parameter: click.Parameter) -> bool:
     return isinstance(parameter, click.Option) and not parameter.is_flag
 
 
-@lock.command("run", cls=_Running)
+@lock.command("run", cls=_RunCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-@click.option("--ttl", type=duration(), default=15.0, show_default=True, help="The lease.")
+@click.option("--ttl", type=duration(), default=15.0, show_default=True, help="Lease duration.")
 @click.option(
     "--wait",
     type=duration(high=math.inf),
     default=30.0,
     show_default=True,
-    help="Longest wait for the lock.",
+    help="Maximum time to wait for the lock.",
 )
-@click.option("--for-ever", is_flag=True, help="Wait for as long as it takes.")
-@click.option("--at-least", type=duration(), help="Shortest time until others get the lock.")
+@click.option("--for-ever", is_flag=True, help="Wait without a time limit.")
+@click.option("--at-least", type=duration(), help="Minimum time before others can get the lock.")
 @NODES
-@CA
+@tls_options
 def run(
     name: str,
     command: tuple[str, ...],
@@ -111,18 +125,19 @@ def run(
     for_ever: bool,
     at_least: float | None,
 ) -> None:
-    """Run a COMMAND while nobody else does: raftcoord lock run nightly -- ./report.sh
+    """Run COMMAND while holding a lock: raftcoord lock run nightly -- ./report.sh
 
-    It finds the lock's name in RAFTCOORD_LOCK and its fencing token in RAFTCOORD_TOKEN. When the
-    lock is about to be lost it gets SIGTERM, and SIGKILL before anybody else can have it.
-    What it leaves running in its process group is ended with it, but not what `setsid` started.
+    The command gets the lock name in RAFTCOORD_LOCK and the fencing token in RAFTCOORD_TOKEN. If
+    the lock is about to be lost, the command receives SIGTERM, then SIGKILL before another client
+    can acquire the lock. Processes left in its process group are killed with it; processes started
+    with `setsid` are not.
 
-    Exit status: the command's own; 75 where the lock was not free in time, 76 where it was lost,
-    126 or 127 where the command cannot be run, 128 + n where signal n ended it.
+    Exit status: that of the command; 75 if the lock was not acquired in time, 76 if it was lost,
+    126 or 127 if the command cannot be run, 128 + n if signal n terminated it.
     """
     if not command:
-        raise click.UsageError("there is no command; put it behind --, as in: lock run NAME -- ls")
-    from raftcoord.cli.running import run_with  # needs signals that Windows does not have
+        raise click.UsageError("there is no command; put it after --, as in: lock run NAME -- ls")
+    from raftcoord.cli.child_process import run_with  # needs signals that Windows does not have
 
     how: dict[str, Any] = {} if at_least is None else {"hold_at_least": at_least}
     try:
@@ -131,23 +146,23 @@ def run(
             sys.exit(run_with(wanted.acquire(), ttl, command))
     except LockTimeout as error:
         click.echo(f"raftcoord: {error.detail}", err=True)
-        sys.exit(NOT_FREE)
+        sys.exit(LOCK_TIMEOUT)
     except RaftcoordError as error:
         fail(error)
 
 
 _COLUMNS = {
-    "name": of("name"),
+    "name": getter("name"),
     "holders": lambda record: [holder["owner"] for holder in record["holders"]],
     "tokens": lambda record: [holder["token"] for holder in record["holders"]],
-    "waiting": of("queue"),
+    "waiting": getter("queue"),
 }
 _HOLDER = {
-    "owner": of("owner"),
-    "token": of("token"),
-    "mode": of("mode"),
-    "held for (s)": of("held_for"),
-    "ends in (s)": of("expires_in"),
-    "session": of("session"),
-    "meta": of("meta"),
+    "owner": getter("owner"),
+    "token": getter("token"),
+    "mode": getter("mode"),
+    "held for (s)": getter("held_for"),
+    "ends in (s)": getter("expires_in"),
+    "session": getter("session"),
+    "meta": getter("meta"),
 }

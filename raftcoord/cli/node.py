@@ -1,4 +1,4 @@
-"""`raftcoord serve`: a node in the foreground."""
+"""`raftcoord serve`: run a node in the foreground."""
 
 import os
 import sys
@@ -8,8 +8,9 @@ from typing import Any, TypeVar
 import click
 
 from raftcoord.errors import ConfigInvalid, RaftcoordError
-from raftcoord.server.config.config import PREFIX, Config, development, load
-from raftcoord.server.config.keys import KEYS
+from raftcoord.server.config.config import Config, development, load
+from raftcoord.server.config.keys import ACCEPTED_KEYS, KEYS
+from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import Start, run
 
 DEVELOPMENT_DATA = ".raftcoord-dev"
@@ -21,15 +22,18 @@ _SHORT = {"http.port": "--port", "node.data": "--data", "node.allow_plaintext": 
 
 
 def _with_keys(command: _Command) -> _Command:
-    """An option for every key of the configuration; the keys check the values themselves."""
-    for name, key in reversed(KEYS.items()):
+    """Add an option for every configuration key. Values are validated later, by `load`."""
+    for name, key in reversed(ACCEPTED_KEYS.items()):
         parameter = name.replace(".", "__")
         names = [parameter, key.flag, *([_SHORT[name]] if name in _SHORT else [])]
+        is_alias = name not in KEYS
         if key.kind == "switch":
             names[1] = f"{key.flag}/--no-{key.flag.removeprefix('--')}"
-            option = click.option(*names, default=None, help=key.help)
+            option = click.option(*names, default=None, help=key.help, hidden=is_alias)
         else:
-            option = click.option(*names, default=None, metavar=key.kind.upper(), help=key.help)
+            option = click.option(
+                *names, default=None, metavar=key.kind.upper(), help=key.help, hidden=is_alias
+            )
         command = option(command)
     return command
 
@@ -40,17 +44,17 @@ def _with_keys(command: _Command) -> _Command:
     "--init",
     is_flag=True,
     envvar=f"{PREFIX}INIT",
-    help="First start of a new cluster, once on every member.",
+    help="Create a new cluster; use on the first start of every member.",
 )
-@click.option("--join", is_flag=True, help="Start empty, and learn everything from the others.")
-@click.option("--dev", is_flag=True, help="A cluster of one on this machine; no configuration.")
+@click.option("--join", is_flag=True, help="Join an existing cluster with an empty data folder.")
+@click.option("--dev", is_flag=True, help="Run a local single-node cluster without a file.")
 @_with_keys
 def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) -> None:
     """Run a node until SIGTERM or Ctrl-C."""
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
     try:
         if init and join:
-            raise ConfigInvalid("--init and --join exclude each other", field="init")
+            raise ConfigInvalid("--init and --join are mutually exclusive", field="init")
         if dev:
             settings = _development(config, given)
         else:
@@ -58,13 +62,13 @@ def serve(config: str | None, init: bool, join: bool, dev: bool, **keys: Any) ->
     except RaftcoordError as error:
         click.echo(f"raftcoord: {error.detail}", err=True)
         sys.exit(error.exit_code)
-    # The cluster of one is made where it is not there yet.
+    # --dev creates its single-node cluster if it does not exist yet.
     start: Start = "init" if init or dev else "join" if join else "normal"
     sys.exit(run(settings, start))
 
 
 def _development(config: str | None, given: dict[str, Any]) -> Config:
     if config is not None:
-        raise ConfigInvalid("--config and --dev exclude each other", field="config")
+        raise ConfigInvalid("--config and --dev are mutually exclusive", field="config")
     port = KEYS["http.port"].default
     return development(DEVELOPMENT_DATA, port, os.urandom(32), os.environ, given)

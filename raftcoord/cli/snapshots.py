@@ -1,4 +1,4 @@
-"""`raftcoord snapshot`: backups, and new clusters made from them."""
+"""`raftcoord snapshot`: save, inspect and restore backups."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ import click
 
 from raftcoord.cli.common import (
     AS_JSON,
-    CA,
     NODES,
     OFFLINE,
     PLAINTEXT,
     SINCE,
     fail,
-    of,
+    getter,
     refuse_as_root,
     require_new_name,
     show,
+    tls_options,
 )
 from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.client.errors import Unavailable
@@ -37,42 +37,44 @@ from raftcoord.errors import ConfigInvalid, DataMissing, RaftcoordError
 from raftcoord.machine.fork import Successor
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.snapshot import revision_of
-from raftcoord.server.config.config import PREFIX, Config, development, load
+from raftcoord.server.config.config import Config, development, load
+from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import node_settings
 
-CONNECTING: Final = 3.0
+CONNECT_TIMEOUT: Final = 3.0
 BACKUP: Final = "application/octet-stream"
-SILENT: Final = 60.0
-"""Seconds without a byte: a node packs its state before it sends the first."""
+READ_TIMEOUT: Final = 60.0
+"""Seconds to wait for data: a node serializes its state before it sends the first byte."""
 _FILE = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
 
 @click.group()
 def snapshot() -> None:
-    """Back everything up, and make a new cluster from a backup."""
+    """Save a backup, or create a new cluster from one."""
 
 
 @snapshot.command()
 @_FILE
 @NODES
-@CA
+@tls_options
 @AS_JSON
 def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
-    """Write a backup to FILE: all that was acknowledged before. Any node can give it.
+    """Save a backup to FILE.
 
-    FILE is there whole and verified, or as it was before.
+    The backup contains all previously acknowledged writes; any node can provide it. FILE is
+    replaced atomically after the backup has been verified.
     """
-    aside = file.with_name(f"{file.name}.{os.getpid()}.part")
+    temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision = _from_any(urls_of(nodes), ca, aside)
-        os.replace(aside, file)
+        found, revision = _from_any(urls_of(nodes), ca, temporary)
+        os.replace(temporary, file)
         _sync_folder(file.parent)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:
         fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
     finally:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     _show(file, found, revision, {}, as_json)
 
 
@@ -80,7 +82,7 @@ def save(file: Path, nodes: str, ca: str | None, as_json: bool) -> None:
 @_FILE
 @AS_JSON
 def show_(file: Path, as_json: bool) -> None:
-    """Verify the backup in FILE, and say what is in it."""
+    """Verify the backup in FILE and summarize its contents."""
     machine = Machine()
     try:
         found = _read(file, machine.restore)
@@ -101,15 +103,15 @@ def show_(file: Path, as_json: bool) -> None:
 @snapshot.command()
 @_FILE
 @click.option("--config", metavar="FILE", help="The member's configuration, as for `serve`.")
-@click.option("--dev", metavar="FOLDER", help="Make the data of `serve --dev --data FOLDER`.")
+@click.option("--dev", metavar="FOLDER", help="Create the data for `serve --dev --data FOLDER`.")
 @PLAINTEXT
 @SINCE
 def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, ...]) -> None:
-    """Make a member's first data from the backup in FILE.
+    """Create a member's initial data from the backup in FILE.
 
-    Do it once for every member of the new cluster, each with its own configuration, and start them
-    as usual. Nobody holds a lock or a session there. Tokens, versions, ids and revisions are far
-    above all that the old cluster gave out.
+    Run this once for every member of the new cluster, each with its own configuration, then start
+    the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
+    and revisions are far above any that the old cluster issued.
     """
     try:
         settings = _settings(config, dev)
@@ -119,8 +121,8 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         former, revision = found.meta.cluster, successor.revision
         if former == settings.cluster and len(settings.members) > 1:
             raise ConfigInvalid(
-                f"the backup is of {former}, whose members may still be there: give the new cluster"
-                " another cluster.name",
+                f"the backup is from {former}, which may still have running members: give the new"
+                " cluster another cluster.name",
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
@@ -150,14 +152,14 @@ def _read(file: Path, take: Callable[[Iterable[bytes]], object]) -> Backup:
 
 def _settings(config: str | None, dev: str | None) -> Config:
     if config is not None and dev is not None:
-        raise ConfigInvalid("--config and --dev exclude each other", field="dev")
+        raise ConfigInvalid("--config and --dev are mutually exclusive", field="dev")
     if dev is not None:
         return development(dev, 8080, os.urandom(32))
     return load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
 
 
 def _birth(settings: Config, found: Backup, since: Sequence[str]) -> int:
-    """The same for all members of the new cluster."""
+    """Return an identifier that every member of the new cluster derives identically."""
     whole = "\0".join((settings.cluster, str(found.size), str(found.crc), *since)).encode()
     return int.from_bytes(blake2b(whole, digest_size=6).digest()) or 1
 
@@ -170,13 +172,15 @@ def _show(file: Path, found: Backup, revision: int, counts: dict[str, int], as_j
         "bytes": found.size,
         **counts,
     }
-    show(record, as_json, {field: of(field) for field in record})
+    show(record, as_json, {field: getter(field) for field in record})
 
 
 def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup, int]:
-    """Return the backup of the first node that sends it whole, and its revision.
+    """Return the first complete backup that a node sends, and its revision.
 
-    Raises RaftcoordError, OSError.
+    Raises:
+        RaftcoordError: no node sent a valid backup.
+        OSError: the file cannot be written.
     """
     revisions: list[int] = []
     tls = trust(ca, urls)
@@ -188,12 +192,14 @@ def _from_any(urls: tuple[str, ...], ca: str | None, file: Path) -> tuple[Backup
         except RaftcoordError as error:
             why = error
         except (aiohttp.ClientError, TimeoutError, ValueError, NotFromNode) as error:
-            why = Unavailable(f"{url} gave no backup: {str(error) or 'no answer in time'}")
+            why = Unavailable(f"{url} sent no backup: {str(error) or 'no answer in time'}")
     raise why
 
 
 async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECTING, sock_read=SILENT)
+    timeout = aiohttp.ClientTimeout(
+        total=None, sock_connect=CONNECT_TIMEOUT, sock_read=READ_TIMEOUT
+    )
     credential = checked(os.environ.get(CREDENTIAL))
     headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
     async with (
@@ -201,10 +207,10 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
         http.get(f"{url}/v1/snapshot", ssl=tls or True) as answer,
     ):
         if answer.content_type != BACKUP:
-            said = node_answer(answer.status, answer.headers, await answer.read())
-            if said is None:
+            message = node_answer(answer.status, answer.headers, await answer.read())
+            if message is None:
                 raise not_from_node(answer.status, answer.headers)
-            raise error_of(said)
+            raise error_of(message)
         with _private(file) as out:
             async for data in answer.content.iter_chunked(1 << 20):
                 out.write(data)
@@ -213,7 +219,7 @@ async def _download(url: str, tls: ssl.SSLContext | None, file: Path) -> None:
 
 
 def _private(file: Path) -> BinaryIO:
-    """A new file that only its owner reads, as the nodes keep their data."""
+    """Create a file that only its owner can read, like the nodes' data files."""
     return open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600))
 
 

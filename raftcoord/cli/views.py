@@ -1,4 +1,4 @@
-"""What there is in a cluster, and what operators may do about it."""
+"""`raftcoord status`, `election`, `ring`, `session` and `watch`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,17 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import AS_JSON, CA, NODES, asks, fail, get, of, pages, show
+from raftcoord.cli.common import (
+    AS_JSON,
+    NODES,
+    fail,
+    get,
+    getter,
+    pages,
+    show,
+    tls_options,
+    with_client,
+)
 from raftcoord.client import Client
 from raftcoord.client.addresses import CREDENTIAL, checked, trust, urls_of
 from raftcoord.errors import CallerError, RaftcoordError
@@ -18,10 +28,10 @@ from raftcoord.errors import CallerError, RaftcoordError
 
 @click.command()
 @NODES
-@CA
+@tls_options
 @AS_JSON
 def status(nodes: str, ca: str | None, as_json: bool) -> None:
-    """Each node: its role, the leader it knows, how far it is, and what is wrong."""
+    """Show each node's role, leader, revision and problems."""
     found, code = [], 69
     problems: dict[str, None] = {}
     try:
@@ -35,21 +45,21 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
             try:
                 found.append(get(client, "/v1/status"))
                 code = 0
-                with suppress(RaftcoordError):  # not everybody may read it
+                with suppress(RaftcoordError):  # the caller may lack the permission
                     problems |= dict.fromkeys(get(client, "/v1/cluster")["problems"])
             except RaftcoordError as error:
-                refused = isinstance(error, CallerError)  # no node that is down
+                refused = isinstance(error, CallerError)  # the node itself is up
                 role = "refuses" if refused else "does not answer"
                 found.append({"node": url, "role": role, "problem": error.detail})
                 if refused and code:
                     code = error.exit_code
     columns = {
-        "node": of("node"),
-        "role": of("role"),
-        "leader": of("leader"),
-        "term": of("term"),
-        "revision": of("revision"),
-        "ready": of("ready"),
+        "node": getter("node"),
+        "role": getter("role"),
+        "leader": getter("leader"),
+        "term": getter("term"),
+        "revision": getter("revision"),
+        "ready": getter("ready"),
         "alarms": lambda record: len(record.get("alarms", ())),
         "problem": _problem,
     }
@@ -62,78 +72,78 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
 
 def _problem(record: dict[str, Any]) -> str | None:
     if record.get("cut_off"):
-        return "hears no majority: this may be out of date"
+        return "cannot reach a majority: this may be out of date"
     return record.get("problem")
 
 
 @click.group()
 def election() -> None:
-    """Elections: who leads."""
+    """Inspect elections."""
 
 
 _ELECTION = {
-    "name": of("name"),
-    "leader": of("leader", "owner"),
-    "token": of("leader", "token"),
-    "waiting": of("queue"),
-    "value": of("value"),
+    "name": getter("name"),
+    "leader": getter("leader", "owner"),
+    "token": getter("leader", "token"),
+    "waiting": getter("queue"),
+    "value": getter("value"),
 }
 
 
 @election.command("ls")
 @click.argument("prefix", default="")
 @AS_JSON
-@asks
+@with_client
 def list_elections(client: Client, prefix: str, as_json: bool) -> None:
-    """Elections by name."""
+    """List elections by name."""
     show(pages(client, "elections", prefix=prefix), as_json, _ELECTION)
 
 
 @election.command("get")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def get_election(client: Client, name: str, as_json: bool) -> None:
-    """Who leads, and the value."""
+    """Show the leader and value of an election."""
     show(get(client, f"/v1/elections/{quote(name, safe='')}"), as_json, _ELECTION)
 
 
 @click.group()
 def ring() -> None:
-    """Rings: who is responsible for which key."""
+    """Inspect hash rings and look up keys."""
 
 
 @ring.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_rings(client: Client, as_json: bool) -> None:
-    """All rings."""
-    columns = {"name": of("name"), "version": of("version"), "hash": of("hash")}
+    """List all rings."""
+    columns = {"name": getter("name"), "version": getter("version"), "hash": getter("hash")}
     show(pages(client, "rings"), as_json, columns)
 
 
 @ring.command("members")
 @click.argument("name")
 @AS_JSON
-@asks
+@with_client
 def members(client: Client, name: str, as_json: bool) -> None:
-    """Who is on a ring."""
+    """List the members of a ring."""
     found = get(client, f"/v1/rings/{quote(name, safe='')}")["members"]
     fields = ("id", "weight", "state", "zone", "address", "session")
-    show(found, as_json, {field: of(field) for field in fields})
+    show(found, as_json, {field: getter(field) for field in fields})
 
 
 @ring.command("get")
 @click.argument("name")
 @click.argument("key")
-@click.option("-n", "count", type=int, help="So many members.")
+@click.option("-n", "count", type=int, help="Number of members to return.")
 @AS_JSON
-@asks
+@with_client
 def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool) -> None:
-    """The members for a key, its own first."""
+    """Show the members responsible for a key, primary first."""
     more = "" if count is None else f"&n={count}"
     target = f"/v1/rings/{quote(name, safe='')}/lookup?key={quote(key, safe='')}{more}"
-    columns = {"members": of("members"), "version": of("version"), "state": of("state")}
+    columns = {"members": getter("members"), "version": getter("version"), "state": getter("state")}
     show(get(client, target), as_json, columns)
 
 
@@ -142,99 +152,49 @@ def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool
 @click.argument("before", type=int)
 @click.argument("after", type=int, required=False)
 @AS_JSON
-@asks
+@with_client
 def plan(client: Client, name: str, before: int, after: int | None, as_json: bool) -> None:
-    """What moves from version BEFORE to AFTER, or to the present one."""
+    """Show the ranges that move between versions BEFORE and AFTER (default: current)."""
     to = "" if after is None else f"&to={after}"
     found = get(client, f"/v1/rings/{quote(name, safe='')}/plan?from={before}{to}&limit=1000")
-    columns = {"from": of("from"), "to": of("to"), "share": lambda r: f"{r['share']:.3%}"}
+    columns = {"from": getter("from"), "to": getter("to"), "share": lambda r: f"{r['share']:.3%}"}
     show(found if as_json else found["ranges"], as_json, columns)
 
 
 @click.group()
-def tx() -> None:
-    """Transactions: what is decided, and what is stuck."""
-
-
-_TRANSACTION = {
-    "id": of("id"),
-    "state": of("state"),
-    "decision": of("decision"),
-    "reason": of("reason"),
-    "participants": lambda record: [
-        f"{name}: {said['vote'] or 'no vote'}{', done' if said['acked'] else ''}"
-        for name, said in record["participants"].items()
-    ],
-}
-
-
-@tx.command("ls")
-@click.option(
-    "--state", type=click.Choice(["open", "committed", "aborted", "finished"]), help="Only these."
-)
-@AS_JSON
-@asks
-def list_transactions(client: Client, state: str | None, as_json: bool) -> None:
-    """Transactions by number. Committed ones are waited for until all have carried it out."""
-    show(pages(client, "transactions", state=state), as_json, _TRANSACTION)
-
-
-@tx.command("show")
-@click.argument("number", type=int)
-@AS_JSON
-@asks
-def show_transaction(client: Client, number: int, as_json: bool) -> None:
-    """One transaction."""
-    show(get(client, f"/v1/transactions/{number}"), as_json, _TRANSACTION)
-
-
-@tx.command("resolve")
-@click.argument("number", type=int)
-@click.argument("what", type=click.Choice(["commit", "rollback", "retry", "forget"]))
-@AS_JSON
-@asks
-def resolve(client: Client, number: int, what: str, as_json: bool) -> None:
-    """Decide it, tell its participants now, or give a committed one up for good."""
-    target = f"/v1/transactions/{number}/{what}"
-    found = client._core.ask("POST", target, key=client._core.agents.word()).value
-    columns = {"id": of("id"), "state": of("state"), "decision": of("decision")}
-    show(found, as_json, columns)
-
-
-@click.group()
 def session() -> None:
-    """Sessions: who is alive."""
+    """List and end sessions."""
 
 
 @session.command("ls")
 @AS_JSON
-@asks
+@with_client
 def list_sessions(client: Client, as_json: bool) -> None:
-    """Sessions by number."""
+    """List sessions by id."""
     columns = {
-        "id": of("id"),
-        "ttl (s)": of("ttl"),
-        "ends in (s)": of("expires_in"),
-        "meta": of("meta"),
+        "id": getter("id"),
+        "ttl (s)": getter("ttl"),
+        "ends in (s)": getter("expires_in"),
+        "meta": getter("meta"),
     }
     show(pages(client, "sessions"), as_json, columns)
 
 
 @session.command("end")
 @click.argument("number", type=int)
-@asks
+@with_client
 def end(client: Client, number: int) -> None:
-    """End a session, and with it all that it holds."""
+    """End a session and release everything it holds."""
     client._core.ask("DELETE", f"/v1/sessions/{number}", key=client._core.agents.word())
 
 
 @click.command()
 @click.argument("prefix", default="")
-@click.option("--since", type=int, help="From behind this revision on, not from now.")
+@click.option("--since", type=int, help="Start after this revision instead of now.")
 @AS_JSON
-@asks
+@with_client
 def watch(client: Client, prefix: str, since: int | None, as_json: bool) -> None:
-    """Every change under a path, as it happens: raftcoord watch locks/orders"""
+    """Stream the changes under a path: raftcoord watch locks/orders"""
     for change in client.watch(prefix, since=since):
         if as_json:
             click.echo(json.dumps(change._asdict(), ensure_ascii=False))

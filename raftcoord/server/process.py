@@ -1,4 +1,4 @@
-"""A node as a process: edges, machine, node, gateway and door, wired, started and stopped."""
+"""Assembly, startup and shutdown of a node: state machine, consensus, gateway and HTTP server."""
 
 import asyncio
 import errno
@@ -21,9 +21,8 @@ from raftcoord.errors import CannotListen, DataDamaged, DataMissing, PortReserve
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.api.auth import Auth
 from raftcoord.server.app import build
-from raftcoord.server.callbacks.addresses import Addresses
 from raftcoord.server.callbacks.notifier import DecisionNotifier
-from raftcoord.server.callbacks.sender import HttpSender, Sender
+from raftcoord.server.callbacks.sender import AddressPolicy, HttpSender, Sender
 from raftcoord.server.callbacks.urls import AllowList
 from raftcoord.server.config.config import Config, LimitsConfig
 from raftcoord.server.config.logs import configure
@@ -49,61 +48,63 @@ _log = logging.getLogger("raftcoord.process")
 
 Start = Literal["normal", "init", "join"]
 
-RETRY, AGAIN = 1.0, 60.0
-"""Seconds between two looks at a certificate that is not valid yet, and between two log lines."""
-STOP_PATIENCE = 2.0
-"""Seconds for what is in flight when the process is told to stop."""
-HAND_OVER = 1.0
-"""Seconds for another node to lead, where this one does when it is told to stop."""
+CERTIFICATE_POLL, WARNING_INTERVAL = 1.0, 60.0
+"""Seconds between checks of a certificate that is not valid yet, and between warnings about it."""
+DRAIN_TIMEOUT = 2.0
+"""Seconds to wait for in-flight requests at shutdown."""
+TRANSFER_TIMEOUT = 1.0
+"""Seconds to wait for the leadership transfer at shutdown."""
 DEFERRAL = 0.02
 """Seconds by which a follower without clients may lag under load (`consensus.raft.deferral`)."""
 RESERVED_FILES = 256
-"""Descriptors that connections leave to the journal, the snapshots and the peers."""
-MOST_FILES = 65_536
+"""File descriptors reserved for the journal, snapshots and peer connections."""
+MAX_FILES = 65_536
 CANNOT_START = 74
-"""Exit code where the operating system refuses something (sysexits: EX_IOERR)."""
+"""Exit code for operating-system errors (sysexits: EX_IOERR)."""
 NOT_PERMITTED = 77
-"""The same if the node lacks a permission (EX_NOPERM): it will lack it at the next start, too."""
+"""Exit code for a missing permission (EX_NOPERM), which a restart will not fix."""
 
 
 def run(config: Config, start: Start) -> int:
-    """Run a node until it is told to stop; the exit code."""
+    """Run a node until SIGTERM or SIGINT and return the exit code."""
     configure(config.log.level, config.log.format, config.id)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, start))
     except RaftcoordError as error:
-        sys.stderr.write(f"raftcoord: {error.detail}{_way_out(config, error)}\n")
+        sys.stderr.write(f"raftcoord: {error.detail}{_recovery_hint(config, error)}\n")
         return error.exit_code
     except OSError as error:
-        sys.stderr.write(f"raftcoord: {config.id} cannot go on: {error}{_room(config, error)}\n")
+        sys.stderr.write(
+            f"raftcoord: {config.id} cannot continue: {error}{_disk_space_hint(config, error)}\n"
+        )
         lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
         return NOT_PERMITTED if lacks_permission else CANNOT_START
     return 0
 
 
-def _room(config: Config, error: OSError) -> str:
-    """How much a node needs that has nothing yet: the journal's first file, and one ahead."""
+def _disk_space_hint(config: Config, error: OSError) -> str:
+    """Return a hint for a full disk: a new node needs one journal file and one preallocated."""
     if error.errno not in (errno.ENOSPC, errno.EDQUOT):
         return ""
     needed = 2 * config.raft.segment_bytes / (1 << 20)
-    return f"; a new node needs {needed:g} MiB in {config.data}, and more with what it keeps"
+    return f"; a new node needs {needed:g} MiB in {config.data}, and more as its data grows"
 
 
-def _way_out(config: Config, error: RaftcoordError) -> str:
+def _recovery_hint(config: Config, error: RaftcoordError) -> str:
     missing = isinstance(error, DataMissing) and "file" in error.fields
     if not isinstance(error, DataDamaged) and not missing:
         return ""
     if len(config.members) < 2:
         return "; nothing was changed. No other node has a copy: keep the folder"
     return (
-        f"; nothing was changed. Move the data away and let {config.id} come back empty, with"
-        f" `serve --join` (in the local cluster: `python3 -m cluster rejoin {config.id}`)"
+        f"; nothing was changed. Move the data away and let {config.id} rejoin with `serve --join`"
+        f" (in the local cluster: `python3 -m cluster rejoin {config.id}`)"
     )
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's, where it is installed."""
+    """Return uvloop's factory if it is installed."""
     try:
         import uvloop
     except ImportError:
@@ -114,7 +115,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 def node_settings(
     config: Config, start: Start, levels: Levels = LEVELS, traces: Traces | None = None
 ) -> NodeSettings:
-    """What consensus is told."""
+    """Translate the configuration into consensus settings."""
     timeout, heartbeat = config.raft.election_timeout, config.raft.heartbeat
     return NodeSettings(
         id=config.id,
@@ -152,9 +153,9 @@ async def _serve(config: Config, start: Start) -> None:
     # Shells ignore SIGINT for the background jobs of a script: Ctrl-C there is not for the node.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         loop.add_signal_handler(signal.SIGINT, stop.set)
-    # The port first: who cannot be reached should not touch the data.
+    # Bind first: a node that cannot get its port should not touch the data.
     with _bind(config.http.host, config.http.port) as listener:
-        process = await _make(config, start, stop)
+        process = await _create_process(config, start, stop)
         if process is None:
             return
         with loading():
@@ -180,40 +181,44 @@ def loading() -> Iterator[None]:
         gc.enable()
 
 
-async def _make(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":
-    """Make the node's parts once its certificate is valid; None if it is told to stop before.
+async def _create_process(config: Config, start: Start, stop: asyncio.Event) -> "Process | None":
+    """Create the node once its certificate is valid; return None if it is stopped first.
 
     Some machines boot with a clock that is years behind, until the network sets it.
     """
-    told = -AGAIN
+    warned_at = -WARNING_INTERVAL
     while not stop.is_set():
         try:
             return Process(config, start, RealEnvironment())
         except NotValidNow as error:
             if not error.early:
                 raise
-            if time.monotonic() - told >= AGAIN:
-                told = time.monotonic()
+            if time.monotonic() - warned_at >= WARNING_INTERVAL:
+                warned_at = time.monotonic()
                 _log.warning("%s waits: %s", config.id, error.detail)
         with suppress(TimeoutError):
-            async with asyncio.timeout(RETRY):
+            async with asyncio.timeout(CERTIFICATE_POLL):
                 await stop.wait()
     return None
 
 
 class Process:
-    """All parts of one node. outside: where callbacks go; the real world, if it is None.
-    levels: the feature levels that it knows.
+    """All components of one node.
 
-    Raises ConfigInvalid where its certificate is of no use, or spans are wanted and cannot be made.
+    Args:
+        sender: delivers callbacks; None for real HTTP.
+        levels: feature levels that this build supports.
+
+    Raises:
+        ConfigInvalid: the certificate is unusable, or tracing is configured but unavailable.
     """
 
     def __init__(
         self,
         config: Config,
         start: Start,
-        edges: Environment,
-        outside: Sender | None = None,
+        environment: Environment,
+        sender: Sender | None = None,
         levels: Levels = LEVELS,
     ) -> None:
         self.config = config
@@ -223,47 +228,47 @@ class Process:
         limits = config.limits
         self.gateway = Gateway(
             self.machine,
-            max_in_flight=limits.commands,
-            max_waiting=limits.waiting,
+            max_in_flight=limits.max_pending_commands,
+            max_waiting=limits.max_lock_waiters,
             max_watches=limits.watches,
-            patience=limits.patience,
+            target_latency=limits.target_latency,
         )
         self.node = Node(
             node_settings(config, start, levels, self.traces),
             self.machine,
-            edges,
+            environment,
             on_applied=self._applied,
             on_installed=self._installed,
             on_leader=self._leader_changed,
             tls=self.certificates,
             has_waiters=self.gateway.has_waiters,
         )
-        told = config.callbacks
-        allowed = AllowList(told.allow)
-        self.telling = DecisionNotifier(
+        callbacks = config.callbacks
+        allowed = AllowList(callbacks.allow)
+        self.notifier = DecisionNotifier(
             self.machine,
             self.node,
             self.gateway,
-            outside or HttpSender(Addresses(told.private)),
+            sender or HttpSender(AddressPolicy(callbacks.private)),
             allowed,
-            edges.random,
+            environment.random,
             cluster=config.cluster,
-            secret=told.secret,
+            secret=callbacks.secret,
         )
         self.members = Members(self.node, self.gateway)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
-        self.door: HttpApp = build(
+        self.app: HttpApp = build(
             AppContext(
                 self.gateway,
                 self.node.status,
                 allowed,
                 self.node.snapshot,
                 self.members,
-                RequestMetrics(edges.monotonic),
+                RequestMetrics(environment.monotonic),
                 Auth(config.peers.secret, config.http.simple_identity),
-                _quotas(limits, edges.monotonic),
+                _quotas(limits, environment.monotonic),
                 self.audit,
                 slow=config.log.slow,
                 held_up=self.node.held_up,
@@ -271,7 +276,7 @@ class Process:
                 worries=list if self.certificates is None else self.certificates.problems,
             ),
             revision=lambda: self.node.applied,
-            incident=lambda: edges.random_bytes(6).hex(),
+            incident=lambda: environment.random_bytes(6).hex(),
             hosts=_host_names(config),
             simple_protocol=config.http.simple,
         )
@@ -279,69 +284,68 @@ class Process:
     def _installed(self) -> None:
         self.gateway.resync()
         if self.audit is not None:
-            self.audit.passed_over(self.node.applied)
+            self.audit.snapshot_installed(self.node.applied)
 
     def _applied(self, revision: int, applied: Applied) -> None:
         if self.audit is not None:
             for one in applied.each():
                 self.audit.applied(one.revision, one)
         self.gateway.on_applied(revision, applied)
-        self.telling.applied(applied.events)
+        self.notifier.applied(applied.events)
 
     def _leader_changed(self) -> None:
         self.gateway.leader_changed()
-        self.telling.leader_changed()
+        self.notifier.leader_changed()
 
     async def start(self, listener: socket.socket) -> None:
-        """Open the data, take part, and answer callers who come to `listener`.
+        """Load the data, start consensus, and serve clients on `listener`.
 
         Raises:
-            NodeError: as `consensus.node.Node.start`.
+            NodeError: as in `consensus.node.Node.start`.
         """
         await self.node.start()
-        # From here on callers are taken: while the data was read they were refused at once, and
-        # went to another node instead of waiting here.
+        # Listen only now. While the data is loading, connections are refused, so that clients try
+        # another node instead of waiting here.
         _listen(listener)
         name, boot = _gateway_name(self.node), self.node.boot
         if self.audit is not None:
             self.audit.gateway, self.audit.boot = name, boot
-            self.audit.called = self.gateway.called
+            self.audit.client_request_id = self.gateway.client_request_id
         self.gateway.open(self.node, name, boot)
-        self.telling.open()
-        limits, most = self.config.limits, _connection_limit()
-        self.manager = HttpServer(
-            self.door,
-            limit=min(limits.connections or most, most),
+        self.notifier.open()
+        limits, available = self.config.limits, _connection_limit()
+        self.http_server = HttpServer(
+            self.app,
+            limit=min(limits.connections or available, available),
             of_one=limits.connections_per_address,
         )
         loop = asyncio.get_running_loop()
         host, port = listener.getsockname()[:2]
         self.server: asyncio.Server | SecureListener
         if self.certificates is None:
-            self.server = await loop.create_server(self.manager, sock=listener, backlog=1_024)
+            self.server = await loop.create_server(self.http_server, sock=listener, backlog=1_024)
         else:
-            self.server = SecureListener(listener, self.manager, self.certificates.door)
+            self.server = SecureListener(listener, self.http_server, self.certificates.http_context)
             self.certificates.watch()
         url = "http" if self.certificates is None else "https"
-        _log.info("%s: answers at %s://%s:%d", self.config.id, url, _bracketed(host), port)
+        _log.info("%s: listening at %s://%s:%d", self.config.id, url, _bracketed(host), port)
 
     async def stop(self) -> None:
-        """Let another lead, take nothing new, finish what is in flight, and leave; each within a
-        bound."""
-        # Writers pause for less than when the others find out that it is gone: 60 to 70 ms and not
-        # 70 to 120, on a busy machine of two cores.
+        """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""
+        # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
+        # detect the loss (measured on a busy two-core machine).
         with suppress(RaftcoordError, TimeoutError):
-            async with asyncio.timeout(HAND_OVER):
+            async with asyncio.timeout(TRANSFER_TIMEOUT):
                 await self.members.transfer(None)
         self.server.close()
         if self.certificates is not None:
             self.certificates.close()
-        await self.telling.close()
+        await self.notifier.close()
         self.gateway.close()
-        self.manager.pre_shutdown()
-        await self.door.drained(STOP_PATIENCE)
+        self.http_server.pre_shutdown()
+        await self.app.drained(DRAIN_TIMEOUT)
         self.gateway.abort()
-        await self.manager.shutdown(0.5)
+        await self.http_server.shutdown(0.5)
         await self.node.stop()
         if self.traces is not None:
             self.traces.close()
@@ -355,8 +359,11 @@ def _quotas(limits: LimitsConfig, now: Callable[[], float]) -> Quotas | None:
 
 
 def _gateway_name(node: Node) -> str:
-    """The name in this node's request ids. A data folder that was made to join has its own: the
-    starts of an earlier folder were counted there, and are not to be mixed with this one's."""
+    """Return this node's name in request ids.
+
+    A data folder created by joining gets a unique name, because its start counter would collide
+    with that of the node's previous folder.
+    """
     name = node.settings.id
     return name if not node.incarnation else f"{name}#{node.incarnation:x}"
 
@@ -364,7 +371,7 @@ def _gateway_name(node: Node) -> str:
 def _bind(host: str, port: int) -> socket.socket:
     try:
         found = {one[0] for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
-        # Clients that know `localhost` as both expect IPv4.
+        # Prefer IPv4: clients that resolve `localhost` to both families expect it.
         family = socket.AF_INET if socket.AF_INET in found else socket.AF_INET6
         listener = socket.socket(family, socket.SOCK_STREAM)
     except OSError as error:  # the name is unknown, or IPv6 is switched off
@@ -399,22 +406,22 @@ def _port_problem(host: str, port: int, error: OSError) -> CannotListen:
 
 
 def _host_names(config: Config) -> set[str]:
-    """The names callers may use: this node's, and the members' as the cluster knows them."""
+    """Return the allowed Host names: this node's and those of the configured members."""
     addresses = [http for _, http in config.members.values()]
     members = {address.rpartition(":")[0].strip("[]") for address in addresses}
     return {config.http.host, *config.http.hosts, *members}
 
 
 def _connection_limit() -> int:
-    """Raise the limit of open files as far as this process may, and leave some for the node."""
-    import resource  # Windows has none
+    """Raise the open-file limit as far as allowed; return the share for client connections."""
+    import resource  # not available on Windows
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MOST_FILES if hard == resource.RLIM_INFINITY else min(hard, MOST_FILES)
+    wanted = MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
         soft = wanted
-    return max(64, (MOST_FILES if soft == resource.RLIM_INFINITY else soft) - RESERVED_FILES)
+    return max(64, (MAX_FILES if soft == resource.RLIM_INFINITY else soft) - RESERVED_FILES)
 
 
 def _bracketed(host: str) -> str:

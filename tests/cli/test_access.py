@@ -1,4 +1,4 @@
-"""`raftcoord access`, and what else the command line does where a cluster asks who comes."""
+"""`raftcoord access`, and other commands with access control enabled."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftcoord.testing import MemoryCluster
 
 @pytest.fixture
 def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Of a cluster that asks; the environment has the admin's credential."""
+    """Yield the address of a cluster with access control, and export the admin's credential."""
     with MemoryCluster() as cluster:
         monkeypatch.setenv("RAFTCOORD_NODES", cluster.address)
         begun = run("access", "begin")
@@ -23,7 +23,7 @@ def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def run(*words: str, code: int = 0) -> str:
-    """What it prints; errors too."""
+    """Run a command and return its output, including errors."""
     done = CliRunner().invoke(main, words)
     assert done.exit_code == code, (done.output, done.exception)
     return done.output
@@ -40,23 +40,23 @@ def test_rights_are_given_and_taken(address: str, monkeypatch: pytest.MonkeyPatc
     assert "does not know this credential" in run("lock", "ls", "orders/", code=77)
 
 
-def test_a_node_that_refuses_is_not_said_to_be_down(
+def test_status_distinguishes_denied_access_from_a_dead_node(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "leader" in run("status")
     monkeypatch.delenv("RAFTCOORD_CREDENTIAL")
-    said = run("status", code=77)
-    assert "refuses" in said
-    assert "does not answer" not in said
+    message = run("status", code=77)
+    assert "refuses" in message
+    assert "does not answer" not in message
 
 
-def test_a_backup_is_asked_for_with_the_credential(address: str, tmp_path: Path) -> None:
-    said = run("snapshot", "save", str(tmp_path / "backup"), code=69)
-    assert "in memory alone and has no backups" in said, "it was let in"
+def test_snapshot_save_sends_the_credential(address: str, tmp_path: Path) -> None:
+    message = run("snapshot", "save", str(tmp_path / "backup"), code=69)
+    assert "in memory alone and has no backups" in message, "the credential was accepted"
 
 
 def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:
     for variable in ("RAFTCOORD_CERT", "RAFTCOORD_KEY"):
-        monkeypatch.setenv(variable, "")  # the option keeps it there, for what `lock run` runs
+        monkeypatch.setenv(variable, "")  # restore afterwards: the option exports the variable
     words = ("lock", "ls", "--nodes", "https://127.0.0.1:1", "--cert", "none.pem", "--key", "none")
     assert "the certificate none.pem cannot be used: No such file" in run(*words, code=64)

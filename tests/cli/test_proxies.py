@@ -1,4 +1,4 @@
-"""Exit status of commands behind a proxy that loses answers."""
+"""Exit status of commands behind a proxy that loses responses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ UNAVAILABLE, UNKNOWN = 69, 75
 
 @pytest.fixture
 def here() -> Iterator[Site]:
-    """A node whose lock `a` is held, with an open transaction and a role."""
+    """Yield a node with a held lock `a`, an open transaction and a role."""
     with site() as opened, opened.client() as client:
         client.lock("a", ttl=60).acquire()
         client._core.ask("POST", "/v1/transactions", {"participants": ["db"], "timeout": 60})
@@ -30,22 +30,21 @@ def here() -> Iterator[Site]:
 
 @pytest.fixture
 def proxy(here: Site) -> Iterator[FaultyProxy]:
-    """A proxy before it."""
     with FaultyProxy(here.address) as opened:
         yield opened
 
 
 def number(here: Site, table: Callable[[InMemory], dict[int, object]]) -> str:
-    """The only key of a table."""
-    (found,) = here.do(lambda house: list(table(house)))
+    """Return the only key of a table."""
+    (found,) = here.do(lambda server: list(table(server)))
     return str(found)
 
 
 COMMANDS: dict[str, Callable[[Site], list[str]]] = {
     "lock release": lambda here: ["a"],
-    "session end": lambda here: [number(here, lambda house: house.machine.sessions.table.rows)],
+    "session end": lambda here: [number(here, lambda server: server.machine.sessions.table.rows)],
     "tx resolve": lambda here: [
-        number(here, lambda house: house.machine.transactions.table.rows),
+        number(here, lambda server: server.machine.transactions.table.rows),
         "rollback",
     ],
     "access role": lambda here: ["old", "--delete"],
@@ -76,7 +75,7 @@ def test_a_command_without_any_answer_has_an_unknown_outcome(
     assert "it may have been executed" in output
 
 
-def test_a_lost_first_credential_has_a_way_out(proxy: FaultyProxy) -> None:
+def test_a_lost_first_credential_points_to_the_operator_credential(proxy: FaultyProxy) -> None:
     proxy.fail_writes("error page")
     code, output = run(proxy, ["access", "begin"])
     assert code == UNKNOWN

@@ -1,4 +1,4 @@
-"""`raftcoord recover`: what it refuses, and why."""
+"""`raftcoord recover` and its safety checks."""
 
 import os
 import socket
@@ -38,7 +38,7 @@ MAKE = "import sys; from tests.cli.test_recover import make; make(sys.argv[1])"
 
 
 def make(config: str) -> None:
-    """Data of the first of three members. In a process of its own: it keeps the folder's lock."""
+    """Create the data of n1. Run this in a subprocess, because it keeps the folder locked."""
     settings = node_settings(load(config, {}, {}), "normal")
     machine = Machine()
     machine.applied = 5
@@ -74,26 +74,26 @@ def test_root_makes_no_data_that_its_owner_cannot_read(
 
 @pytest.mark.parametrize("flags", [(), ("--allow-plaintext",)])
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("words", "code", "message"),
     [
         (("access", "operator"), 0, "operator."),
         (("snapshot", "restore", "none.snap"), 66, "there is no snapshot none.snap"),
         (("recover", "--force-new-cluster"), 66, "there is no data of a member"),
     ],
 )
-def test_a_node_that_serves_plain_text_by_a_flag_needs_none_elsewhere(
-    tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, said: str
+def test_offline_commands_do_not_need_allow_plaintext(
+    tmp_path: Path, flags: tuple[str, ...], words: tuple[str, ...], code: int, message: str
 ) -> None:
-    """Its configuration alone is refused by `serve`; these commands open no port."""
+    """`serve` would reject this configuration, but these commands open no port."""
     config = tmp_path / "n1.toml"
     (tmp_path / "secret").write_text("0123456789abcdef0123456789abcdef")
     text = CONFIG.format(ports=range(8081, 8087))
     config.write_text(text.replace("[http]", '[http]\nhost = "0.0.0.0"'))
     done = CliRunner().invoke(main, [*words, "--config", str(config), *flags])
-    assert (done.exit_code, said in done.output) == (code, True), done.output
+    assert (done.exit_code, message in done.output) == (code, True), done.output
 
 
-def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:
+def test_recover_runs_only_after_all_safety_checks_pass(tmp_path: Path) -> None:
     config, secret = tmp_path / "n1.toml", tmp_path / "secret"
     secret.write_text("0123456789abcdef0123456789abcdef")
     config.write_text(CONFIG.format(ports=[free_port(1) for _ in range(6)]))
@@ -108,9 +108,10 @@ def test_it_is_done_only_where_it_should_be(tmp_path: Path) -> None:
     port = int(config.read_text().rpartition(":")[2].split('"')[0])
     with socket.create_server(("127.0.0.1", port)):
         assert "n3 answers at 127.0.0.1:" in recover(config, force, "--yes", code=78)
-        assert "say --yes" in recover(config, force, "--anyway", code=78)
+        for flag in ("--force", "--anyway"):
+            assert "pass --yes" in recover(config, force, flag, code=78)
     again = [force, "--yes", "--after"]
-    assert "there was a cluster orders-2" in recover(config, *again, "orders-2", code=78)
+    assert "orders-2 belongs to an earlier cluster" in recover(config, *again, "orders-2", code=78)
     assert "orders-2 begins with orders as of revision 5" in recover(
         config, *again, "tried", code=0
     )

@@ -1,4 +1,4 @@
-"""A real browser."""
+"""Chromium, driven by Playwright."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ QUIET = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--disable-dev-shm-usage"),
 )
-PATIENCE = 30_000
-"""Milliseconds for what must be seen, on a machine that does much else."""
+TIMEOUT = 30_000
+"""Milliseconds to wait for an expected element, allowing for a busy machine."""
 
 
 def _found() -> str | None:
@@ -27,7 +27,7 @@ def _found() -> str | None:
 
 @contextmanager
 def browser() -> Iterator[Browser]:
-    """A browser without a window; Chromium refuses its sandbox to root."""
+    """Yield a headless browser. Chromium's sandbox does not work as root."""
     sandbox = [] if os.geteuid() else ["--no-sandbox"]
     path = debian.program(_found, "Chromium", "chromium")
     with sync_playwright() as playwright:
@@ -39,23 +39,25 @@ def browser() -> Iterator[Browser]:
 
 
 class Window:
-    """One window, and all that went wrong in it.
+    """Browser window that records errors and requests.
 
-    complaints: errors of scripts, and what the page's policy did not let pass. asked: all requests.
+    Attributes:
+        errors: script errors and content security policy violations.
+        requests: all requests sent.
     """
 
     def __init__(self, made: Browser, **options: Any) -> None:
         self.context = made.new_context(**{"locale": "en-US", **options})
-        self.context.set_default_timeout(PATIENCE)
+        self.context.set_default_timeout(TIMEOUT)
         self.page: Page = self.context.new_page()
-        self.complaints: list[str] = []
-        self.asked: list[Request] = []
-        self.page.on("console", self._said)
-        self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        self.page.on("dialog", lambda dialog: self.complaints.append(f"alert: {dialog.message}"))
-        self.page.on("request", self.asked.append)
+        self.errors: list[str] = []
+        self.requests: list[Request] = []
+        self.page.on("console", self._on_console)
+        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
+        self.page.on("dialog", lambda dialog: self.errors.append(f"alert: {dialog.message}"))
+        self.page.on("request", self.requests.append)
 
-    def _said(self, message: Any) -> None:
-        # That an answer was an error is said as well: some are meant to be.
+    def _on_console(self, message: Any) -> None:
+        # The browser also logs error responses, some of which are expected.
         if message.type in ("error", "warning") and "Failed to load resource" not in message.text:
-            self.complaints.append(message.text)
+            self.errors.append(message.text)

@@ -1,4 +1,4 @@
-"""The console in a real browser, before a cluster in memory."""
+"""The console in a real browser, against an in-memory cluster."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from playwright.sync_api import Page, Route, expect
 from raftcoord.commands import AcquireLocks, Envelope, encode
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.house import InMemory
-from tests.console.browser import PATIENCE, Window
+from tests.console.browser import TIMEOUT, Window
 
 Open = Callable[..., Window]
 HOSTILE = "<img src=x onerror=alert(1)>\u202e&amp;"
 SECTIONS = ("", "locks", "elections", "rings", "transactions", "sessions")
 
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT)
 
 
 class Caller:
-    """Asks the cluster beside the browser."""
+    """API client that is independent of the browser."""
 
     def __init__(self, cluster: MemoryCluster, credential: str | None = None) -> None:
         self.address = cluster.address
@@ -48,28 +48,30 @@ class Caller:
 
 
 def visit(window: Window, cluster: MemoryCluster, section: str = "") -> Page:
-    """A section of the page, once the node has answered."""
+    """Open a section of the console and wait for the node's response."""
     window.page.goto(f"http://{cluster.address}/#/{section}")
     expect(window.page).to_have_title(re.compile(" · test$"))
     return window.page
 
 
-def populate(ask: Caller) -> None:
-    """Something of everything, under names that would like to be more than text."""
-    ask.acquire(HOSTILE, owner=HOSTILE)
+def populate(api: Caller) -> None:
+    """Create one resource of each kind, with names that look like markup."""
+    api.acquire(HOSTILE, owner=HOSTILE)
     campaign = {"owner": HOSTILE, "ttl": 600, "value": [HOSTILE], "meta": {HOSTILE: HOSTILE}}
-    ask("POST", "elections", "x" * 250, "campaign", body=campaign)
+    api("POST", "elections", "x" * 250, "campaign", body=campaign)
     for member in ("a", "b", HOSTILE):
-        ask("PUT", "rings", HOSTILE, "members", member, body={})
-    ask("POST", "transactions", body={"participants": [HOSTILE, "y" * 250], "timeout": 600})
-    ask("POST", "sessions", body={"ttl": 600, "meta": {"host": HOSTILE}})
+        api("PUT", "rings", HOSTILE, "members", member, body={})
+    api("POST", "transactions", body={"participants": [HOSTILE, "y" * 250], "timeout": 600})
+    api("POST", "sessions", body={"ttl": 600, "meta": {"host": HOSTILE}})
 
 
-def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    ask = Caller(raftcoord_cluster)
+def test_a_lock_can_be_force_released_by_keyboard(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    api = Caller(raftcoord_cluster)
     page = visit(window(), raftcoord_cluster, "locks")
-    expect(page.get_by_text("Nobody holds a lock")).to_be_visible()
-    token = ask.acquire("orders/42")
+    expect(page.get_by_text("No lock is held")).to_be_visible()
+    token = api.acquire("orders/42")
     row = page.get_by_role("row", name="orders/42")
     expect(row).to_contain_text(f"worker-1{token}")
     button = page.get_by_role("button", name="Release: orders/42")
@@ -79,20 +81,20 @@ def test_a_lock_is_taken_away_by_keyboard(window: Open, raftcoord_cluster: Memor
         page.keyboard.press("Tab")
     expect(button).to_be_focused()
     page.keyboard.press("Enter")
-    question = page.get_by_role("dialog", name="Take orders/42 from its holder?")
-    expect(question).to_contain_text("worker-1 will learn of it")
+    question = page.get_by_role("dialog", name="Release orders/42 by force?")
+    expect(question).to_contain_text("worker-1 will notice")
     # A careless Enter changes nothing.
-    expect(question.get_by_role("button", name="Leave it as it is")).to_be_focused()
+    expect(question.get_by_role("button", name="Cancel")).to_be_focused()
     page.keyboard.press("Enter")
     expect(question).to_be_hidden()
-    assert ask("GET", "locks", "orders/42")["holders"]
+    assert api("GET", "locks", "orders/42")["holders"]
     expect(button).to_be_focused()
     page.keyboard.press("Enter")
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("status")).to_have_text("orders/42 was taken from its holder.")
+    expect(page.get_by_role("status")).to_have_text("orders/42 was released by force.")
     expect(row).to_have_count(0)
-    assert ask("GET", "locks", "orders/42")["holders"] == []
+    assert api("GET", "locks", "orders/42")["holders"] == []
 
 
 def test_names_are_text_and_stay_within_the_page(
@@ -130,7 +132,7 @@ def test_language_and_colours_are_the_browser_s_until_they_are_changed(
 
 
 def sign_in(page: Page, credential: str) -> None:
-    """Give it, and return when the page was loaded anew with it."""
+    """Enter a credential and wait for the page to reload."""
     page.get_by_label("Credential").fill(credential)
     with page.expect_event("load"):
         page.keyboard.press("Enter")
@@ -152,36 +154,36 @@ def test_a_credential_is_asked_for_and_goes_nowhere_else(
     page = opened.page
     page.goto(f"http://{raftcoord_cluster.address}/#/locks")
     sign_in(page, "wrong.credential")
-    expect(page.get_by_role("alert")).to_contain_text("stands for nobody")
+    expect(page.get_by_role("alert")).to_contain_text("is invalid")
     with page.expect_response(lambda answer: "/v1/watch" in answer.url and answer.ok):
         sign_in(page, credential)
     expect(page.get_by_role("row", name="shop/1")).to_be_visible()
     assert page.get_by_text("secret").count() == 0
     button = page.get_by_role("button", name="Release: shop/1")
     expect(button).to_be_disabled()
-    expect(button).to_have_attribute("title", re.compile("the right to admin locks"))
+    expect(button).to_have_attribute("title", re.compile("the permission to admin locks"))
     page.get_by_role("link", name="Sessions", exact=True).click()
     expect(page.get_by_text("none of its roles allows 'read sessions'")).to_be_visible()
     page.get_by_role("link", name="Cluster", exact=True).click()
     expect(page.get_by_role("heading", name="Events locks/shop/")).to_be_visible()
     admin.acquire("secret/2")
     admin.acquire("shop/2")
-    expect(page.get_by_text("worker-1 got the lock shop/2")).to_be_visible()
+    expect(page.get_by_text("worker-1 acquired lock shop/2")).to_be_visible()
     assert page.get_by_text("secret").count() == 0
 
-    assert not [request for request in opened.asked if credential in request.url]
+    assert not [request for request in opened.requests if credential in request.url]
     with page.expect_event("load"):
         page.get_by_role("button", name="Sign out").click()
     sign_in(page, begun["credential"])
     page.get_by_role("link", name="Elections", exact=True).click()
-    expect(page.get_by_text("Bearer $RAFTCOORD_CREDENTIAL")).to_be_visible()  # to try it
+    expect(page.get_by_text("Bearer $RAFTCOORD_CREDENTIAL")).to_be_visible()  # in the curl example
     assert page.get_by_text(begun["credential"]).count() == 0
 
 
-def test_events_are_followed_again_behind_an_answer_that_is_none(
+def test_the_watch_reconnects_after_an_invalid_response(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
-    """As a proxy gives it while a node starts, or a node that is killed within its answer."""
+    """Such responses come from a proxy while a node starts, or from a node killed mid-response."""
     opened = window()
     answers = iter(("<html>Bad Gateway</html>", ""))
 
@@ -196,15 +198,15 @@ def test_events_are_followed_again_behind_an_answer_that_is_none(
     with opened.page.expect_response(lambda answer: "/v1/watch" in answer.url and answer.ok):
         page = visit(opened, raftcoord_cluster)
     Caller(raftcoord_cluster).acquire("orders/42")
-    expect(page.get_by_text("worker-1 got the lock orders/42")).to_be_visible()
+    expect(page.get_by_text("worker-1 acquired lock orders/42")).to_be_visible()
 
 
-def test_many_locks_are_leafed_through(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    def fill(house: InMemory) -> None:
+def test_many_locks_are_paginated(window: Open, raftcoord_cluster: MemoryCluster) -> None:
+    def fill(server: InMemory) -> None:
         for first in range(0, 20_000, 50):
             names = tuple(f"job/{number:06}" for number in range(first, first + 50))
             command = AcquireLocks(names, "worker-1", ttl=600_000)
-            house.node.append(encode(Envelope("test", 1, 0, 0, "", command)))
+            server.node.append(encode(Envelope("test", 1, 0, 0, "", command)))
 
     raftcoord_cluster.do(fill)
     page = visit(window(), raftcoord_cluster, "locks")
@@ -212,17 +214,17 @@ def test_many_locks_are_leafed_through(window: Open, raftcoord_cluster: MemoryCl
     expect(rows).to_have_count(50)
     page.get_by_role("button", name="Next").click()
     expect(rows.first).to_contain_text("job/000050")
-    page.get_by_label("Begins with").fill("job/01999")
+    page.get_by_label("Prefix").fill("job/01999")
     expect(rows).to_have_count(10)
-    expect(page.get_by_label("Begins with")).to_be_focused()
+    expect(page.get_by_label("Prefix")).to_be_focused()
 
 
 def test_a_ring_is_drawn_and_a_member_drained(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
-    ask = Caller(raftcoord_cluster)
+    api = Caller(raftcoord_cluster)
     for member in ("a", "b", "c"):
-        ask("PUT", "rings", "cache", "members", member, body={"zone": f"z-{member}"})
+        api("PUT", "rings", "cache", "members", member, body={"zone": f"z-{member}"})
     page = visit(window(), raftcoord_cluster, "rings")
     card = page.get_by_role("article", name="cache")
     expect(card.locator(".share")).to_have_count(3)
@@ -230,19 +232,19 @@ def test_a_ring_is_drawn_and_a_member_drained(
     page.get_by_role("button", name="Drain: c").click()
     page.get_by_role("dialog").get_by_role("button", name="Drain").click()
     expect(card.locator(".share")).to_have_count(2)
-    expect(card).to_contain_text("c drains;")
-    members = {member["id"]: member for member in ask("GET", "rings", "cache")["members"]}
+    expect(card).to_contain_text("c is draining;")
+    members = {member["id"]: member for member in api("GET", "rings", "cache")["members"]}
     assert members["c"] == {"id": "c", "weight": 1.0, "state": "draining", "zone": "z-c"}
 
 
 def test_a_transaction_is_rolled_back(window: Open, raftcoord_cluster: MemoryCluster) -> None:
-    ask = Caller(raftcoord_cluster)
-    number = ask("POST", "transactions", body={"participants": ["a", "b"], "timeout": 600})["id"]
+    api = Caller(raftcoord_cluster)
+    number = api("POST", "transactions", body={"participants": ["a", "b"], "timeout": 600})["id"]
     page = visit(window(), raftcoord_cluster, "transactions")
     page.get_by_role("button", name=f"Roll back: {number}").click()
     page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     expect(page.get_by_text("No transaction is open")).to_be_visible()
-    assert ask("GET", "transactions", str(number))["reason"] == "rollback"
+    assert api("GET", "transactions", str(number))["reason"] == "rollback"
 
 
 def test_the_api_can_be_tried(window: Open, raftcoord_cluster: MemoryCluster) -> None:

@@ -1,4 +1,4 @@
-"""Every text of the console is there in both languages, and is used."""
+"""Every console text exists in both languages and is used."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ SCRIPTS = {
 
 
 def texts(language: str) -> dict[str, str]:
-    """The file is JSON behind two words; a key may stand there once."""
+    """Parse a language file, which is JSON after `export default`, rejecting duplicate keys."""
     source = FILES[f"{language}.js"].data.decode()
     found = json.loads(source.removeprefix("export default").strip().removesuffix(";"))
     assert len(re.findall(r'^  "', source, re.M)) == len(found)
     return found
 
 
-def places(text: str) -> set[str]:
-    """What is put into a text."""
+def placeholders(text: str) -> set[str]:
+    """Return the placeholder names in a text."""
     return {place.partition("|")[0] for place in re.findall(r"{([^}]+)}", text)}
 
 
@@ -42,29 +42,29 @@ def test_both_languages_have_the_same_texts_with_the_same_values() -> None:
     assert english.keys() == chinese.keys()
     for key, text in english.items():
         assert text, key
-        assert places(text) == places(chinese[key]), key
+        assert placeholders(text) == placeholders(chinese[key]), key
 
 
 def test_no_text_is_missing_and_none_is_left_over() -> None:
     known = texts("en")
     source = "\n".join(SCRIPTS.values())
-    asked = set(re.findall(r'\b(?:t|say|has)\(\s*"([^"]+)"', source))
-    assert asked <= known.keys()
-    # Others are chosen by a word: `state.${state}`, and names of sections and actions.
+    used = set(re.findall(r'\b(?:t|say|has)\(\s*"([^"]+)"', source))
+    assert used <= known.keys()
+    # Other keys are computed: `state.${state}`, and names of sections and actions.
     begun = tuple(re.findall(r"`([\w-]+\.)\$\{", source))
     ended = tuple(re.findall(r"\$\{what\}(-\w+)`", source))
-    for key in known.keys() - asked:
+    for key in known.keys() - used:
         assert key.startswith(begun) or key.endswith(ended) or f'"{key}"' in source, key
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_every_event_that_is_told_has_its_sentence(language: str) -> None:
-    told = {f"event.{kind}" for kind, shown in SHOWN.items() if shown is not None}
-    assert {key for key in texts(language) if key.startswith("event.")} == told
+def test_every_visible_event_has_a_text(language: str) -> None:
+    expected = {f"event.{kind}" for kind, shown in SHOWN.items() if shown is not None}
+    assert {key for key in texts(language) if key.startswith("event.")} == expected
 
 
-def test_every_sentence_about_the_cluster_s_health_is_known() -> None:
-    """The node says them in English; `health.js` finds them by these patterns."""
+def test_every_health_message_has_a_translation() -> None:
+    """The node reports problems in English; `health.js` recognizes them by pattern."""
     patterns = dict(re.findall(r'\[\s*"([\w-]+)",\s*/\^(.+)\$/', SCRIPTS["health.js"]))
     assert {f"wrong.{key}" for key in patterns} == {
         key for key in texts("zh") if key.startswith("wrong.")
@@ -78,7 +78,7 @@ def test_every_sentence_about_the_cluster_s_health_is_known() -> None:
 
 
 def every_problem() -> list[str]:
-    """Of nodes that have all there is to have."""
+    """Return at least one message of each kind."""
     well = LocalNode(Machine()).status()
     peers = {
         "n2": PeerStatus(False, True, "a:1", "a:2", lag=5_000, full=True, level=well.known - 1),

@@ -1,18 +1,21 @@
-"""The leader's duty to tell participants what was decided, until they say that they heard it.
+"""Delivery of transaction decisions to participants, retried until they acknowledge.
 
-How it goes: what is to be told stands in the machine's table of callbacks. A node that begins to
-lead plans all of it; each decision afterwards adds its own. Whoever is due is sent to, a bounded
-number at once and fewer to one receiver, so that one that hangs holds up nobody else. An answer of
-2xx is the participant's acknowledgement and goes into the log; anything else is noted there,
-together with what else failed within the second, and tried again after a pause that doubles. So the
-next leader knows the pace of each, and a receiver that is down for a day costs some three hundred
-notes, not an entry for each try of each.
+Pending callbacks are in the state machine's callback table. A new leader schedules all of them, and
+each later decision adds its own. Concurrent requests are limited overall and per receiver, so a
+hanging receiver does not delay the others.
 
-When leadership is lost all of it ends at once. A leader that does not know yet that it was deposed
-may still speak: what it says was committed, so it is true, and heard twice at worst.
+A 2xx response is the participant's acknowledgement and is written to the log. Any other result is
+retried with exponential backoff. Failures are written to the log too, so that the next leader
+continues the backoff. All failures within a second share one entry, and a callback that fails for a
+whole day costs about 300 notes.
+
+Delivery stops as soon as the node loses leadership. A deposed leader that has not noticed yet may
+still send callbacks. This is safe: the decision is committed, so at worst it arrives twice.
 """
 
 import asyncio
+import hashlib
+import hmac
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -35,32 +38,37 @@ from raftcoord.errors import RaftcoordError
 from raftcoord.machine.events import Event
 from raftcoord.machine.machine import Machine
 from raftcoord.server.callbacks.sender import NotDelivered, Sender
-from raftcoord.server.callbacks.signing import sign
-from raftcoord.server.callbacks.urls import AllowList, Unfit, receiver
+from raftcoord.server.callbacks.urls import AllowList, InvalidUrl, receiver
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone
 
 _log = logging.getLogger("raftcoord.callbacks")
 
-ITSELF = Caller(OPERATOR)
-"""What the cluster notes by itself needs nobody's right."""
-AT_ONCE = 128
-"""Requests under way."""
-AT_ONE = 16
-"""Of them, to one receiver."""
-FIRST_PAUSE = 1.0
-LONGEST_PAUSE = 300.0
-"""Seconds."""
-GATHER = 1.0
-"""Seconds for which notes are gathered."""
-PLANNED = 200
-"""Callbacks that a new leader looks at in one turn of the loop."""
+CLUSTER_CALLER = Caller(OPERATOR)
+"""Caller of the commands that the cluster issues itself, which need no role."""
+MAX_CONCURRENT = 128
+"""Maximum number of concurrent requests."""
+MAX_PER_RECEIVER = 16
+"""Maximum number of concurrent requests to one receiver."""
+MIN_BACKOFF = 1.0
+MAX_BACKOFF = 300.0
+"""Bounds of the retry backoff in seconds."""
+NOTE_DELAY = 1.0
+"""Seconds for which failures are collected into one log entry."""
+PLAN_CHUNK = 200
+"""Callbacks that a new leader schedules per event-loop iteration."""
+
+TIMESTAMP = "Raftcoord-Timestamp"
+SIGNATURE = "Raftcoord-Signature"
 
 Key = tuple[int, str]
 
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a participant is told. `vote`: the one it had given; without one, there is nothing that
-    it would have to undo."""
+    """Body of a callback.
+
+    Attributes:
+        vote: the participant's own vote. None means that it has nothing to undo.
+    """
 
     cluster: str
     transaction: int
@@ -71,33 +79,50 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     meta: dict[str, Any] | None = None
 
 
+def sign(secret: bytes, timestamp: int, body: bytes) -> dict[str, str]:
+    """Return the headers that authenticate a callback.
+
+    The signature is the HMAC-SHA256 of the timestamp, a dot and the raw body. It prevents changes
+    to the cluster, transaction, participant or decision, and the replay of an old message much
+    later. docs/callbacks.md shows how to verify it.
+
+    Args:
+        timestamp: Unix time in seconds.
+    """
+    signed = b"%d." % timestamp + body
+    digest = hmac.new(secret, signed, hashlib.sha256).hexdigest()
+    return {TIMESTAMP: str(timestamp), SIGNATURE: f"v1={digest}"}
+
+
 class Leader(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that the notifier uses."""
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, and its state has all that was committed before."""
+        """Whether this node is the leader and has applied all earlier committed entries."""
 
     @property
     def cluster_time(self) -> int:
-        """Milliseconds of cluster time."""
+        """Cluster time in milliseconds."""
 
 
 class Log(Protocol):
-    """What is needed of the gateway."""
+    """The part of `Gateway` that the notifier uses."""
 
     async def submit(self, command: AnyCommand, *, caller: Caller) -> CommandResult:
-        """What the machine answers."""
+        """Execute a command and return the state machine's reply."""
 
-    def send(self, command: AnyCommand, told: OnDone) -> object:
-        """The same, for who wants a call instead."""
+    def send(self, command: AnyCommand, on_done: OnDone) -> object:
+        """Execute a command and pass its outcome to `on_done`."""
 
 
 class _Plan:
-    """A callback that is to be made.
+    """Schedule of one pending callback.
 
-    attempts: that failed. when: the next, by the loop's clock. number: which entry in the list of
-    what is due is the valid one; 0 while it is under way.
+    Attributes:
+        attempts: number of failed attempts.
+        when: event-loop time of the next attempt.
+        number: identifies the valid entry in the `_due` heap; 0 while an attempt is in progress.
     """
 
     __slots__ = ("attempts", "number", "when")
@@ -109,12 +134,13 @@ class _Plan:
 
 
 class DecisionNotifier:
-    """The duty of one node.
+    """Callback scheduler of one node, active only while the node is the leader.
 
     Args:
-        log: takes acknowledgements and notes.
-        random: numbers in [0, 1), to spread what failed together.
-        cluster: its name, which is in each message.
+        log: receives the acknowledgements and failure notes.
+        random: returns numbers in [0, 1), used as jitter for retries.
+        cluster: cluster name, included in every message.
+        secret: key for signing the messages.
     """
 
     def __init__(
@@ -122,7 +148,7 @@ class DecisionNotifier:
         machine: Machine,
         node: Leader,
         log: Log,
-        outside: Sender,
+        sender: Sender,
         allowed: AllowList,
         random: Callable[[], float],
         *,
@@ -132,13 +158,13 @@ class DecisionNotifier:
         self._machine = machine
         self._node = node
         self._log = log
-        self._outside = outside
+        self._sender = sender
         self._allowed = allowed
         self._random = random
         self._cluster = cluster
         self._secret = secret
         self._opened = False
-        self._on = False
+        self._active = False
         self._clear()
 
     def _clear(self) -> None:
@@ -146,30 +172,30 @@ class DecisionNotifier:
         self._due: list[tuple[float, int, Key]] = []
         self._count = 0
         self._ready: dict[str, deque[Key]] = {}
-        self._under_way: dict[asyncio.Task[None], str] = {}
+        self._in_flight: dict[asyncio.Task[None], str] = {}
         self._problems: dict[Key, str] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
-    # What the node tells.
+    # Notifications from the node.
 
     def open(self) -> None:
-        """From now on commands are taken."""
+        """Enable the notifier. Call this once the gateway accepts commands."""
         self._loop = asyncio.get_running_loop()
         self._opened = True
         self.leader_changed()
 
     def leader_changed(self) -> None:
-        """Begin where this node leads now, end at once where it does no more."""
+        """Start delivery if this node became the leader; stop if it lost leadership."""
         leads = self._opened and self._node.leads
-        if leads and not self._on:
-            self._on = True
+        if leads and not self._active:
+            self._active = True
             self._plan_all(iter(list(self._machine.transactions.callbacks.table.rows)))
-        elif self._on and not leads:
-            self._end()
+        elif self._active and not leads:
+            self._stop()
 
     def applied(self, events: tuple[Event, ...]) -> None:
-        """An entry was applied."""
-        if not self._on or not self._machine.transactions.callbacks.table.rows:
+        """Schedule the callbacks triggered by the events of an applied entry."""
+        if not self._active or not self._machine.transactions.callbacks.table.rows:
             return
         for event in events:
             if event.kind == "transaction.decided":
@@ -180,32 +206,32 @@ class DecisionNotifier:
                 self._plan((int(event.key), event.data))
 
     async def close(self) -> None:
-        """This node stops."""
+        """Stop delivery and close the sender."""
         self._opened = False
         self.leader_changed()
-        await self._outside.close()
+        await self._sender.close()
 
-    def _end(self) -> None:
-        self._on = False
-        tasks, timers = list(self._under_way), list(self._timers.values())
+    def _stop(self) -> None:
+        self._active = False
+        tasks, timers = list(self._in_flight), list(self._timers.values())
         self._clear()
         for timer in timers:
             timer.cancel()
         for task in tasks:
             task.cancel()
 
-    # Who is told when.
+    # Scheduling.
 
     def _plan_all(self, keys: Iterator[Key]) -> None:
-        """A part of what the last leader left, and the rest in the next turn."""
-        some = list(islice(keys, PLANNED))
+        """Schedule the callbacks left by the previous leader, one chunk per loop iteration."""
+        some = list(islice(keys, PLAN_CHUNK))
         for key in some:
             self._plan(key)
         if some:
             self._timers["plan"] = self._loop.call_soon(self._plan_all, keys)
 
     def _plan(self, key: Key) -> None:
-        """Tell this participant when its pause is over, if there is something to tell."""
+        """Schedule a participant's callback for the end of its backoff, if one is pending."""
         callback = self._machine.transactions.callbacks.table.get(key)
         record = self._machine.transactions.table.get(key[0])
         if callback is None or record is None or record.decision is None:
@@ -232,7 +258,7 @@ class DecisionNotifier:
             self._timers["due"] = self._loop.call_at(self._due[0][0], self._take_due)
 
     def _take_due(self) -> None:
-        # A timer may ring a little early: what it was set for is due all the same.
+        # The timer may fire slightly early; treat the first entry as due anyway.
         now = max(self._loop.time(), self._due[0][0])
         while self._due and self._due[0][0] <= now:
             _, number, key = heappop(self._due)
@@ -240,42 +266,42 @@ class DecisionNotifier:
             callback = self._machine.transactions.callbacks.table.get(key)
             if plan is None or plan.number != number:
                 continue
-            if callback is None:  # acknowledged otherwise, or forgotten
+            if callback is None:  # acknowledged through the API, or forgotten
                 del self._plans[key]
                 continue
             plan.number = 0
             self._ready.setdefault(receiver(callback.url), deque()).append(key)
         self._arm()
-        self._begin()
+        self._start_ready()
 
-    def _begin(self) -> None:
-        """Send to whoever is ready, the receivers in turn, as far as the bounds allow."""
-        busy = list(self._under_way.values())
-        for whom in list(self._ready):
-            for _ in range(AT_ONE - busy.count(whom)):
-                if len(self._under_way) >= AT_ONCE or whom not in self._ready:
+    def _start_ready(self) -> None:
+        """Start due callbacks, round robin over the receivers, up to the concurrency limits."""
+        busy = list(self._in_flight.values())
+        for origin in list(self._ready):
+            for _ in range(MAX_PER_RECEIVER - busy.count(origin)):
+                if len(self._in_flight) >= MAX_CONCURRENT or origin not in self._ready:
                     break
-                waiting = self._ready.pop(whom)
-                task = self._loop.create_task(self._tell(waiting.popleft()))
-                self._under_way[task] = whom
-                task.add_done_callback(self._told)
+                waiting = self._ready.pop(origin)
+                task = self._loop.create_task(self._deliver(waiting.popleft()))
+                self._in_flight[task] = origin
+                task.add_done_callback(self._on_task_done)
                 if waiting:
-                    self._ready[whom] = waiting  # behind the others
+                    self._ready[origin] = waiting  # move to the back
 
-    def _told(self, task: asyncio.Task[None]) -> None:
-        if self._under_way.pop(task, None) is not None and not task.cancelled():
-            self._begin()
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        if self._in_flight.pop(task, None) is not None and not task.cancelled():
+            self._start_ready()
 
-    # One attempt.
+    # Delivery.
 
-    async def _tell(self, key: Key) -> None:
+    async def _deliver(self, key: Key) -> None:
         try:
             problem = await self._try(key)
         except NotDelivered as error:
             problem = str(error)
         except RaftcoordError as error:
             problem = f"it was told, and perhaps not written down: {error.detail}"
-        except Exception as bug:  # noqa: BLE001  # the others are to be told all the same
+        except Exception as bug:  # noqa: BLE001  # other callbacks must continue
             _log.exception("a callback failed: transaction %d, %s", *key)
             problem = f"a bug of raftcoord: {type(bug).__name__}"
         if problem is None:
@@ -284,10 +310,11 @@ class DecisionNotifier:
             self._failed(key, problem)
 
     async def _try(self, key: Key) -> str | None:
-        """Why it has to be tried again; None when it need not.
+        """Make one attempt. Return the reason for a retry, or None if none is needed.
 
         Raises:
-            NotDelivered, RaftcoordError.
+            NotDelivered: the receiver did not respond.
+            RaftcoordError: the acknowledgement may not have been committed.
         """
         callback = self._machine.transactions.callbacks.table.get(key)
         record = self._machine.transactions.table.get(key[0])
@@ -296,7 +323,7 @@ class DecisionNotifier:
         try:
             if not self._allowed.allows(callback.url):
                 return "callbacks.allow does not allow the URL any more"
-        except Unfit as error:
+        except InvalidUrl as error:
             return f"the URL {error}"
         number, name = key
         vote = next(item.vote for item in record.participants if item.name == name)
@@ -306,32 +333,32 @@ class DecisionNotifier:
         headers = {
             "Content-Type": "application/json",
             "User-Agent": "raftcoord",
-            **sign(self._secret, int(self._outside.time()), body),
+            **sign(self._secret, int(self._sender.time()), body),
         }
-        status = await self._outside.post(callback.url, headers, body)
+        status = await self._sender.post(callback.url, headers, body)
         if not 200 <= status < 300:
             return f"the answer was {status}"
         command = AcknowledgeTransaction(number, name, record.decision)
-        await self._log.submit(command, caller=ITSELF)
+        await self._log.submit(command, caller=CLUSTER_CALLER)
         left = self._machine.transactions.callbacks.table.get(key)
         return None if left is None else "it was told, and that could not be written down"
 
     def _failed(self, key: Key, problem: str) -> None:
         plan = self._plans[key]
         plan.attempts += 1
-        pause = min(FIRST_PAUSE * 2.0 ** min(plan.attempts - 1, 16), LONGEST_PAUSE)
+        pause = min(MIN_BACKOFF * 2.0 ** min(plan.attempts - 1, 16), MAX_BACKOFF)
         pause *= 0.75 + 0.5 * self._random()
         self._plan_in(pause, key, plan)
-        self._problem(key, problem)
+        self._queue_note(key, problem)
 
-    def _problem(self, key: Key, problem: str) -> None:
-        """To be noted, with whatever else fails within the second."""
+    def _queue_note(self, key: Key, problem: str) -> None:
+        """Queue a failure for the next `NoteCallbacks` command."""
         self._problems[key] = problem
         if "notes" not in self._timers:
-            self._timers["notes"] = self._loop.call_later(GATHER, self._note)
+            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
-    def _note(self) -> None:
-        """Write down what failed; again where that fails."""
+    def _write_notes(self) -> None:
+        """Write the queued failures to the log; queue them again if that fails."""
         del self._timers["notes"]
         now, notes = self._loop.time(), []
         for key in list(islice(self._problems, bounds.CALLBACK_NOTES)):
@@ -340,15 +367,15 @@ class DecisionNotifier:
                 pause = max(round((plan.when - now) * 1000), 0)
                 notes.append(CallbackNote(*key, plan.attempts, pause, problem))
         if self._problems:
-            self._timers["notes"] = self._loop.call_later(GATHER, self._note)
+            self._timers["notes"] = self._loop.call_later(NOTE_DELAY, self._write_notes)
 
-        def told(ended: CommandOutcome) -> None:
-            if not isinstance(ended, CommandResult) and self._on:
+        def on_done(outcome: CommandOutcome) -> None:
+            if not isinstance(outcome, CommandResult) and self._active:
                 for note in notes:
                     key = (note.id, note.participant)
-                    self._problem(key, self._problems.get(key, note.error))
+                    self._queue_note(key, self._problems.get(key, note.error))
 
         try:
-            self._log.send(NoteCallbacks(tuple(notes)), told)
+            self._log.send(NoteCallbacks(tuple(notes)), on_done)
         except RaftcoordError as error:
-            told(error)
+            on_done(error)

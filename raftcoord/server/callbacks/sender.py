@@ -1,43 +1,74 @@
-"""What a callback needs of the world outside the cluster: the time of day, and a way to send.
-
-A test or a simulation hands in its own.
-"""
+"""HTTP client for callbacks, restricted to allowed IP addresses."""
 
 import errno
 import socket
 import time
+from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Any, Protocol
 
 from aiohttp import ClientError, ClientSession, ClientTimeout, DummyCookieJar, TCPConnector
 from yarl import URL
 
-from raftcoord.server.callbacks.addresses import Addresses
+TIMEOUT = 10.0
+"""Seconds allowed for one whole attempt."""
+_NAT64 = ip_network("64:ff9b::/96")
+"""Prefix of IPv4 addresses behind a NAT64 translator (RFC 6052)."""
 
-PATIENCE = 10.0
-"""Seconds for a whole attempt."""
+
+class AddressPolicy:
+    """Policy that restricts callbacks to public IP addresses and explicitly allowed networks.
+
+    The sender checks the address that it is about to connect to, so a host name cannot bypass the
+    policy by resolving differently a moment later (DNS rebinding).
+
+    Args:
+        networks: allowed non-public networks, such as "10.1.0.0/16".
+    """
+
+    def __init__(self, networks: Iterable[str]) -> None:
+        self._networks = [ip_network(network) for network in networks]
+
+    def allows(self, text: str) -> bool:
+        """Return whether a callback may connect to this IP address."""
+        address = _unwrap_ipv4(ip_address(text.partition("%")[0]))
+        if any(address in network for network in self._networks):
+            return True
+        return address.is_global and not address.is_multicast
+
+
+def _unwrap_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the IPv4 address embedded in an IPv6 address, or else the address itself."""
+    if isinstance(address, IPv4Address):
+        return address
+    if address.ipv4_mapped is not None:
+        return address.ipv4_mapped
+    if address.sixtofour is not None:
+        return address.sixtofour
+    return IPv4Address(int(address) & 0xFFFFFFFF) if address in _NAT64 else address
 
 
 class NotDelivered(Exception):
-    """Nobody answered; the message says why."""
+    """The receiver did not respond; the message gives the reason."""
 
 
 class Sender(Protocol):
-    """The world."""
+    """Wall clock and HTTP client of the notifier. Tests and the simulation supply their own."""
 
     def time(self) -> float:
-        """Seconds since 1970."""
+        """Return the Unix time in seconds."""
 
     async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        """The status of the answer, which is not read further. Raises NotDelivered."""
+        """Send a POST and return the status without reading the body. Raises NotDelivered."""
 
     async def close(self) -> None:
-        """Let go of connections."""
+        """Close all connections."""
 
 
 class HttpSender:
-    """The real one: no redirects, no proxies, no cookies, and only addresses that are allowed."""
+    """Sender that connects only to allowed addresses, without redirects, proxies or cookies."""
 
-    def __init__(self, addresses: Addresses) -> None:
+    def __init__(self, addresses: AddressPolicy) -> None:
         self._addresses = addresses
         self._session: ClientSession | None = None
 
@@ -53,7 +84,7 @@ class HttpSender:
             ) as response:
                 return response.status
         except TimeoutError:
-            raise NotDelivered(f"no answer within {PATIENCE:g} s") from None
+            raise NotDelivered(f"no answer within {TIMEOUT:g} s") from None
         except (ClientError, OSError, ValueError) as error:
             raise NotDelivered(str(error) or type(error).__name__) from error
 
@@ -63,22 +94,22 @@ class HttpSender:
             self._session = None
 
     def _open(self) -> ClientSession:
-        # The duty bounds how many there are. None is used twice: the receiver may have closed it,
-        # and each address is checked.
+        # The notifier limits concurrency. Connections are never reused: the receiver may have
+        # closed them, and the address must be checked each time.
         connector = TCPConnector(limit=0, force_close=True, socket_factory=self._socket)
         return ClientSession(
             connector=connector,
-            timeout=ClientTimeout(total=PATIENCE),
+            timeout=ClientTimeout(total=TIMEOUT),
             cookie_jar=DummyCookieJar(),
             trust_env=False,
         )
 
     def _socket(self, address: Any) -> socket.socket:
-        """The socket for a connection that is about to be made to this very address."""
-        family, kind, protocol, _, where = address
-        if not self._addresses.allow(str(where[0])):
-            text = f"{where[0]} is not public, and callbacks.private does not allow it"
+        """Create a socket for a resolved address, after checking it against the policy."""
+        family, kind, protocol, _, sockaddr = address
+        if not self._addresses.allows(str(sockaddr[0])):
+            text = f"{sockaddr[0]} is not public, and callbacks.private does not allow it"
             raise OSError(errno.EACCES, text)
-        made = socket.socket(family, kind, protocol)
-        made.setblocking(False)
-        return made
+        sock = socket.socket(family, kind, protocol)
+        sock.setblocking(False)
+        return sock

@@ -1,7 +1,7 @@
-"""Which URLs may be called: those that begin with one of the operator's.
+"""Validation of callback URLs against the operator's list of allowed prefixes.
 
-Both are read by the parser that the request is sent with, so that none of them means one place here
-and another there.
+URLs and prefixes are parsed with the HTTP client's own parser, so the check and the request cannot
+disagree about the destination.
 """
 
 from collections.abc import Iterable
@@ -11,61 +11,61 @@ from yarl import URL
 PORTS = {"http": 80, "https": 443}
 
 
-class Unfit(ValueError):
-    """A text is no URL that can be called; the message says why."""
+class InvalidUrl(ValueError):
+    """The text is not a usable callback URL; the message gives the reason."""
 
 
-def read(text: str) -> URL:
-    """The URL. Raises Unfit for what is none, or could be taken for another."""
+def parse(text: str) -> URL:
+    """Parse a URL. Raises InvalidUrl if it is malformed or ambiguous."""
     if not text.isascii() or not text.isprintable() or " " in text or "\\" in text:
-        raise Unfit("has characters that a URL writes in percent encoding")
+        raise InvalidUrl("has characters that a URL writes in percent encoding")
     try:
         url = URL(text)
         port = url.port
     except ValueError as error:
-        raise Unfit(f"is no URL: {error}") from error
+        raise InvalidUrl(f"is no URL: {error}") from error
     if url.scheme not in PORTS or not url.host or not port:
-        raise Unfit("is no http or https URL")
+        raise InvalidUrl("is no http or https URL")
     if url.user is not None or url.password is not None:
-        raise Unfit("carries a user")
+        raise InvalidUrl("carries a user")
     if url.raw_fragment or "#" in text:
-        raise Unfit("has a fragment")
-    # A server may undo the encoding of what it is asked for, and then go up.
+        raise InvalidUrl("has a fragment")
+    # The receiving server may decode the path and then follow `..` out of the allowed prefix.
     if ".." in text or "%2e" in text.lower() or "%2f" in text.lower() or "%5c" in text.lower():
-        raise Unfit("has a path that can lead elsewhere")
+        raise InvalidUrl("has a path that can lead elsewhere")
     return url
 
 
 class AllowList:
-    """The operator's list.
+    """The URLs allowed by `callbacks.allow`.
 
     Args:
-        beginnings: URLs. Each allows itself and all below it, with any query.
+        prefixes: URLs, each of which allows itself and all paths below it, with any query.
     """
 
-    def __init__(self, beginnings: Iterable[str]) -> None:
-        self._all = [read(text) for text in beginnings]
+    def __init__(self, prefixes: Iterable[str]) -> None:
+        self._all = [parse(text) for text in prefixes]
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def allows(self, text: str) -> bool:
-        """Whether it may be called. Raises Unfit."""
-        url = read(text)
-        return any(_begins(url, beginning) for beginning in self._all)
+        """Return whether callbacks may be sent to this URL. Raises InvalidUrl."""
+        url = parse(text)
+        return any(_has_prefix(url, prefix) for prefix in self._all)
 
 
 def receiver(text: str) -> str:
-    """Whom a URL is of: requests to one receiver are bounded together."""
+    """Return the URL's origin. Requests to one origin share a concurrency limit."""
     return str(URL(text).origin())
 
 
-def _place(url: URL) -> tuple[str, str, int | None]:
+def _origin(url: URL) -> tuple[str, str, int | None]:
     return url.scheme, (url.host or "").lower(), url.port
 
 
-def _begins(url: URL, beginning: URL) -> bool:
-    if _place(url) != _place(beginning):
+def _has_prefix(url: URL, prefix: URL) -> bool:
+    if _origin(url) != _origin(prefix):
         return False
-    path, allowed = url.raw_path, beginning.raw_path
+    path, allowed = url.raw_path, prefix.raw_path
     return path == allowed or path.startswith(allowed if allowed.endswith("/") else f"{allowed}/")

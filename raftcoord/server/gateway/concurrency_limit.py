@@ -1,129 +1,133 @@
-"""How many requests a node works on at once: as many as it gets done in time.
+"""Adaptive limit on the number of requests that a node processes concurrently.
 
-The time that requests take decides, and no fixed number. One of them is timed from when it is
-taken until it has its outcome, then another one, so this costs the others nothing. Where it takes
-too long while others are still getting done, requests queue up: from then on only as many are taken
-as are done in time at the present pace, and all others are refused at once, when that costs least
-and helps their callers most. Where nothing gets done, a disk stumbles or there is no leader, and
-whoever waits is better off than whoever comes again.
+The limit follows measured latency. Only one request at a time is sampled, from admission to
+outcome, so the others pay nothing. If the sample is late while other requests still complete, a
+queue is building up. The limit then drops to the number of requests that complete in time at the
+current throughput. Further requests are rejected immediately, which is cheapest for the node and
+most useful for the client.
 
-What counts as too long goes by what a request takes where few others are there: a cluster whose
-members or disks are far away is slow, and not overloaded.
+If no request completes, the disk has stalled or there is no leader. The limit stays unchanged,
+because waiting then serves clients better than retrying.
 
-Sources: Nichols, Jacobson: Controlling Queue Delay (ACM Queue, 2012), for time as the measure; Zhou
-et al.: Overload Control for Scaling WeChat Microservices (SoCC 2018), for refusing at the door.
+"Late" is relative to the latency under light load: a cluster with distant members or disks is slow,
+not overloaded.
+
+Sources: Nichols, Jacobson: Controlling Queue Delay (ACM Queue, 2012), for latency as the signal;
+Zhou et al.: Overload Control for Scaling WeChat Microservices (SoCC 2018), for early rejection.
 """
 
 from typing import Final
 
-PATIENCE: Final = 0.025
-"""Seconds that a request may always take, where nothing else is said."""
+TARGET_LATENCY: Final = 0.025
+"""Default latency in seconds below which a request never counts as late."""
 RETRY_AFTER: Final = 0.25
-"""Seconds after which who was refused may find room: by then the crowd is another one."""
-FEW: Final = 8
-"""Requests at once that do not wait for each other."""
-SLOWER: Final = 3
-"""So many times what it takes among few others may a request take."""
-LEAST: Final = 64
-"""Requests that are taken at once, however long they take; with less patience, as many fewer."""
-FORGOTTEN: Final = 1.0
-"""Seconds after which an earlier measurement says nothing any more."""
+"""Seconds a rejected client should wait; by then the current backlog has cleared."""
+LIGHT_LOAD: Final = 8
+"""Number of concurrent requests up to which they do not delay each other."""
+MAX_SLOWDOWN: Final = 3
+"""A request may take this multiple of the baseline latency."""
+MIN_LIMIT: Final = 64
+"""Lowest limit. It shrinks proportionally if the target latency is below the default."""
+MEASUREMENT_TTL: Final = 1.0
+"""Seconds after which a measurement is stale and the limit is reset."""
 
 
 class ConcurrencyLimiter:
-    """The pace of one kind of requests.
+    """Concurrency limit for one kind of request.
 
     Args:
-        most: requests at once, however fast they are.
-        patience: seconds that a request may always take.
+        max_limit: highest limit, however fast requests complete.
+        target_latency: seconds below which a request never counts as late.
 
     Attributes:
-        limit: requests that are taken at once now.
-        look_at: when the next request is to be shown to `look`.
-        timed: the request that is timed, if one is.
-        refused: requests, so far.
-        usual: seconds that one takes among few others.
+        limit: current limit.
+        sample_at: time from which the next request must be passed to `sample`.
+        sampled: the request being timed, if any.
+        refused: total number of rejected requests.
+        baseline: latency under light load, in seconds.
     """
 
     __slots__ = (
         "_began",
         "_done",
-        "_few",
         "_late",
-        "_least",
-        "_looked",
-        "_most",
-        "_patience",
+        "_light_load",
+        "_max_limit",
+        "_measured_at",
+        "_min_limit",
+        "_target_latency",
+        "baseline",
         "limit",
-        "look_at",
         "refused",
-        "timed",
-        "usual",
+        "sample_at",
+        "sampled",
     )
 
-    def __init__(self, most: int, patience: float) -> None:
-        self._most = most
-        self._patience = patience
-        self._least = max(FEW, int(LEAST * min(patience / PATIENCE, 1)))
-        self._began = self._looked = 0.0
+    def __init__(self, max_limit: int, target_latency: float) -> None:
+        self._max_limit = max_limit
+        self._target_latency = target_latency
+        self._min_limit = max(LIGHT_LOAD, int(MIN_LIMIT * min(target_latency / TARGET_LATENCY, 1)))
+        self._began = self._measured_at = 0.0
         self._done = 0
-        self._few = self._late = False
-        self.usual = 0.0
-        self.limit = most
-        self.look_at = 0.0
-        self.timed: object | None = None
+        self._light_load = self._late = False
+        self.baseline = 0.0
+        self.limit = max_limit
+        self.sample_at = 0.0
+        self.sampled: object | None = None
         self.refused = 0
 
     @property
-    def _allowed(self) -> float:
-        return max(self._patience, SLOWER * self.usual)
+    def _allowed_latency(self) -> float:
+        return max(self._target_latency, MAX_SLOWDOWN * self.baseline)
 
-    def look(self, request: object, load: int, done: int, now: float) -> None:
-        """Time this request, or see what became of the one that is timed and should be over.
+    def sample(self, request: object, load: int, done: int, now: float) -> None:
+        """Start timing this request, or adjust the limit if the current sample is overdue.
 
         Args:
-            load: requests without an outcome, with this one. done: that had one, so far.
+            load: number of pending requests, including this one.
+            done: total number of completed requests.
         """
-        if self.timed is None:
-            if now - self._looked > FORGOTTEN:
-                self.limit = self._most
-            self.timed, self._few = request, load <= FEW
-            self._began = self._looked = now
+        if self.sampled is None:
+            if now - self._measured_at > MEASUREMENT_TTL:
+                self.limit = self._max_limit
+            self.sampled, self._light_load = request, load <= LIGHT_LOAD
+            self._began = self._measured_at = now
             self._done = done
-            self.look_at = now + self._allowed
+            self.sample_at = now + self._allowed_latency
         else:
             self._measure(done, now)
 
-    def forget(self) -> None:
-        """What requests take says nothing now: nobody answers them."""
-        self.timed, self.look_at, self._late = None, 0.0, False
+    def discard_sample(self) -> None:
+        """Drop the current sample: latency says nothing about load while consensus is stalled."""
+        self.sampled, self.sample_at, self._late = None, 0.0, False
 
     def end(self, done: int, now: float) -> None:
-        """The timed one has its outcome."""
+        """Record that the sampled request has completed."""
         took = now - self._began
-        if self._few and self.limit == self._most:  # else it waited for the last of the many
-            self.usual += (took - self.usual) / 8 if self.usual else took
-        if took > self._allowed:
+        # A reduced limit means that the sample may have waited behind the end of a burst.
+        if self._light_load and self.limit == self._max_limit:
+            self.baseline += (took - self.baseline) / 8 if self.baseline else took
+        if took > self._allowed_latency:
             self._measure(done, now)
         else:
             self._late = False
-            self.limit = min(self._most, self.limit + self.limit // 16 + 1)
-        self.timed, self.look_at = None, 0.0
+            self.limit = min(self._max_limit, self.limit + self.limit // 16 + 1)
+        self.sampled, self.sample_at = None, 0.0
 
     def _measure(self, done: int, now: float) -> None:
-        """One is late: take only as many as are done in time, if they are late for their number."""
-        allowed = self._allowed
-        passed, moved = now - self._looked, done - self._done
-        if passed < allowed / 4:
+        """Handle a late sample: lower the limit if it is late again while others complete."""
+        allowed = self._allowed_latency
+        elapsed, completed = now - self._measured_at, done - self._done
+        if elapsed < allowed / 4:
             return
-        if self._late and moved:
-            self.limit = min(self.limit, max(self._least, int(moved / passed * allowed)))
+        if self._late and completed:
+            self.limit = min(self.limit, max(self._min_limit, int(completed / elapsed * allowed)))
         self._late = True
-        self._looked, self._done = now, done
-        self.look_at = now + allowed / 2
+        self._measured_at, self._done = now, done
+        self.sample_at = now + allowed / 2
 
     def is_full(self, load: int) -> bool:
-        """Whether one more is refused, where there are so many without an outcome."""
+        """Return whether to reject a request while `load` are pending, and count the rejection."""
         if load < self.limit:
             return False
         self.refused += 1

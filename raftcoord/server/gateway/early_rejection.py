@@ -1,8 +1,9 @@
-"""Acquires that do not wait and would be refused: said without the log.
+"""Rejection of non-waiting acquires on held locks, without a log entry.
 
-What is said must be true at a moment behind the request's coming, so it is asked twice: of the
-state here, which costs a look into a table where the lock is free, and, where that refuses, once
-more behind a read barrier. A lease that is over by now is for the log to end.
+To be linearizable, the rejection must be true at some point after the request arrived. The local
+state is therefore checked twice: on arrival, which costs one table lookup if the lock is free, and
+again after a read barrier. If the lease has run out in the meantime, the acquire goes through the
+log, because only an entry can expire a lease.
 """
 
 from typing import Any
@@ -18,12 +19,12 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.machine import Machine
 
-_STANDS = (ModeConflict, LimitMismatch)
-"""Refusals that do not say until when they stand: the log tells."""
+_WITHOUT_EXPIRY = (ModeConflict, LimitMismatch)
+"""Errors that do not say how long they remain true; such acquires go through the log."""
 
 
-def contended(machine: Machine, command: AcquireLock | AcquireLocks | SimpleLock) -> bool:
-    """Whether an acquire that does not wait may be refused by the state here."""
+def is_contended(machine: Machine, command: AcquireLock | AcquireLocks | SimpleLock) -> bool:
+    """Return whether this is a non-waiting acquire that the local state might reject."""
     if isinstance(command, SimpleLock):
         return command.key in machine.locks.table.rows
     if isinstance(command, AcquireLocks):
@@ -35,13 +36,13 @@ def refusal(
     machine: Machine,
     command: AcquireLock | AcquireLocks | SimpleLock,
     identity: str,
-    passed: int,
+    elapsed: int,
 ) -> RaftcoordError | None:
-    """What such an acquire is refused with now; None where the log has to tell.
+    """Return the error for a non-waiting acquire, or None if it must go through the log.
 
     Args:
-        identity: whose it is.
-        passed: milliseconds since the cluster time of the state, as far as this node can tell.
+        identity: the caller's identity.
+        elapsed: estimated milliseconds since the cluster time of the local state.
     """
     if isinstance(command, SimpleLock):
         error = machine.locks.simple_refusal(command.key)
@@ -49,16 +50,16 @@ def refusal(
         error = machine.bundles.refusal(command, identity)
     else:
         error = machine.locks.refusal(command, identity)
-    return None if error is None or isinstance(error, _STANDS) else _later(error, passed)
+    return None if error is None or isinstance(error, _WITHOUT_EXPIRY) else _aged(error, elapsed)
 
 
-def _later(error: RaftcoordError, passed: int) -> RaftcoordError | None:
-    """The same so many milliseconds later; None where the lease is over then."""
+def _aged(error: RaftcoordError, elapsed: int) -> RaftcoordError | None:
+    """Return the error as of `elapsed` milliseconds later; None if the lease is over by then."""
     fields: dict[str, Any] = dict(error.fields)
     if isinstance(error, LockHeld):
         leases = fields["holders"] = [dict(holder) for holder in fields["holders"]]
         if fields["reason"] == "delayed" or not leases:
-            fields["retry_after"] = round(fields["retry_after"] - passed / 1000, 3)
+            fields["retry_after"] = round(fields["retry_after"] - elapsed / 1000, 3)
             if "opens_in" in fields:
                 fields["opens_in"] = fields["retry_after"]
             return refuse(type(error), **fields) if fields["retry_after"] > 0 else None
@@ -68,12 +69,12 @@ def _later(error: RaftcoordError, passed: int) -> RaftcoordError | None:
     else:
         return error
     for lease in leases:
-        left = round(lease["expires_in"] * 1000) - passed
+        left = round(lease["expires_in"] * 1000) - elapsed
         if left <= 0:
             return None
         lease["expires_in"] = left / 1000
         if "held_for" in lease:
-            lease["held_for"] = round(lease["held_for"] + passed / 1000, 3)
+            lease["held_for"] = round(lease["held_for"] + elapsed / 1000, 3)
         if "retry_after" in fields:
             fields["retry_after"] = min(fields["retry_after"], left / 1000)
     return refuse(type(error), **fields)

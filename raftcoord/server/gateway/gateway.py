@@ -1,31 +1,27 @@
-"""The way from the routes to the log and the machine, and back.
-
-A command gets its request id here and is followed until its outcome is known (`submissions`);
-acquires wait for their events (`waits`), or are refused without the log (`refusing`); reads share
-barriers (`reading`); keepalives are gathered into one entry.
-"""
+"""Entry point through which request handlers execute commands and reads."""
 
 import asyncio
 import logging
 from collections.abc import Callable
+from itertools import islice
 from typing import Protocol, TypeVar
 
-from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive
+from raftcoord.commands import AcquireLock, AnyCommand, KeepAlive, KeptAlive, TransactionState
 from raftcoord.commands.access import NOBODY, Caller
 from raftcoord.errors import NotReady, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.gateway.concurrency_limit import PATIENCE
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.gateway.concurrency_limit import TARGET_LATENCY
 from raftcoord.server.gateway.in_flight import (
-    AnswerGroup,
+    OnGroupDone,
     PlainCommand,
     PlainGroup,
     Proposer,
     Submission,
 )
-from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, telling
+from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
-from raftcoord.server.gateway.transaction_ages import Ages
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, DecisionWaiters, LockWaiters
 from raftcoord.server.gateway.watches import MAX_WATCHES, Watches
 
@@ -34,34 +30,39 @@ _log = logging.getLogger("raftcoord.gateway")
 SUBMIT_TIMEOUT = 5.0
 MAX_IN_FLIGHT = 4_096
 MAX_WAITING = 16_384
-GATHER = 0.05
-"""Seconds keepalives are gathered at most."""
-GATHERED = 1_024
-"""Keepalives in one command at most."""
+KEEPALIVE_DELAY = 0.05
+"""Maximum seconds for which keepalives are collected."""
+MAX_KEEPALIVES = 1_024
+"""Maximum number of keepalives in one command."""
+AGES_SCANNED = 100
+"""Transactions examined per state, oldest first; a stuck one is among them."""
+AGES_SLACK = 1_000
+"""Timestamps kept in addition to those of unfinished transactions."""
 
 _T = TypeVar("_T")
 
 
-Kept = Callable[[int | None, int, RaftcoordError | None], None]
-"""Is told (milliseconds a session lives now, or None where it is gone; revision; error)."""
+OnKeptAlive = Callable[[int | None, int, RaftcoordError | None], None]
+"""Callback with (remaining milliseconds or None if the session is gone, revision, error)."""
 
 
 class Consensus(Proposer, Reader, Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that the gateway uses."""
 
     @property
     def cluster_time(self) -> int:
-        """Milliseconds of cluster time, as far as this node can tell."""
+        """This node's estimate of the cluster time in milliseconds."""
 
 
 class Gateway:
-    """This node's gateway. `open` it when the node has started.
+    """Link between a node's request handlers and consensus. Call `open` after the node starts.
 
     Args:
-        max_in_flight: commands without an outcome; keepalives, releases and cancels have as much
-            room again. max_waiting: acquires that wait, reads, and waits for decisions; of each.
-        max_watches: watches.
-        patience: seconds that a request may take at least before others are refused (`pace`).
+        max_in_flight: limit on pending commands. Priority commands (keepalives, releases, cancels)
+            have a separate limit of the same size.
+        max_waiting: limit applied separately to waiting acquires, reads and decision waiters.
+        max_watches: limit on open watches.
+        target_latency: see `ConcurrencyLimiter`.
     """
 
     def __init__(
@@ -71,55 +72,60 @@ class Gateway:
         max_in_flight: int = MAX_IN_FLIGHT,
         max_waiting: int = MAX_WAITING,
         max_watches: int = MAX_WATCHES,
-        patience: float = PATIENCE,
+        target_latency: float = TARGET_LATENCY,
     ) -> None:
         self.machine = machine
         self.decisions = DecisionWaiters(max_waiting)
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
         self._max_watches = max_watches
-        self._patience = patience
-        self._gathered: list[tuple[int, Kept]] = []
-        self._gathering: asyncio.TimerHandle | None = None
+        self._target_latency = target_latency
+        self._keepalives: list[tuple[int, OnKeptAlive]] = []
+        self._keepalive_timer: asyncio.TimerHandle | None = None
         self._closed = False
         self._opened = False
 
     def open(self, node: Consensus, name: str, boot: int) -> None:
-        """Begin to take requests.
+        """Start accepting requests.
 
         Args:
-            name, boot: of the request ids: this node's data folder, and which start of it.
+            name: first part of the request ids; identifies this node's data folder.
+            boot: second part; counts the starts with that folder.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
-        most, patience = self._max_in_flight, self._patience
-        self.submissions = PendingCommands(node, name, boot, most, self.machine, patience)
-        self.reading = ReadBatcher(node, self._max_waiting, patience)
+        limit, target_latency = self._max_in_flight, self._target_latency
+        self.submissions = PendingCommands(node, name, boot, limit, self.machine, target_latency)
+        self.reads = ReadBatcher(node, self._max_waiting, target_latency)
         self.acquires = LockWaiters(
-            self.machine, self.submissions, self._max_waiting, self.reading.check, self.behind
+            self.machine,
+            self.submissions,
+            self._max_waiting,
+            self.reads.after_barrier,
+            self.clock_lag,
         )
         self.watches = Watches(self.machine, self._max_watches)
-        self.ages = Ages(self.machine, self._loop.time)
+        self.ages = TransactionAges(self.machine, self._loop.time)
         self.submissions.before_batch = self._join_batch
         node.before_turn = self._begin_turn
         self._opened = True
 
     def _begin_turn(self) -> None:
-        """Hand consensus what came since the last turn. An error here must not stop the node."""
+        """Pass the requests since the last turn to consensus. Errors must not stop the node."""
         try:
-            self.reading.send()
+            self.reads.send()
             self.submissions.send_gathered()
         except Exception:  # noqa: BLE001
-            _log.exception("requests of a turn were not sent; they end when their time is over")
+            _log.exception("requests of a turn were not sent; they will time out")
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it when consensus has sent what this turn brought."""
+        """Run `callback` after consensus has sent this turn's messages."""
         self._node.after_turn(callback)
 
-    def called(self, seq: int) -> str:
-        """What its caller calls the request of a command that is being applied, or of a wait that
-        ends; empty where it has no name."""
-        return self.submissions.mark(seq) or self.acquires.mark(seq)
+    def client_request_id(self, seq: int) -> str:
+        """Return the client's id for a recent command or a waiting acquire, or "" if it has
+        none."""
+        return self.submissions.client_request_id(seq) or self.acquires.client_request_id(seq)
 
     # Commands.
 
@@ -131,62 +137,63 @@ class Gateway:
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
-        begun: Callable[[Submission], None] | None = None,
+        on_start: Callable[[Submission], None] | None = None,
     ) -> CommandResult:
-        """What the machine answers to the command, refusals included.
+        """Execute a command and return the state machine's reply, which may be an error.
 
         Args:
-            key: the caller's own for this command, under which it may be sent again.
-            caller: on whose behalf.
-            timeout: seconds until the outcome must be known.
-            mark: what the caller, or its trace, knows the request by.
-            begun: is given what can tell of the way.
+            key: idempotency key.
+            caller: identity and credential under which the command runs.
+            timeout: seconds to wait for the outcome.
+            mark: the client's request id and trace context; see `request_ids`.
+            on_start: called with the submission, so that the request log can report on it.
 
         Raises:
-            NoLeader, Overloaded, StorageFull: not executed. OutcomeUnknown: perhaps executed.
+            NoLeader, Overloaded, StorageFull: the command was not executed.
+            OutcomeUnknown: the command may have been executed.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
-        told = telling(future)
-        submission = self.send(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
-        if begun is not None:
-            begun(submission)
+        on_done = resolve_future(future)
+        submission = self.send(command, on_done, key=key, caller=caller, timeout=timeout, mark=mark)
+        if on_start is not None:
+            on_start(submission)
         return await future
 
     def send(
         self,
         command: AnyCommand,
-        told: OnDone,
+        on_done: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
     ) -> Submission:
-        """As `submit`, for who wants a call instead of a future.
+        """Execute a command like `submit`, but with a callback.
 
         Args:
-            told: called once with the end, perhaps before this returns.
+            on_done: called once with the outcome, possibly before this method returns.
 
         Raises:
-            NotReady, Overloaded, Malformed: then `told` is not called.
+            NotReady, Overloaded, Malformed: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
-        submission = self.submissions.prepare(command, told, timeout, key, caller, mark)
+        submission = self.submissions.prepare(command, on_done, timeout, key, caller, mark)
         submission.propose()
         return submission
 
-    def send_plain(self, plain: PlainCommand, answer: AnswerGroup) -> PlainGroup | None:
-        """Send a plain acquire or release with the others of this turn.
+    def send_plain(self, plain: PlainCommand, on_group_done: OnGroupDone) -> PlainGroup | None:
+        """Send a plain acquire or release together with the others of this turn.
 
         Args:
-            answer: as in `PendingCommands.join`. It hands an acquire whose client has disconnected to
-                `acquires.give_back`.
+            on_group_done: as in `PendingCommands.join`. It must pass acquires of disconnected
+                clients to `acquires.release_abandoned`.
 
         Returns:
-            The group that it was sent with; None if it has to go through `send` or `send_acquire`.
+            The command's group, or None if it has to go through `send` or `send_acquire`.
 
         Raises:
-            Overloaded: too many commands have no outcome yet.
+            Overloaded: too many commands are pending.
         """
         command = plain.command
         if self._closed or not self._opened or not self.submissions.can_join(command):
@@ -195,7 +202,7 @@ class Gateway:
             command.wait or command.name in self.machine.locks.table.rows or self.acquires.is_full()
         ):
             return None
-        return self.submissions.join(plain, answer, SUBMIT_TIMEOUT)
+        return self.submissions.join(plain, on_group_done, SUBMIT_TIMEOUT)
 
     async def acquire(
         self,
@@ -205,19 +212,23 @@ class Gateway:
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
-        begun: Callable[[AcquireWait], None] | None = None,
+        on_start: Callable[[AcquireWait], None] | None = None,
     ) -> CommandResult:
-        """What becomes of an acquire, after its wait; given back where the caller goes away.
+        """Execute an acquire, wait in the lock's queue if requested, and return the result.
 
-        Args, Raises:
-            As `submit`. begun: is given what to hand to `acquires.abandon` where the caller goes
-            away after this returned.
+        Cancelling the task abandons the acquire. Other arguments and errors are as in `submit`.
+
+        Args:
+            on_start: called with the wait. Pass it to `acquires.abandon` if the client disconnects
+                after this method has returned.
         """
         future: asyncio.Future[CommandResult] = self._loop.create_future()
-        told = telling(future)
-        wait = self.send_acquire(command, told, key=key, caller=caller, timeout=timeout, mark=mark)
-        if begun is not None:
-            begun(wait)
+        on_done = resolve_future(future)
+        wait = self.send_acquire(
+            command, on_done, key=key, caller=caller, timeout=timeout, mark=mark
+        )
+        if on_start is not None:
+            on_start(wait)
         try:
             return await future
         except asyncio.CancelledError:
@@ -227,31 +238,29 @@ class Gateway:
     def send_acquire(
         self,
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         *,
         key: str | None = None,
         caller: Caller = NOBODY,
         timeout: float = SUBMIT_TIMEOUT,
         mark: str = "",
     ) -> AcquireWait:
-        """As `acquire`, for who wants a call instead of a future; who does not read the answer
-        any more hands what this returns to `acquires.abandon`.
+        """Execute an acquire like `acquire`, but with a callback as in `send`.
 
-        Args, Raises:
-            As `send`.
+        Pass the returned wait to `acquires.abandon` if the client disconnects.
         """
         self._check_open()
-        return self.acquires.begin(command, told, timeout, key, caller, mark)
+        return self.acquires.begin(command, on_done, timeout, key, caller, mark)
 
     async def keep_alive(self, session: int) -> tuple[int | None, int]:
-        """Milliseconds the session lives now, None where it is gone; and the revision.
+        """Renew a session. Raises the same errors as `submit`.
 
-        Raises:
-            As `submit`.
+        Returns:
+            The session's remaining milliseconds (None if it is gone), and the revision.
         """
         future: asyncio.Future[tuple[int | None, int]] = self._loop.create_future()
 
-        def told(left: int | None, revision: int, error: RaftcoordError | None) -> None:
+        def on_done(left: int | None, revision: int, error: RaftcoordError | None) -> None:
             if future.done():
                 return
             if error is None:
@@ -259,51 +268,51 @@ class Gateway:
             else:
                 future.set_exception(error)
 
-        self.send_keep_alive(session, told)
+        self.send_keep_alive(session, on_done)
         return await future
 
-    def send_keep_alive(self, session: int, told: Kept) -> None:
-        """As `keep_alive`, for who wants a call instead of a future.
+    def send_keep_alive(self, session: int, on_done: OnKeptAlive) -> None:
+        """Renew a session like `keep_alive`, but with a callback.
 
         Raises:
-            NotReady: then `told` is not called.
+            NotReady: nothing was sent, and `on_done` is not called.
         """
         self._check_open()
-        self._gathered.append((session, told))
-        if len(self._gathered) >= GATHERED:
-            self._send_gathered()
-        elif self._gathering is None:
-            self._gathering = self._loop.call_later(GATHER, self._send_gathered)
+        self._keepalives.append((session, on_done))
+        if len(self._keepalives) >= MAX_KEEPALIVES:
+            self._send_keepalives()
+        elif self._keepalive_timer is None:
+            self._keepalive_timer = self._loop.call_later(KEEPALIVE_DELAY, self._send_keepalives)
 
     def _join_batch(self) -> None:
-        """Commands are sent now: let the keepalives go with them."""
-        if self._gathered:
-            self._send_gathered(alone=False)
+        """Add the collected keepalives to the batch that is about to be sent."""
+        if self._keepalives:
+            self._send_keepalives(alone=False)
 
-    def _send_gathered(self, *, alone: bool = True) -> None:
-        if self._gathering is not None:
-            self._gathering.cancel()
-            self._gathering = None
-        gathered, self._gathered = self._gathered, []
-        if not gathered:
+    def _send_keepalives(self, *, alone: bool = True) -> None:
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
+            self._keepalive_timer = None
+        keepalives, self._keepalives = self._keepalives, []
+        if not keepalives:
             return
 
-        def told(ended: CommandOutcome) -> None:
-            if isinstance(ended, CommandResult) and isinstance(ended.reply, KeptAlive):
-                left = dict(zip(ended.reply.ids, ended.reply.expires_in, strict=True))
-                for session, kept in gathered:
-                    kept(left[session], ended.revision, None)
+        def on_done(outcome: CommandOutcome) -> None:
+            if isinstance(outcome, CommandResult) and isinstance(outcome.reply, KeptAlive):
+                left = dict(zip(outcome.reply.ids, outcome.reply.expires_in, strict=True))
+                for session, on_kept_alive in keepalives:
+                    on_kept_alive(left[session], outcome.revision, None)
                 return
-            error = ended.reply if isinstance(ended, CommandResult) else ended
+            error = outcome.reply if isinstance(outcome, CommandResult) else outcome
             assert isinstance(error, RaftcoordError)
-            for _, kept in gathered:
-                kept(None, 0, error)
+            for _, on_kept_alive in keepalives:
+                on_kept_alive(None, 0, error)
 
-        command = KeepAlive(tuple([session for session, _ in gathered]))
+        command = KeepAlive(tuple([session for session, _ in keepalives]))
         try:
-            submission = self.submissions.prepare(command, told, SUBMIT_TIMEOUT, alone=alone)
+            submission = self.submissions.prepare(command, on_done, SUBMIT_TIMEOUT, alone=alone)
         except RaftcoordError as error:
-            told(error)
+            on_done(error)
         else:
             submission.propose()
 
@@ -312,26 +321,28 @@ class Gateway:
     async def read(
         self, query: Callable[[], _T], *, stale: bool = False, min_revision: int = 0
     ) -> tuple[_T, int]:
-        """The query's value and the revision it was read at.
+        """Evaluate a query and return its value and the revision at which it was read.
 
         Args:
-            query: reads the machine; called once.
-            stale: by what is here now, however old.
-            min_revision: wait up to 5 s until this node has it.
+            query: reads the state machine. It is called once; its exceptions propagate.
+            stale: read the local state without a barrier, however old it is.
+            min_revision: first wait up to 5 s for this node to reach this revision.
 
         Raises:
-            RevisionNotReached, NoLeader, Overloaded; what the query raises.
+            RevisionNotReached, NoLeader, Overloaded: the query was not evaluated.
         """
         self._check_open()
         if min_revision:
-            await self.reading.reach(min_revision, SUBMIT_TIMEOUT)
+            await self.reads.wait_for_revision(min_revision, SUBMIT_TIMEOUT)
         if stale:
-            return self.reading.stale(query)
-        return await self.reading.linearizable(query)
+            return self.reads.stale(query)
+        return await self.reads.linearizable(query)
 
-    def behind(self) -> int:
-        """Milliseconds that have gone by, as far as this node can tell, since the cluster time
-        that its state shows: how much less is left of what that state says."""
+    def clock_lag(self) -> int:
+        """Return the estimated milliseconds by which the state machine's clock is behind.
+
+        Remaining durations read from the state are too long by this amount.
+        """
         return max(0, self._node.cluster_time - self.machine.clock)
 
     def has_waiters(self) -> bool:
@@ -339,18 +350,20 @@ class Gateway:
         if not self._opened:
             return False
         waiters = self.submissions or self.acquires or self.decisions or self.watches
-        return bool(waiters) or self.reading.awaits_revision()
+        return bool(waiters) or self.reads.awaits_revision()
 
-    # What the node tells.
+    # Notifications from the node.
 
     def on_applied(self, revision: int, applied: Applied) -> None:
-        """An entry was applied, after which the state is at this revision; its callers have been
-        told."""
+        """Wake the waiters and watches affected by an entry, which led to `revision`.
+
+        The entry's own commands have already received their outcomes.
+        """
         if not self._opened:
             return
-        self.reading.reached(revision)
+        self.reads.reached(revision)
         self.watches.applied(revision, applied)
-        waiting = len(self.acquires) > 0  # plain acquires are not among these
+        waiting = len(self.acquires) > 0  # does not count plain acquires
         for number, event in enumerate(applied.events):
             kind = event.kind
             if kind == "lock.released":
@@ -361,47 +374,87 @@ class Gateway:
             elif kind == "lock.wait-ended":
                 self.acquires.event(event.data.requests, event.data.error, applied, number)
             elif kind == "transaction.begun":
-                self.ages.changed(event.key)
+                self.ages.record(event.key)
             elif kind == "transaction.decided":
-                self.ages.changed(event.key)
+                self.ages.record(event.key)
                 self.decisions.decided(event.key)
             elif kind == "alarm":
                 _log.error("alarm: entry %d, %s: %s", event.data.index, event.key, event.data.trace)
 
     def resync(self) -> None:
-        """A snapshot replaced the state: find out what was passed over."""
+        """Catch up on the entries that were skipped by installing a snapshot."""
         if self._opened:
-            self.acquires.look_up(self._node.applied)
-            self.decisions.look_up()
-            self.reading.reached(self._node.applied)
-            self.watches.passed_over(self._node.applied)
+            self.acquires.resync(self._node.applied)
+            self.decisions.wake_all()
+            self.reads.reached(self._node.applied)
+            self.watches.snapshot_installed(self._node.applied)
 
     def leader_changed(self) -> None:
-        """The leader, or this node's role, is another."""
+        """Retry parked commands and reads if a leader is now known."""
         if self._opened and self._node.has_leader:
             self.submissions.leader_known()
-            self.reading.leader_known()
+            self.reads.leader_known()
 
-    # The end.
+    # Shutdown.
 
     @property
     def is_open(self) -> bool:
-        """Whether requests are taken."""
+        """Whether the gateway accepts requests."""
         return self._opened and not self._closed
 
     def _check_open(self) -> None:
         if not self.is_open:
             reason = "stopping" if self._closed else "starting"
-            raise NotReady(f"this node is {reason}; ask another", reason=reason)
+            raise NotReady(f"this node is {reason}; try another node", reason=reason)
 
     def close(self) -> None:
-        """Take nothing new; what waits is taken back and told so. What has been sent goes on."""
+        """Reject new requests and end all waits. Commands already sent continue."""
         self._closed = True
-        self._send_gathered()
+        self._send_keepalives()
         self.acquires.close()
-        self.decisions.look_up()
+        self.decisions.wake_all()
         self.watches.close()
 
     def abort(self) -> None:
-        """End what is still open, with an outcome that says what is known."""
-        self.submissions.close(NotReady("this node stops", reason="stopping"))
+        """Fail all pending commands, with OutcomeUnknown if they may have been executed."""
+        self.submissions.close(NotReady("this node is stopping", reason="stopping"))
+
+
+class TransactionAges:
+    """Time that transactions have spent in their current state, for metrics.
+
+    The replicated state has only deadlines, so this node records when it saw each transaction begin
+    or be decided. Older transactions count from the creation of this object.
+
+    Args:
+        now: monotonic clock in seconds.
+    """
+
+    def __init__(self, machine: Machine, now: Callable[[], float]) -> None:
+        self._machine = machine
+        self._now = now
+        self._began = now()
+        self._since: dict[int, float] = {}
+        self._limit = AGES_SLACK
+
+    def record(self, key: str) -> None:
+        """Record that a transaction has just begun or been decided."""
+        self._since[int(key)] = self._now()
+        if len(self._since) > self._limit:
+            self._forget()
+
+    def longest(self, state: TransactionState) -> float:
+        """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
+        numbers = islice(self._machine.transactions.listed(state), AGES_SCANNED)
+        since = min((self._since.get(number, self._began) for number in numbers), default=None)
+        return 0.0 if since is None else self._now() - since
+
+    def _forget(self) -> None:
+        """Discard the timestamps of finished transactions."""
+        table = self._machine.transactions.table
+        since, self._since = self._since, {}
+        for number, when in since.items():
+            record = table.get(number)
+            if record is not None and record.state in LISTED:
+                self._since[number] = when
+        self._limit = 2 * len(self._since) + AGES_SLACK

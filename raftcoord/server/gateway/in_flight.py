@@ -1,4 +1,4 @@
-"""Commands without an outcome yet, and the log entries that they are sent with."""
+"""Pending commands and the log entries that carry them."""
 
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -12,27 +12,27 @@ from raftcoord.server.gateway.outcomes import (
     CommandOutcome,
     GroupResult,
     OnDone,
-    outcome,
     outcome_unknown,
+    to_outcome,
 )
 from raftcoord.server.gateway.request_ids import joined_marks
 
 
 class Proposer(Protocol):
-    """What is needed of `consensus.node.Node`."""
+    """The part of `consensus.node.Node` that is needed to propose commands."""
 
     before_turn: Callable[[], None]
-    """Called at the start of each turn: what it proposes goes out in that turn."""
+    """Called at the start of each turn; its proposals are sent in the same turn."""
 
     @property
     def has_leader(self) -> bool:
-        """Whether a proposal has somewhere to go."""
+        """Whether a leader is known."""
 
     def wake(self) -> None:
-        """Have a turn before the loop goes back to sleep."""
+        """Schedule a turn before the event loop goes back to sleep."""
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it when the messages of this turn have left."""
+        """Run `callback` after this turn's messages have been sent."""
 
     def propose(
         self,
@@ -43,57 +43,57 @@ class Proposer(Protocol):
         gather: bool = False,
         mark: str = "",
     ) -> None:
-        """Put a command into the log; `done` is called once."""
+        """Propose a log entry; `done` is called once with the outcome."""
 
 
 class Owner(Protocol):
-    """What is needed of `submissions.Submissions`, which says what these are."""
+    """The part of `PendingCommands` that this module uses; the methods are documented there."""
 
     proposer: Proposer
-    pace: ConcurrencyLimiter
+    limiter: ConcurrencyLimiter
     prefix: str
     now: Callable[[], float]
 
     def send(self, submission: "Submission") -> None: ...
-    def end(self, submission: "Submission", ended: CommandOutcome) -> None: ...
+    def end(self, submission: "Submission", outcome: CommandOutcome) -> None: ...
     def drop(self, submission: "Submission") -> None: ...
     def park(self, entry: "SentEntry") -> None: ...
-    def calm(self) -> None: ...
+    def reset_backoff(self) -> None: ...
     def entry_of(self, batch: "list[Submission]") -> "SentEntry": ...
     def attempt_ended(self, entry: "SentEntry") -> None: ...
 
 
-def ignore(ended: CommandOutcome) -> None:
-    """Ignore the outcome of a command that nobody waits for."""
+def ignore(outcome: CommandOutcome) -> None:
+    """Discard the outcome of a dropped command."""
 
 
 class Submission:
-    """A command without an outcome yet.
+    """One pending command.
 
     Attributes:
-        seq: number of its request.
-        encoded: the command, ready for a batch or as an entry of its own.
-        told: called once with the outcome, unless `Submissions.drop` was called before.
-        until: time by the loop's clock at which it ends at the latest.
+        seq: sequence number of the request.
+        encoded: the command, encoded as part of a batch or (bytes) as an entry of its own.
+        on_done: called once with the outcome, unless `PendingCommands.drop` is called first.
+        deadline: event-loop time at which the command times out.
         key: idempotency key of the request.
-        mark: name and trace that its client gave the request; empty if it gave none.
-        size: number of commands.
-        entry: what it was sent with, once it was sent.
+        mark: the client's request id and trace context, or ""; see `request_ids`.
+        size: number of commands; always 1 except in a `PlainGroup`.
+        entry: the log entry that carries the command; None until it is sent.
     """
 
     __slots__ = (
         "_owner",
+        "deadline",
         "encoded",
         "entry",
+        "finished",
         "gather",
         "key",
         "mark",
-        "over",
+        "on_done",
         "priority",
         "seq",
         "size",
-        "told",
-        "until",
     )
 
     def __init__(
@@ -101,10 +101,10 @@ class Submission:
         owner: Owner,
         seq: int,
         encoded: EncodedPart | bytes | None,
-        told: OnDone,
+        on_done: OnDone,
         priority: bool,
         gather: bool,
-        until: float,
+        deadline: float,
         key: str | None,
         mark: str,
     ) -> None:
@@ -113,66 +113,66 @@ class Submission:
         self.mark = mark
         self.seq = seq
         self.encoded = encoded
-        self.told = told
+        self.on_done = on_done
         self.priority = priority
         self.gather = gather
-        self.until = until
+        self.deadline = deadline
         self.size = 1
         self.entry: SentEntry | None = None
-        self.over = False
+        self.finished = False
 
     def propose(self) -> None:
-        """Send it to the log: by itself, or with all that is sent in this turn."""
+        """Send the command to the log, alone or in this turn's batch."""
         self._owner.send(self)
 
     @property
     def id(self) -> str:
-        """Name of the request in logs."""
+        """Request id as it appears in logs."""
         return self.name(self.seq)
 
     def name(self, seq: int) -> str:
-        """Return the name in logs of a request with this number."""
+        """Return the request id for a sequence number."""
         return f"{self._owner.prefix}{seq}"
 
     def idle(self) -> float:
-        """Return the seconds without an attempt, because there was no leader or no room."""
+        """Return the seconds spent between attempts, waiting for a leader or for capacity."""
         return 0.0 if self.entry is None else self.entry.idle()
 
     def settle(self, reply: Reply | RaftcoordError, revision: int, *, unsure: bool) -> None:
-        """End with a reply of the machine.
+        """Complete the command with the state machine's reply.
 
         Args:
             unsure: whether an earlier attempt may have been executed.
         """
-        if not self.over:
-            self._owner.end(self, outcome(reply, revision, unsure=unsure, key=self.key))
+        if not self.finished:
+            self._owner.end(self, to_outcome(reply, revision, unsure=unsure, key=self.key))
 
-    def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
-        """End with the reply at this place of a batch."""
-        self.settle(replies.replies[place], replies.first + place, unsure=unsure)
+    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
+        """Complete the command with the reply at `offset` in a batch."""
+        self.settle(replies.replies[offset], replies.first + offset, unsure=unsure)
 
-    def run_out(self) -> None:
-        """End it because its time is over."""
-        self._owner.pace.forget()
-        if self.is_doubtful():
-            said = "no answer in time: it may have been executed, or may be yet"
-            error: RaftcoordError = outcome_unknown(said, "timeout", self.key)
+    def time_out(self) -> None:
+        """Fail the command because its deadline has passed."""
+        self._owner.limiter.discard_sample()
+        if self.may_have_executed():
+            message = "the command timed out: it may have been executed, or may still be"
+            error: RaftcoordError = outcome_unknown(message, "timeout", self.key)
         else:
             error = NoLeader("no leader was found in time; nothing was executed", retry_after=1)
         self._owner.end(self, error)
 
-    def is_doubtful(self) -> bool:
-        """Return whether an attempt may have been executed, or may be yet."""
+    def may_have_executed(self) -> bool:
+        """Return whether an attempt may have been executed or may still be."""
         return self.entry is not None and (self.entry.in_flight or self.entry.unsure)
 
 
 class PlainCommand(Protocol):
-    """A command without an idempotency key and without a name of its client's.
+    """Command without an idempotency key or a client-supplied request id.
 
     Attributes:
-        command: has no field that came later than version 1 of the command.
-        seq: number of its request; `Submissions.join` sets it.
-        caller: on whose behalf it is executed.
+        command: uses only fields of the command's version 1.
+        seq: sequence number of the request, set by `PendingCommands.join`.
+        caller: identity and credential under which the command runs.
     """
 
     seq: int
@@ -184,23 +184,22 @@ class PlainCommand(Protocol):
 
 
 class PlainGroup(Submission):
-    """Plain commands that were sent one after the other in one turn, and are answered together.
+    """Consecutive plain commands of one turn that share a callback.
 
     Attributes:
-        commands: in the order of their numbers, of which `seq` is the first.
-        answer: called once with the commands and their outcome: replies of the machine, or one
-            outcome for all.
+        commands: in sequence order; `seq` is the number of the first.
+        on_group_done: called once with the commands and either their replies or one common outcome.
     """
 
-    __slots__ = ("answer", "commands")
+    __slots__ = ("commands", "on_group_done")
 
     def __init__(
-        self, owner: Owner, seq: int, answer: "AnswerGroup", priority: bool, until: float
+        self, owner: Owner, seq: int, on_group_done: "OnGroupDone", priority: bool, deadline: float
     ) -> None:
-        super().__init__(owner, seq, None, self._answer_all, priority, False, until, None, "")
+        super().__init__(owner, seq, None, self._complete_all, priority, False, deadline, None, "")
         self.size = 0
         self.commands: list[PlainCommand] = []
-        self.answer = answer
+        self.on_group_done = on_group_done
 
     def parts(self) -> list[Part]:
         """Return the commands as parts of a batch."""
@@ -209,45 +208,45 @@ class PlainGroup(Submission):
             for one in self.commands
         ]
 
-    def settle_in_batch(self, replies: BatchDone, place: int, *, unsure: bool) -> None:
-        """End with the replies from this place of a batch on."""
-        if not self.over:
+    def settle_in_batch(self, replies: BatchDone, offset: int, *, unsure: bool) -> None:
+        """Complete the commands with the replies from `offset` onwards."""
+        if not self.finished:
             own = replies.replies
-            if place or len(own) != self.size:
-                own = own[place : place + self.size]
+            if offset or len(own) != self.size:
+                own = own[offset : offset + self.size]
             self._owner.drop(self)
-            self._answer_all(GroupResult(own, replies.first + place, unsure))
+            self._complete_all(GroupResult(own, replies.first + offset, unsure))
 
-    def _answer_all(self, ended: CommandOutcome | GroupResult) -> None:
-        commands, self.commands = self.commands, []  # which refer to this as well
-        self.answer(commands, ended)
-
-
-AnswerGroup = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
+    def _complete_all(self, outcome: CommandOutcome | GroupResult) -> None:
+        commands, self.commands = self.commands, []  # break the reference cycle
+        self.on_group_done(commands, outcome)
 
 
-class Member(NamedTuple):
-    """One command of a group, for reports."""
+OnGroupDone = Callable[[list[PlainCommand], CommandOutcome | GroupResult], None]
+
+
+class GroupMember(NamedTuple):
+    """One command of a group, as seen by the request log."""
 
     group: PlainGroup
     seq: int
 
     @property
     def id(self) -> str:
-        """Name of the request in logs."""
+        """Request id as it appears in logs."""
         return self.group.name(self.seq)
 
     def idle(self) -> float:
-        """Return the seconds without an attempt."""
+        """Return the seconds spent between attempts."""
         return self.group.idle()
 
 
 class SentEntry:
-    """Commands that were sent to the log as one entry, and are sent again as the same one.
+    """Log entry that carries one or more commands and is retried unchanged.
 
     Attributes:
-        submissions: those with priority first.
-        in_flight: whether an attempt is under way.
+        submissions: the commands, priority commands first.
+        in_flight: whether an attempt is in progress.
         unsure: whether an attempt had an unknown outcome.
     """
 
@@ -264,7 +263,7 @@ class SentEntry:
             submission.entry = self
 
     def propose(self) -> None:
-        """Make an attempt."""
+        """Make one attempt to commit the entry."""
         self.in_flight = True
         last = self.submissions[-1]
         self._owner.proposer.propose(
@@ -284,28 +283,28 @@ class SentEntry:
                 marks += [""] * submission.size
         return joined_marks(marks)
 
-    def is_over(self) -> bool:
-        """Return whether all of its commands have their outcomes."""
-        return all(submission.over for submission in self.submissions)
+    def is_finished(self) -> bool:
+        """Return whether all commands of the entry are finished."""
+        return all(submission.finished for submission in self.submissions)
 
     def park(self, now: float) -> None:
-        """Begin to wait for the next attempt."""
+        """Start waiting for the next attempt."""
         self._parked -= now
 
-    def go_on(self, now: float) -> None:
-        """Make the next attempt."""
+    def resume(self, now: float) -> None:
+        """Stop waiting and propose the entry again."""
         self._parked += now
         self.propose()
 
     def idle(self) -> float:
-        """Return the seconds without an attempt."""
+        """Return the seconds spent between attempts."""
         return self._parked if self._parked >= 0 else self._parked + self._owner.now()
 
     def _outcome(self, outcome: Outcome) -> None:
         self.in_flight = False
         self._owner.attempt_ended(self)
         if outcome.kind == "applied":
-            self._owner.calm()
+            self._owner.reset_backoff()
             self._settle(outcome.reply, outcome.revision)
             return
         if outcome.kind == "unknown":
@@ -314,35 +313,35 @@ class SentEntry:
             assert outcome.error is not None
             self._refused(outcome.error)
             return
-        if not self.is_over():
+        if not self.is_finished():
             self._owner.park(self)
 
     def _settle(self, reply: Reply | RaftcoordError, revision: int) -> None:
-        submissions = self._let_go()
-        place, failure = 0, None
+        submissions = self._detach()
+        offset, failure = 0, None
         for submission in submissions:
             try:
                 if isinstance(reply, BatchDone):
-                    submission.settle_in_batch(reply, place, unsure=self.unsure)
+                    submission.settle_in_batch(reply, offset, unsure=self.unsure)
                 else:
                     submission.settle(reply, revision, unsure=self.unsure)
-            except Exception as error:  # noqa: BLE001  # the others get their outcomes all the same
+            except Exception as error:  # noqa: BLE001  # the others still need their outcomes
                 failure = error
-            place += submission.size
+            offset += submission.size
         if failure is not None:
             raise failure
 
-    def _let_go(self) -> list[Submission]:
-        """Return the commands, which refer to this as well: leave the garbage collector nothing."""
+    def _detach(self) -> list[Submission]:
+        """Remove and return the commands, leaving no reference cycle for the garbage collector."""
         submissions, self.submissions = self.submissions, []
         return submissions
 
     def _refused(self, error: RaftcoordError) -> None:
-        """End the commands, which were not executed and never will be."""
-        submissions = self._let_go()
+        """Fail the commands of an entry that was not executed and never will be."""
+        submissions = self._detach()
         # Priority commands have reserved capacity, but only in an entry without other commands.
         retries = isinstance(error, Overloaded) and not submissions[-1].priority
-        urgent = [one for one in submissions if retries and one.priority and not one.over]
+        urgent = [one for one in submissions if retries and one.priority and not one.finished]
         for submission in submissions:
             if not (retries and submission.priority):
                 self._owner.end(submission, error)

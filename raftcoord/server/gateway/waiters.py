@@ -1,11 +1,11 @@
-"""Callers whose answer comes as an event of a later entry: acquires that queue, and those who
-wait for a transaction's decision.
+"""Requests that wait for an event of a later entry: a lock grant or a transaction's decision.
 
-An acquire is known by its request id, the same that its command carries: the machine names the id
-in the event that grants it or ends its wait. It is registered before it is proposed, so no event
-can come too early. Once the machine answered `Queued`, its number no longer holds `low` back: a
-wait of an hour must not keep an hour of answers in the machine. So it cannot be asked again under
-its id; after a snapshot was installed over entries, the machine's tables say what became of it.
+The event that ends an acquire's wait carries the acquire's request id. The acquire is registered
+before it is proposed, so it cannot miss that event.
+
+After the reply `Queued`, the acquire stops holding back `low`; otherwise an hour's wait would keep
+an hour of replies in the state machine. It therefore cannot be retried with its id. If a snapshot
+skips the event, the outcome is reconstructed from the lock tables.
 """
 
 import asyncio
@@ -38,26 +38,27 @@ from raftcoord.errors import (
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
-from raftcoord.server.gateway.early_rejection import contended, refusal
+from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
 from raftcoord.server.gateway.outcomes import CommandOutcome, CommandResult, OnDone, outcome_unknown
 from raftcoord.server.gateway.pending_commands import PendingCommands
 
 CANCEL_TIMEOUT = 30.0
-"""Seconds for each attempt at a cancel, and in which others are begun."""
+"""Timeout in seconds of each cancel attempt, and the period in which retries may start."""
 CANCEL_PAUSE = 0.5
-"""Seconds until a cancel is sent again that was refused for want of room."""
+"""Seconds before retrying a cancel that failed with Overloaded or StorageFull."""
 LINGER = 5.0
-"""Seconds that what a caller asked for under a key of its own outlives the caller's connection: so
-long it can come back, through any node, and finds its place in the queue."""
+"""Seconds for which an acquire with an idempotency key outlives its connection. Within this time
+the client can retry through any node and keep its place in the queue.
+"""
 GRACE = 10.0
-"""Seconds a wait may be overdue by our clock: the cluster's stands still without a leader."""
+"""Seconds a wait may be overdue by the local clock: cluster time stops without a leader."""
 
 Acquire = AcquireLock | AcquireLocks | SimpleLock
 
 
 class SentAcquire(Protocol):
-    """What identifies an acquire in the log."""
+    """Fields that identify an acquire in the log."""
 
     @property
     def seq(self) -> int: ...
@@ -68,36 +69,41 @@ class SentAcquire(Protocol):
 
 
 class AcquireWait:
-    """One acquire, from its request to its answer.
+    """One acquire, from request to response.
 
-    told: called once with the answer, unless it was abandoned before. key: the caller's own, if it
-    has one. caller: who that is. replayed: another request under that key came first. queued:
-    the machine has it in a queue. abandoned: its caller went away. taken_back: only the outcome of
-    its cancel answers it. ended: its answer, once there is one. since: when it was queued.
+    Attributes:
+        on_done: called once with the outcome, unless the acquire is abandoned first.
+        key: idempotency key, if any.
+        replayed: an earlier request had the same key.
+        queued: the acquire is in the lock's queue.
+        since: event-loop time at which it was queued.
+        abandoned: the client has disconnected.
+        cancelling: a cancel is in progress, and only its outcome may finish the acquire.
+        outcome: None until the acquire has finished.
     """
 
     __slots__ = (
         "_owner",
         "abandoned",
         "caller",
+        "cancelling",
         "command",
-        "ended",
         "key",
+        "on_done",
+        "outcome",
         "queued",
         "replayed",
         "seq",
         "since",
         "submission",
-        "taken_back",
         "timer",
-        "told",
     )
 
     def __init__(
         self,
         owner: "LockWaiters",
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         timeout: float,
         key: str | None,
         caller: Caller,
@@ -105,39 +111,39 @@ class AcquireWait:
     ) -> None:
         self._owner = owner
         self.command = command
-        self.told = told
+        self.on_done = on_done
         self.key = key
         self.caller = caller
         self.replayed = False
         self.queued = False
         self.abandoned = False
-        self.taken_back = False
-        self.ended: CommandOutcome | None = None
+        self.cancelling = False
+        self.outcome: CommandOutcome | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.submission: Submission = owner.submissions.prepare(
             command, self._outcome, timeout, key, caller, mark
         )
         self.seq = self.submission.seq
 
-    def _outcome(self, ended: CommandOutcome) -> None:
-        """What became of the command itself."""
+    def _outcome(self, outcome: CommandOutcome) -> None:
+        """Start waiting if the command was queued; otherwise finish with its outcome."""
         if (
-            isinstance(ended, CommandResult)
-            and isinstance(ended.reply, Queued)
+            isinstance(outcome, CommandResult)
+            and isinstance(outcome.reply, Queued)
             and not self.abandoned
         ):
             self.queued = True
             self.since = self._owner.loop.time()
-            self.replayed = ended.replayed
-            overdue = ended.reply.ends_in / 1000 + GRACE
+            self.replayed = outcome.replayed
+            overdue = outcome.reply.ends_in / 1000 + GRACE
             self.timer = self._owner.loop.call_later(overdue, self._overdue)
             if self._owner.closing:
-                self._owner.take_back(self)
+                self._owner.cancel_for_shutdown(self)
         else:
-            self._owner.finish(self, ended)
+            self._owner.finish(self, outcome)
 
     def waited(self) -> float:
-        """Seconds since it was queued; 0 where it was not."""
+        """Return the seconds since the acquire was queued, or 0 if it was not."""
         return self._owner.loop.time() - self.since if self.queued else 0.0
 
     def _overdue(self) -> None:
@@ -147,13 +153,14 @@ class AcquireWait:
 
 
 class LockWaiters:
-    """The acquires of this door that are not answered yet; at most `limit`.
+    """This node's unfinished acquires, at most `limit`.
 
     Args:
-        check: as `Reading.check`. behind: as `Gateway.behind`.
+        after_barrier: `ReadBatcher.after_barrier`.
+        clock_lag: `Gateway.clock_lag`.
 
     Attributes:
-        giving_back: cancels that are sent again in a moment, at most `limit`.
+        cancel_retries: number of cancels waiting to be retried, at most `limit`.
     """
 
     def __init__(
@@ -161,57 +168,50 @@ class LockWaiters:
         machine: Machine,
         submissions: PendingCommands,
         limit: int,
-        check: Callable[[Callable[[int | None], None]], None],
-        behind: Callable[[], int],
+        after_barrier: Callable[[Callable[[int | None], None]], None],
+        clock_lag: Callable[[], int],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.submissions = submissions
         self._machine = machine
         self._limit = limit
-        self._check = check
-        self._behind = behind
+        self._after_barrier = after_barrier
+        self._clock_lag = clock_lag
         self._waits: dict[int, AcquireWait] = {}
         self._lingering: dict[int, AcquireWait] = {}
         self.closing = False
-        self.giving_back = 0
+        self.cancel_retries = 0
 
     def __len__(self) -> int:
         return len(self._waits)
 
-    def mark(self, seq: int) -> str:
-        """As `PendingCommands.mark`, of one that waits."""
+    def client_request_id(self, seq: int) -> str:
+        """Return the client's id for a waiting acquire, or "" if it has none."""
         wait = self._waits.get(seq) or self._lingering.get(seq)
         return "" if wait is None else wait.submission.mark.partition(" ")[0]
 
     def is_full(self) -> bool:
-        """Return whether another acquire would be refused because too many have no response."""
         return len(self._waits) >= self._limit
 
     def begin(
         self,
         command: Acquire,
-        told: OnDone,
+        on_done: OnDone,
         timeout: float,
         key: str | None = None,
         caller: Caller = NOBODY,
         mark: str = "",
     ) -> AcquireWait:
-        """Send an acquire off; `told` gets the machine's answer, after its wait, or what hindered
-        the command.
+        """Send an acquire; `on_done` receives the final outcome, after any wait in the queue.
 
-        Args:
-            timeout: seconds until the command has an outcome; the wait comes on top.
-            key: the caller's own for it. caller: who wants it. mark: see `Submission`.
-
-        Raises:
-            Overloaded, Malformed: nothing was sent.
+        Arguments and errors are as in `PendingCommands.prepare`. `timeout` excludes the wait.
         """
         if self.is_full():
             raise _too_many_wait()
-        wait = AcquireWait(self, command, told, timeout, key, caller, mark)
+        wait = AcquireWait(self, command, on_done, timeout, key, caller, mark)
         self._waits[wait.seq] = wait
-        if contended(self._machine, command) and self._refusal(wait) is not None:
-            self._check(lambda revision: self._confirm(wait, revision))
+        if is_contended(self._machine, command) and self._refusal(wait) is not None:
+            self._after_barrier(lambda revision: self._confirm(wait, revision))
         else:
             wait.submission.propose()
         return wait
@@ -221,16 +221,18 @@ class LockWaiters:
             wait.key is not None
             and self._machine.keys.find(wait.caller.identity, wait.key) is not None
         ):
-            return None  # by what it was granted itself, perhaps
-        return refusal(self._machine, wait.command, wait.caller.identity, self._behind())
+            return None  # a retry: the lock may be held by this very request
+        return refusal(self._machine, wait.command, wait.caller.identity, self._clock_lag())
 
     def _confirm(self, wait: AcquireWait, revision: int | None) -> None:
-        """The state here, which refused the acquire, is as new as the acquire now: refuse it, or
-        make the first attempt. Never behind one: it could be refused by what that took."""
-        if wait.ended is not None:
+        """Repeat the early rejection check after the barrier, then reject or propose.
+
+        This must not run after an attempt, or the acquire could be rejected by its own grant.
+        """
+        if wait.outcome is not None:
             return
         if wait.abandoned:
-            self.finish(wait, NoLeader("the caller went away before it was sent"))
+            self.finish(wait, NoLeader("the client disconnected before the acquire was sent"))
             return
         error = None if revision is None else self._refusal(wait)
         if revision is None or error is None:
@@ -238,28 +240,30 @@ class LockWaiters:
         else:
             self.finish(wait, CommandResult(error, revision))
 
-    def finish(self, wait: AcquireWait, ended: CommandOutcome) -> None:
-        """The acquire has its answer."""
+    def finish(self, wait: AcquireWait, outcome: CommandOutcome) -> None:
+        """Finish an acquire and deliver its outcome, or undo it if the client cannot use it."""
         if self._waits.pop(wait.seq, None) is None:
             return
         self.submissions.drop(wait.submission)
         if wait.timer is not None:
             wait.timer.cancel()
-        if wait.replayed and isinstance(ended, CommandResult):
-            ended = ended._replace(replayed=True)
-        wait.ended = ended
+        if wait.replayed and isinstance(outcome, CommandResult):
+            outcome = outcome._replace(replayed=True)
+        wait.outcome = outcome
         if wait.abandoned:
-            self.give_back(wait, ended)
-        elif wait.queued and _may_hold(ended) and (error := self._is_over(wait)) is not None:
-            wait.ended = error
+            self.release_abandoned(wait, outcome)
+        elif wait.queued and _may_hold(outcome) and (error := self._access_error(wait)) is not None:
+            wait.outcome = error
             self.cancel(wait)
-            wait.told(error)
+            wait.on_done(error)
         else:
-            wait.told(ended)
+            wait.on_done(outcome)
 
-    def _is_over(self, wait: AcquireWait) -> RaftcoordError | None:
-        """Why who waited is nobody any more. The queue knows his identity, whose rights stand; but
-        the credential that he showed may have been revoked since."""
+    def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
+        """Return an error if the waiter has lost access while it was queued.
+
+        The queue checks the identity's permissions, but not whether the credential was revoked.
+        """
         try:
             self._machine.access.check(wait.command, *wait.caller)
         except (Unauthenticated, Forbidden) as error:
@@ -267,8 +271,10 @@ class LockWaiters:
         return None
 
     def abandon(self, wait: AcquireWait) -> None:
-        """Nobody reads the answer any more, whether it is there or not: what was acquired is given
-        back, and a place in the queue too; under a key of the caller's only after a while."""
+        """Release the grant or queue position of a disconnected client.
+
+        With an idempotency key this is delayed by `LINGER`.
+        """
         if wait.key is None or self.closing or len(self._lingering) >= self._limit:
             self._give_up(wait)
         else:
@@ -281,19 +287,19 @@ class LockWaiters:
 
     def _give_up(self, wait: AcquireWait) -> None:
         wait.abandoned = True
-        if wait.ended is not None:
-            self.give_back(wait, wait.ended)
+        if wait.outcome is not None:
+            self.release_abandoned(wait, wait.outcome)
         elif wait.queued:
-            self.finish(wait, OutcomeUnknown("the caller went away"))
-        # Else its outcome is awaited: a cancel that overtook it would cancel nothing.
+            self.finish(wait, OutcomeUnknown("the client disconnected"))
+        # Otherwise wait for the outcome: a cancel that overtook the acquire would do nothing.
 
-    def give_back(self, acquire: SentAcquire, ended: CommandOutcome) -> None:
-        """Release what an acquire got, or may have got, because nobody reads its response."""
-        if _may_hold(ended):
+    def release_abandoned(self, acquire: SentAcquire, outcome: CommandOutcome) -> None:
+        """Cancel a disconnected client's acquire if it was or may have been granted or queued."""
+        if _may_hold(outcome):
             self.cancel(acquire)
 
-    def cancel(self, wait: SentAcquire, told: OnDone = lambda ended: None) -> None:
-        """Take an acquire back in the log."""
+    def cancel(self, wait: SentAcquire, on_done: OnDone = lambda outcome: None) -> None:
+        """Undo an acquire with a `CancelAcquire` command."""
         command, seq = wait.command, wait.seq
         gateway, boot = self.submissions.gateway, self.submissions.boot
         if isinstance(command, SimpleLock):
@@ -301,24 +307,28 @@ class LockWaiters:
         else:
             (name, *others), owner = _names(command), command.owner
             cancel = CancelAcquire(name, owner, gateway, boot, seq, command.session, tuple(others))
-        self._send(cancel, wait.caller, told, self.loop.time() + CANCEL_TIMEOUT)
+        self._send(cancel, wait.caller, on_done, self.loop.time() + CANCEL_TIMEOUT)
 
-    def _send(self, cancel: CancelAcquire, caller: Caller, told: OnDone, until: float) -> None:
-        """Make an attempt at a cancel, and others while there is no room for it: nobody else
-        would give back what its caller does not know of, for the whole wait and lease."""
+    def _send(
+        self, cancel: CancelAcquire, caller: Caller, on_done: OnDone, deadline: float
+    ) -> None:
+        """Send a cancel, retrying while the node is overloaded or its storage is full.
 
-        def ended(ended: CommandOutcome) -> None:
-            why = ended.reply if isinstance(ended, CommandResult) else ended
-            no_room = isinstance(why, Overloaded | StorageFull)
-            if no_room and not self.closing and self.loop.time() + CANCEL_PAUSE < until:
-                self._send_later(cancel, caller, told, until, ended)
+        The client does not know of the grant, which would otherwise last for the whole lease.
+        """
+
+        def attempted(outcome: CommandOutcome) -> None:
+            reply = outcome.reply if isinstance(outcome, CommandResult) else outcome
+            retryable = isinstance(reply, Overloaded | StorageFull)
+            if retryable and not self.closing and self.loop.time() + CANCEL_PAUSE < deadline:
+                self._send_later(cancel, caller, on_done, deadline, outcome)
             else:
-                told(ended)
+                on_done(outcome)
 
         try:
-            submission = self.submissions.prepare(cancel, ended, CANCEL_TIMEOUT, None, caller)
+            submission = self.submissions.prepare(cancel, attempted, CANCEL_TIMEOUT, None, caller)
         except Overloaded as error:
-            ended(error)
+            attempted(error)
         else:
             submission.propose()
 
@@ -326,23 +336,23 @@ class LockWaiters:
         self,
         cancel: CancelAcquire,
         caller: Caller,
-        told: OnDone,
-        until: float,
-        ended: CommandOutcome,
+        on_done: OnDone,
+        deadline: float,
+        outcome: CommandOutcome,
     ) -> None:
-        if self.giving_back >= self._limit:
-            told(ended)  # the wait ends by itself, the grant with its lease
+        if self.cancel_retries >= self._limit:
+            on_done(outcome)  # the wait will time out, or the lease will expire
             return
 
-        def again() -> None:
-            self.giving_back -= 1
+        def retry() -> None:
+            self.cancel_retries -= 1
             if self.closing:
-                told(ended)
+                on_done(outcome)
             else:
-                self._send(cancel, caller, told, until)
+                self._send(cancel, caller, on_done, deadline)
 
-        self.giving_back += 1
-        self.loop.call_later(CANCEL_PAUSE, again)
+        self.cancel_retries += 1
+        self.loop.call_later(CANCEL_PAUSE, retry)
 
     def event(
         self,
@@ -351,27 +361,27 @@ class LockWaiters:
         applied: Applied,
         number: int,
     ) -> None:
-        """An entry answered these requests, with the event of this number."""
+        """Finish this gateway's acquires among `requests`; `number` is the event's index."""
         for request in requests:
             if request.gateway == self.submissions.gateway and (
                 request.boot == self.submissions.boot
             ):
                 wait = self._waits.get(request.seq)
-                if wait is not None and not wait.taken_back:
+                if wait is not None and not wait.cancelling:
                     self.finish(wait, CommandResult(reply, applied.revision_of(number)))
 
-    def look_up(self, revision: int) -> None:
-        """Entries were passed over: find the waits that ended in them."""
+    def resync(self, revision: int) -> None:
+        """Finish the waits that ended in entries skipped by a snapshot."""
         for wait in list(self._waits.values()):
-            if not wait.queued or wait.taken_back:
+            if not wait.queued or wait.cancelling:
                 continue
-            if (ended := self._found(wait, revision)) is not None:
-                self.finish(wait, ended)
+            if (outcome := self._outcome_from_tables(wait, revision)) is not None:
+                self.finish(wait, outcome)
 
-    def _found(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
-        """How the wait ended by the machine's tables; None where it goes on."""
+    def _outcome_from_tables(self, wait: AcquireWait, revision: int) -> CommandOutcome | None:
+        """Return a wait's outcome according to the lock tables, or None if it is still queued."""
         command, locks = wait.command, self._machine.locks
-        assert not isinstance(command, SimpleLock), "only the others are queued"
+        assert not isinstance(command, SimpleLock), "simple locks are never queued"
         request = RequestId(self.submissions.gateway, self.submissions.boot, wait.seq)
         holder = holder_of(command.session, wait.caller.identity, command.owner)
         names = _names(command)
@@ -383,38 +393,40 @@ class LockWaiters:
         if len(grants) == len(names):
             left = min(locks.grants.expires_in(grant) for _, grant in grants.values())
             tokens = {name: token for name, (token, _) in grants.items()}
-            return CommandResult(_granted(command, tokens, max(left - self._behind(), 0)), revision)
+            return CommandResult(
+                _granted(command, tokens, max(left - self._clock_lag(), 0)), revision
+            )
         if command.session is not None and self._machine.sessions.live(command.session) is None:
             gone = SessionGone(f"session {command.session} has ended", session=command.session)
             return CommandResult(gone, revision)
-        said = "the wait ended in entries that this node was not shown; it holds nothing now"
-        return outcome_unknown(said, "snapshot", wait.key)
+        message = "the wait ended in entries that a snapshot skipped; the request holds no lock now"
+        return outcome_unknown(message, "snapshot", wait.key)
 
     def close(self) -> None:
-        """This node stops: take back what waits, then tell the callers."""
+        """Cancel all waits because the node is stopping."""
         self.closing = True
         for wait in list(self._lingering.values()):
             self._linger_over(wait)
         for wait in list(self._waits.values()):
             if wait.queued:
-                self.take_back(wait)
+                self.cancel_for_shutdown(wait)
 
-    def take_back(self, wait: AcquireWait) -> None:
-        """End a wait because this node stops.
+    def cancel_for_shutdown(self, wait: AcquireWait) -> None:
+        """Cancel a wait, then report the shutdown to the client.
 
-        A grant that comes in front of the cancel is given back by it, so it is no answer.
+        A grant that precedes the cancel is released by it, so it must not reach the client.
         """
-        wait.taken_back = True
+        wait.cancelling = True
 
-        def told(ended: CommandOutcome) -> None:
+        def on_done(outcome: CommandOutcome) -> None:
             error: RaftcoordError
-            if isinstance(ended, CommandResult) and isinstance(ended.reply, AcquireCancelled):
-                error = NotReady("this node stops; the wait was cancelled", reason="stopping")
+            if isinstance(outcome, CommandResult) and isinstance(outcome.reply, AcquireCancelled):
+                error = NotReady("this node is stopping; the wait was cancelled", reason="stopping")
             else:
-                error = outcome_unknown("this node stops", "stopping", wait.key)
+                error = outcome_unknown("this node is stopping", "stopping", wait.key)
             self.finish(wait, error)
 
-        self.cancel(wait, told)
+        self.cancel(wait, on_done)
 
 
 def _names(command: AcquireLock | AcquireLocks) -> tuple[str, ...]:
@@ -429,19 +441,19 @@ def _granted(
     return Granted(command.name, tokens[command.name], command.owner, command.session, left)
 
 
-def _may_hold(ended: CommandOutcome) -> bool:
-    """Whether the acquire may have got something, or may yet."""
-    if isinstance(ended, CommandResult):
-        return isinstance(ended.reply, Granted | AllGranted | Queued)
-    return isinstance(ended, OutcomeUnknown)
+def _may_hold(outcome: CommandOutcome) -> bool:
+    """Return whether the acquire may hold the lock now or later."""
+    if isinstance(outcome, CommandResult):
+        return isinstance(outcome.reply, Granted | AllGranted | Queued)
+    return isinstance(outcome, OutcomeUnknown)
 
 
 def _too_many_wait() -> Overloaded:
-    return Overloaded("too many wait at this node; try again", retry_after=1)
+    return Overloaded("too many requests are waiting at this node; try again", retry_after=1)
 
 
 class DecisionWaiters:
-    """Who waits for a transaction's decision; at most `limit`."""
+    """Requests waiting for a transaction's decision, at most `limit`."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -452,10 +464,10 @@ class DecisionWaiters:
         return self._waiting
 
     async def wait(self, transaction: int, seconds: float) -> None:
-        """Return when the transaction may have been decided, or the time is over.
+        """Wait until the transaction may have been decided, for at most `seconds`.
 
         Raises:
-            Overloaded: too many wait.
+            Overloaded: too many requests are waiting.
         """
         if self._waiting >= self._limit:
             raise _too_many_wait()
@@ -477,12 +489,12 @@ class DecisionWaiters:
                     del self._waits[key]
 
     def decided(self, key: str) -> None:
-        """The transaction was decided."""
+        """Wake the waiters of a transaction."""
         for future in self._waits.pop(key, ()):
             if not future.done():
                 future.set_result(None)
 
-    def look_up(self) -> None:
-        """Entries were passed over: let all look again."""
+    def wake_all(self) -> None:
+        """Wake all waiters so that they read the state again."""
         for key in list(self._waits):
             self.decided(key)

@@ -1,7 +1,7 @@
-"""The certificate of a node: read at its start, and again whenever its files change.
+"""Loading of the node's TLS certificate at startup, and reloading when its files change.
 
-A new one is tried before it is used, in a handshake of this node with itself: what the others
-would refuse is refused here, with the reason, and the present one stays in use.
+Each certificate is first tested in a handshake of the node with itself. If the other members would
+reject it, the reason is reported and the current certificate stays in use.
 """
 
 import asyncio
@@ -18,105 +18,112 @@ from raftcoord.server.config.config import TlsConfig
 
 _log = logging.getLogger("raftcoord.tls")
 
-LOOK: Final = 2.0
-"""Seconds between two looks at the files."""
-SOON: Final = 7 * 86_400
-"""Seconds before its end from which on a certificate is complained of."""
+POLL_INTERVAL: Final = 2.0
+"""Seconds between checks of the files."""
+EXPIRY_WARNING: Final = 7 * 86_400
+"""Seconds before expiry at which warnings start."""
 
 
 class NotValidNow(ConfigInvalid):
-    """The certificate is valid, but not at the time that this machine's clock shows.
+    """The certificate has expired or is not valid yet according to the local clock.
 
-    Another start may help: the clock may be set by then, or the certificate renewed. `early`: it
-    will be valid later.
+    A restart may succeed once the clock has been set or the certificate renewed.
+
+    Attributes:
+        early: whether the certificate becomes valid later.
     """
 
     exit_code = 75
     early = False
 
 
-class Made(NamedTuple):
-    """What is made of one state of the files: for callers of the API, and for both sides of a
-    connection between members (`consensus.encryption.Contexts`)."""
+class TlsContexts(NamedTuple):
+    """TLS contexts built from one version of the files.
 
-    door: ssl.SSLContext
+    Attributes:
+        http: for API clients.
+        calling: for outgoing peer connections.
+        called: for incoming peer connections.
+    """
+
+    http: ssl.SSLContext
     calling: ssl.SSLContext
     called: ssl.SSLContext
 
 
 class Certificates:
-    """The TLS of a node; for its peers, `consensus.encryption.Contexts`.
+    """A node's current TLS contexts, for API clients and for `consensus.transport.tls`.
 
     Args:
-        node: the id that the certificate must name.
+        node: node id that the certificate must contain.
 
     Raises:
-        ConfigInvalid: the files cannot be used; one sentence says why.
+        ConfigInvalid: the files are unusable.
     """
 
     def __init__(self, files: TlsConfig, node: str) -> None:
         self._files = files
         self._node = node
-        self._seen = _state(files)
-        self._made, self._end = _tried(files, node)
-        self._refused = ""
-        self._told = False
+        self._seen = _file_versions(files)
+        self._contexts, self._expires_at = _load_verified(files, node)
+        self._reload_error = ""
+        self._warned = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def door(self) -> ssl.SSLContext:
-        """For a caller of the API."""
-        return self._made.door
+    def http_context(self) -> ssl.SSLContext:
+        """Return the current context for API clients."""
+        return self._contexts.http
 
     @property
     def calling(self) -> ssl.SSLContext:
-        return self._made.calling
+        return self._contexts.calling
 
     @property
     def called(self) -> ssl.SSLContext:
-        return self._made.called
+        return self._contexts.called
 
     def problems(self) -> list[str]:
-        """What is wrong with it, a sentence for each thing."""
-        found = [self._refused] if self._refused else []
-        if time.time() > self._end - SOON:
-            ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._end))
-            found.append(f"the certificate of {self._node} ends at {ends}: renew it")
+        """Return messages about a failed reload and an approaching expiry, if any."""
+        found = [self._reload_error] if self._reload_error else []
+        if time.time() > self._expires_at - EXPIRY_WARNING:
+            ends = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self._expires_at))
+            found.append(f"the certificate of {self._node} expires at {ends}: renew it")
         return found
 
     def watch(self) -> None:
-        """Look at the files from now on, until `close`."""
-        self._timer = asyncio.get_running_loop().call_later(LOOK, self._look)
+        """Poll the files for changes until `close` is called."""
+        self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL, self._poll)
 
     def close(self) -> None:
-        """Look no more."""
+        """Stop polling."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self.watch()
-        if not self._told and time.time() > self._end - SOON:
-            self._told = True
+        if not self._warned and time.time() > self._expires_at - EXPIRY_WARNING:
+            self._warned = True
             _log.warning("%s", self.problems()[-1])
-        seen = _state(self._files)
+        seen = _file_versions(self._files)
         if seen == self._seen:
             return
-        self._seen = seen  # whatever comes of it: it is tried, and told of, once
+        self._seen = seen  # try and report each version of the files only once
         try:
-            self._made, self._end = _tried(self._files, self._node)
+            self._contexts, self._expires_at = _load_verified(self._files, self._node)
         except ConfigInvalid as error:
             if isinstance(error, NotValidNow) and error.early:
-                self._seen = []  # try it again: clocks of two machines differ by some seconds
-            refused = f"{self._node}: {error.detail}; the one before stays in use"
-            if refused != self._refused:
+                self._seen = []  # retry: the issuer's clock may be a few seconds ahead
+            refused = f"{self._node}: {error.detail}; the previous certificate stays in use"
+            if refused != self._reload_error:
                 _log.error("%s", refused)
-            self._refused = refused
+            self._reload_error = refused
         else:
-            self._refused, self._told = "", False
+            self._reload_error, self._warned = "", False
             _log.info("%s: new connections get the new certificate", self._node)
 
 
-def _state(files: TlsConfig) -> list[tuple[int, ...]]:
-    """What changes when a file does."""
+def _file_versions(files: TlsConfig) -> list[tuple[int, ...]]:
+    """Return file metadata that changes whenever one of the files does."""
     states: list[tuple[int, ...]] = []
     for path in filter(None, (files.cert, files.key, files.ca, files.clients)):
         state: tuple[int, ...] = ()
@@ -127,8 +134,8 @@ def _state(files: TlsConfig) -> list[tuple[int, ...]]:
     return states
 
 
-def make(files: TlsConfig) -> Made:
-    """Read the files. Raises ConfigInvalid where they are damaged or do not fit together."""
+def load_contexts(files: TlsConfig) -> TlsContexts:
+    """Build the TLS contexts. Raises ConfigInvalid if the files are damaged or do not match."""
     paths = {"cert": files.cert, "key": files.key, "ca": files.ca}
     if files.clients is not None:
         paths["clients_ca"] = files.clients
@@ -138,27 +145,30 @@ def make(files: TlsConfig) -> Made:
                 pass
         except OSError as error:
             raise _invalid(key, path, f"cannot be read: {error.strerror}") from error
-    door = _context(ssl.PROTOCOL_TLS_SERVER, files)
+    http = _context(ssl.PROTOCOL_TLS_SERVER, files)
     if files.clients is not None:
-        door.verify_mode = ssl.CERT_OPTIONAL  # who shows none may have a credential
-        _let_sign(door, "clients_ca", files.clients)
+        http.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
+        _trust(http, "clients_ca", files.clients)
     members = (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER)
     calling, called = (_context(side, files) for side in members)
     for context in (calling, called):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # a member is known by its id, wherever it is
+        context.check_hostname = False  # members are verified by id, not by address
         context.verify_mode = ssl.CERT_REQUIRED
-        _let_sign(context, "ca", files.ca)
-    called.num_tickets = 0  # each connection shows its certificate, and none is taken on a ticket
-    return Made(door, calling, called)
+        _trust(context, "ca", files.ca)
+    called.num_tickets = 0  # no resumption: every connection presents its certificate
+    return TlsContexts(http, calling, called)
 
 
-def _tried(files: TlsConfig, node: str) -> tuple[Made, float]:
-    """Read them, and see whether another member would take this node for what it is. With what was
-    made, the time at which the certificate ends, in seconds since 1970."""
-    made = make(files)
+def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, float]:
+    """Load the files and verify that other members would accept the certificate for `node`.
+
+    Returns:
+        The contexts, and the certificate's expiry as Unix time.
+    """
+    contexts = load_contexts(files)
     try:
-        shown = _shown(made)
+        certificate = _handshake(contexts)
     except ssl.SSLCertVerificationError as error:
         wrong = _invalid("cert", files.cert, f"the certificate {wrong_with(error)}")
         if error.verify_code in (NOT_YET_VALID, EXPIRED):
@@ -169,42 +179,42 @@ def _tried(files: TlsConfig, node: str) -> tuple[Made, float]:
             wrong.early = error.verify_code == NOT_YET_VALID
         raise wrong from error
     except ssl.SSLError as error:
-        raise _invalid("cert", files.cert, f"the certificate is of no use: {error}") from error
-    names = names_in(shown)
+        raise _invalid("cert", files.cert, f"the certificate is unusable: {error}") from error
+    names = names_in(certificate)
     if node not in names:
-        text = f"the certificate is for {', '.join(sorted(names)) or 'nobody'}, and not for {node}"
+        text = f"the certificate is for {', '.join(sorted(names)) or 'no name'}, not for {node}"
         raise _invalid("cert", files.cert, f"{text}: it needs the DNS name {node}")
-    return made, ssl.cert_time_to_seconds(shown["notAfter"])
+    return contexts, ssl.cert_time_to_seconds(certificate["notAfter"])
 
 
 def _context(side: int, files: TlsConfig) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        # With a password that is none, OpenSSL does not ask for one on the terminal.
+        # An empty password keeps OpenSSL from prompting on the terminal.
         context.load_cert_chain(files.cert, files.key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             text = f"the key does not belong to the certificate in {files.cert}"
             raise _invalid("key", files.key, text) from error
-        text = f"this and {files.key} are no certificate and its key, in PEM and without a password"
+        text = f"this file and {files.key} are not a PEM certificate and its unencrypted key"
         raise _invalid("cert", files.cert, text) from error
     return context
 
 
-def _let_sign(context: ssl.SSLContext, key: str, path: str) -> None:
-    """Take certificates that authorities in this file signed."""
+def _trust(context: ssl.SSLContext, key: str, path: str) -> None:
+    """Trust the CAs in the file at `path`."""
     try:
         context.load_verify_locations(path)
     except ssl.SSLError as error:
-        raise _invalid(key, path, "holds no certificate in PEM") from error
+        raise _invalid(key, path, "contains no PEM certificate") from error
 
 
-def _shown(made: Made) -> Any:
-    """The certificate as another member gets to see it. Raises SSLError where none takes it."""
+def _handshake(contexts: TlsContexts) -> Any:
+    """Return the certificate as a peer sees it. Raises SSLError if a peer would reject it."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    caller = made.calling.wrap_bio(back, there)
-    other = made.called.wrap_bio(there, back, server_side=True)
+    caller = contexts.calling.wrap_bio(back, there)
+    other = contexts.called.wrap_bio(there, back, server_side=True)
     for side in (caller, other, caller, other):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

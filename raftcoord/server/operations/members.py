@@ -1,6 +1,6 @@
-"""What operators change: who belongs to the cluster, and who leads it.
+"""Member removal and leadership transfer.
 
-Only the leader can. Any other node refuses, and says who that is.
+Only the leader performs these operations. Other nodes reject them and name the leader.
 """
 
 import asyncio
@@ -22,99 +22,110 @@ from raftcoord.errors import (
 )
 from raftcoord.server.gateway.gateway import Gateway
 
-PATIENCE = 5.0
-"""Seconds until it must be known whether a member is out."""
+REMOVE_TIMEOUT = 5.0
+"""Seconds to wait for the outcome of a removal."""
 
 
-class Changing(Protocol):
-    """What is needed of `consensus.node.Node`."""
+class MembershipNode(Protocol):
+    """The part of `consensus.node.Node` that `Members` uses."""
 
     def status(self) -> NodeStatus:
-        """What this node knows."""
+        """Return this node's view of the cluster."""
 
     def remove(self, name: str, done: Done) -> None:
-        """Take a member out."""
+        """Remove a member."""
 
     def transfer(self, target: str | None, done: Callable[[bool], None]) -> None:
-        """Hand leadership over."""
+        """Transfer leadership."""
 
 
 def members_of(status: NodeStatus) -> dict[str, PeerStatus]:
-    """All members by id, this node among them where it is one."""
+    """Return all members by id, including this node if it is a member."""
     own = {} if status.own is None else {status.id: status.own}
     return dict(sorted({**status.peers, **own}.items()))
 
 
 class Members:
-    """The members, as far as this node may change them."""
+    """Operator actions on the cluster's membership."""
 
-    def __init__(self, node: Changing, gateway: Gateway) -> None:
+    def __init__(self, node: MembershipNode, gateway: Gateway) -> None:
         self._node = node
         self._gateway = gateway
 
     async def remove(self, name: str) -> int:
-        """Take a member out; the revision from which on it is none. The leader itself hands over
-        first, and the next one can take it out.
+        """Remove a member and return the revision of the change.
+
+        The leader does not remove itself: it transfers leadership, and the client retries at the
+        new leader.
 
         Raises:
-            NotLeader, NoLeader, UnknownMember. MemberNeeded: those who stay could decide nothing.
-            NotReady: another change is under way. OutcomeUnknown.
+            NotLeader, NoLeader: this node is not the leader.
+            UnknownMember: there is no such member.
+            MemberNeeded: the remaining voters would have no quorum.
+            NotReady: another membership change is in progress.
+            OutcomeUnknown: the member may have been removed.
         """
-        status = self._leading()
+        status = self._require_leader()
         _check_known(status, name)
-        _check_rest(status, name)
+        _check_remaining_quorum(status, name)
         if name == status.id:
             # A leader that removes itself leaves the others without one for an election timeout.
-            with suppress(OutcomeUnknown):  # of the transfer: nothing was removed
+            with suppress(OutcomeUnknown):  # only the transfer is in doubt; nothing was removed
                 await self.transfer(None)
-            self._leading()
-        told: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        self._node.remove(name, lambda outcome: None if told.done() else told.set_result(outcome))
+            self._require_leader()
+        future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._node.remove(
+            name, lambda outcome: None if future.done() else future.set_result(outcome)
+        )
         outcome = None
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE):
-                outcome = await told
+            async with asyncio.timeout(REMOVE_TIMEOUT):
+                outcome = await future
         if outcome is None or outcome.kind == "unknown":
-            detail = f"nobody can tell yet whether {name} is out: look at the members"
+            detail = f"{name} may or may not have been removed: check the member list"
             raise OutcomeUnknown(detail, reason="timeout", idempotency_key=None)
         if outcome.error is not None:
             raise outcome.error
         return outcome.revision
 
     async def transfer(self, to: str | None) -> NodeStatus:
-        """Let another voter lead, and return this node's status once that one is known.
+        """Transfer leadership and return this node's status once the new leader is known.
 
-        Writes wait meanwhile, at most a second.
+        Writes pause during the transfer, for at most a second.
 
         Args:
-            to: a voter; None for the one whose log is furthest.
+            to: a voter; None for the one with the most up-to-date log.
 
         Raises:
-            NotLeader, NoLeader, UnknownMember.
-            TransferFailed: this node leads on, or another member than `to` leads.
-            OutcomeUnknown: this node stopped leading and knows no new leader.
+            NotLeader, NoLeader: this node is not the leader.
+            UnknownMember: there is no such member.
+            TransferFailed: this node is still the leader, or a member other than `to` is.
+            OutcomeUnknown: this node stepped down and knows no new leader.
         """
-        status = self._leading()
+        status = self._require_leader()
         if to is not None:
             _check_known(status, to)
             if to == status.id:
                 return status
-        told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._node.transfer(to, lambda moved: None if told.done() else told.set_result(moved))
-        if not await told:
-            raise _not_moved(status, to)
+        future: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._node.transfer(to, lambda moved: None if future.done() else future.set_result(moved))
+        if not await future:
+            raise _transfer_failed(status, to)
         with suppress(RaftcoordError):  # a read waits until there is a leader again
             await self._gateway.read(lambda: None)
         now = self._node.status()
         if now.leader is None:
-            text = f"{status.id} stopped leading and finds no leader: is it cut off? Ask the others"
+            text = (
+                f"{status.id} stepped down and knows no leader: it may be cut off; check the"
+                " other nodes"
+            )
             raise OutcomeUnknown(text, reason="no-leader", idempotency_key=None)
         if now.leader == status.id or to not in (None, now.leader):
-            text = f"{now.leader} leads, and not {to or 'another member'}"
+            text = f"{now.leader} is the leader instead of {to or 'another member'}"
             raise TransferFailed(text, leader=now.leader, member=to)
         return now
 
-    def _leading(self) -> NodeStatus:
+    def _require_leader(self) -> NodeStatus:
         status = self._node.status()
         if status.role == "leader":
             return status
@@ -131,36 +142,36 @@ def _check_known(status: NodeStatus, name: str) -> None:
     known = members_of(status)
     if name not in known:
         raise UnknownMember(
-            f"the cluster has no member {name}; there are {', '.join(known)}", member=name
+            f"the cluster has no member {name}; its members are {', '.join(known)}", member=name
         )
 
 
-def _check_rest(status: NodeStatus, name: str) -> None:
-    """Raise MemberNeeded where those who stay could not decide anything."""
+def _check_remaining_quorum(status: NodeStatus, name: str) -> None:
+    """Raise MemberNeeded if the reachable voters would have no quorum without `name`."""
     members = members_of(status)
     voters = [one for one, member in members.items() if member.voter and one != name]
-    there = [one for one in voters if members[one].connected and members[one].answers]
-    if is_quorum(there, frozenset(voters)):
+    reachable = [one for one in voters if members[one].connected and members[one].answers]
+    if is_quorum(reachable, frozenset(voters)):
         return
     if voters:
-        connected = f"only {', '.join(there)}" if there else "nobody"
+        connected = f"only {', '.join(reachable)}" if reachable else "none"
         text = (
-            f"{name} is needed: of {', '.join(voters)}, who would be left, {connected} is"
-            " connected, which is no majority; bring the others back first"
+            f"{name} is needed: the remaining voters {', '.join(voters)} would have no majority"
+            f" (connected: {connected}); bring the others back first"
         )
     else:
-        text = f"{name} is the last that votes, and a cluster needs one"
-    raise MemberNeeded(text, member=name, voters=voters, connected=there)
+        text = f"{name} is the last voter, and a cluster needs one"
+    raise MemberNeeded(text, member=name, voters=voters, connected=reachable)
 
 
-def _not_moved(status: NodeStatus, to: str | None) -> TransferFailed:
+def _transfer_failed(status: NodeStatus, to: str | None) -> TransferFailed:
     peer = None if to is None else status.peers[to]
     if peer is None:
-        why = "no other voter is connected and took it over within a second"
+        why = "no other connected voter took over within a second"
     elif not peer.voter:
-        why = f"{to} has no vote"
+        why = f"{to} is not a voter"
     elif not peer.connected:
         why = f"{to} is not connected"
     else:
-        why = f"{to} did not take it over within a second, or another transfer is under way"
-    return TransferFailed(f"{why}; {status.id} leads on", leader=status.id, member=to)
+        why = f"{to} did not take over within a second, or another transfer is in progress"
+    return TransferFailed(f"{why}; {status.id} remains the leader", leader=status.id, member=to)

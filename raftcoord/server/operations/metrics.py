@@ -1,11 +1,11 @@
-"""What this node counts, as Prometheus reads it.
+"""Prometheus metrics.
 
-Nothing is kept here: each look reads what the parts of the node have anyway, and no table is gone
-through.
+This module keeps no state. Each scrape reads values that the node's components maintain anyway, and
+scans no table.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -14,9 +14,13 @@ from prometheus_client.registry import Collector
 from raftcoord.consensus.settings import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.context import AppContext
-from raftcoord.server.operations.health import is_cut_off, problems_of
+from raftcoord.server.config.aliases import aliases_of
+from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.audit import Audit
+from raftcoord.server.operations.health import HealthSources, is_cut_off, problems_of
 from raftcoord.server.operations.members import members_of
+from raftcoord.server.operations.quotas import Quotas
+from raftcoord.server.operations.request_metrics import RequestMetrics
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 
@@ -24,85 +28,106 @@ _LIMITS: Final = [*(str(bound) for bound in BOUNDS), "+Inf"]
 _PROCESS: Final = ProcessCollector(registry=None)
 
 
-def render(front: AppContext) -> bytes:
-    """All metrics as text."""
+class MetricSources(HealthSources, Protocol):
+    """The part of `AppContext` that metrics read."""
+
+    @property
+    def gateway(self) -> Gateway: ...
+    @property
+    def requests(self) -> RequestMetrics: ...
+    @property
+    def quotas(self) -> Quotas | None: ...
+    @property
+    def audit(self) -> Audit | None: ...
+
+
+def render(context: MetricSources) -> bytes:
+    """Return all metrics in the Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_House(front))
+    registry.register(_NodeCollector(context))
     registry.register(_PROCESS)
     return generate_latest(registry)
 
 
-class _House(Collector):
-    """The node's own metrics."""
+class _NodeCollector(Collector):
+    """Collector of the `raftcoord_` metrics."""
 
-    def __init__(self, front: AppContext) -> None:
-        self._front = front
+    def __init__(self, context: MetricSources) -> None:
+        self._context = context
 
     def collect(self) -> Iterable[Metric]:
-        status = self._front.status()
-        yield _requests(self._front)
+        for metric in self._metrics():
+            yield metric
+            for name in aliases_of(metric.name):
+                alias = GaugeMetricFamily(name, f"Alias of {metric.name}")
+                alias.samples = [sample._replace(name=name) for sample in metric.samples]
+                yield alias
+
+    def _metrics(self) -> Iterator[Metric]:
+        status = self._context.status()
+        yield _requests(self._context)
         yield from _consensus(status)
         yield from _members(status)
-        yield from _waiting(self._front, status)
-        yield from _state(self._front)
-        yield from _audit(self._front)
-        wrong = problems_of(self._front)
-        yield _gauge("problems", "Sentences that /v1/cluster has about what is wrong", len(wrong))
+        yield from _waiting(self._context, status)
+        yield from _state(self._context)
+        yield from _audit(self._context)
+        problems = problems_of(self._context)
+        yield _gauge("problems", "Number of problems reported by /v1/cluster", len(problems))
 
 
-def _requests(front: AppContext) -> Metric:
+def _requests(context: MetricSources) -> Metric:
     found = HistogramMetricFamily(
         "raftcoord_request_seconds",
-        "From a request to its answer, with the time that it was to wait",
+        "Request latency in seconds, including any wait that the client requested",
         labels=("method", "route", "status"),
     )
-    for route, status, timing in front.requests.counted():
+    for route, status, timing in context.requests.counted():
         place = ("", "") if route is None else (route.method, route.path)
         _add(found, (*place, str(status)), timing)
     return found
 
 
 def _consensus(status: NodeStatus) -> Iterator[Metric]:
-    yield _gauge("leads", "1 where this node leads", status.role == "leader")
-    yield _gauge("ready", "1 where it knows the leader and has what that had", status.ready)
-    yield _gauge("cut_off", "1 if it hears no majority of the voters", is_cut_off(status))
-    yield _gauge("term", "The term it is in", status.term)
-    yield _gauge("revision", "The revision of its state", status.revision)
-    yield _gauge("disk_full", "1 where its disk takes no more writes", status.full)
+    yield _gauge("is_leader", "1 if this node is the leader", status.role == "leader")
+    yield _gauge("ready", "1 if this node knows the leader and has caught up", status.ready)
+    yield _gauge("cut_off", "1 if this node cannot reach a majority of voters", is_cut_off(status))
+    yield _gauge("term", "Current Raft term", status.term)
+    yield _gauge("revision", "Revision of the local state", status.revision)
+    yield _gauge("disk_full", "1 if this node's disk is full", status.full)
     yield _gauge("level", "The cluster's feature level", status.level)
-    for name, said in _COUNTERS.items():
-        metric = CounterMetricFamily(f"raftcoord_{name}", said)
+    for name, description in _COUNTERS.items():
+        metric = CounterMetricFamily(f"raftcoord_{name}", description)
         metric.add_metric((), status.counters.get(_NAMES.get(name, name), 0))
         yield metric
-    for name, said in _TIMINGS.items():
-        found = HistogramMetricFamily(f"raftcoord_{name}_seconds", said)
+    for name, description in _TIMINGS.items():
+        found = HistogramMetricFamily(f"raftcoord_{name}_seconds", description)
         _add(found, (), status.timings.get(name, Timing()))
         yield found
 
 
 _COUNTERS: Final = {
-    "leader_elections": "Elections of the cluster's leader in which this node stood",
-    "snapshots": "Snapshots it took",
-    "installs": "Snapshots it was sent because it was too far behind",
-    "peer_bytes_in": "Bytes from other members",
-    "peer_bytes_out": "Bytes to other members",
+    "leader_elections": "Raft elections in which this node was a candidate",
+    "snapshots": "Snapshots taken by this node",
+    "installs": "Snapshots received because this node was too far behind",
+    "peer_bytes_in": "Bytes received from other members",
+    "peer_bytes_out": "Bytes sent to other members",
 }
 _NAMES: Final = {
     "leader_elections": "elections",
     "peer_bytes_in": "bytes_in",
     "peer_bytes_out": "bytes_out",
 }
-"""What the node calls them, where that would say too little here."""
+"""Keys in `NodeStatus.counters`, for metrics that are named differently."""
 _TIMINGS: Final = {
-    "sync": "Until what was written to the journal is durable",
-    "apply": "Applying entries in one go, in which nothing else is done",
+    "sync": "Seconds until a journal write is durable",
+    "apply": "Seconds for which applying a run of entries blocks the event loop",
 }
 
 
 def _members(status: NodeStatus) -> Iterator[Metric]:
-    """Of the other members; their lag is known to the leader alone."""
-    connected = _labelled("member_connected", "1 where a member is connected to this one", "member")
-    lag = _labelled("member_lag", "Entries a member is behind, as the leader knows", "member")
+    """Yield metrics about the other members. Only the leader knows their lag."""
+    connected = _labelled("member_connected", "1 if the member is connected to this node", "member")
+    lag = _labelled("member_lag", "Replication lag in entries, reported by the leader", "member")
     for name, member in members_of(status).items():
         if name != status.id:
             connected.add_metric((name,), member.connected)
@@ -112,9 +137,9 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
     yield lag
 
 
-def _waiting(front: AppContext, status: NodeStatus) -> Iterator[Metric]:
-    queues = _labelled("waiting", "What waits at this node, by what for", "queue")
-    gateway = front.gateway
+def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
+    queues = _labelled("waiting", "Length of each queue at this node", "queue")
+    gateway = context.gateway
     depths = {
         "acquires": len(gateway.acquires),
         "commands": len(gateway.submissions),
@@ -123,66 +148,69 @@ def _waiting(front: AppContext, status: NodeStatus) -> Iterator[Metric]:
     for name, depth in depths.items():
         queues.add_metric((name,), depth)
     yield queues
-    yield _gauge("watchers", "Who watches at this node", len(gateway.watches))
-    yield from _refusals(front)
+    yield _gauge("watchers", "Open watches at this node", len(gateway.watches))
+    yield from _refusals(context)
 
 
-def _refusals(front: AppContext) -> Iterator[Metric]:
-    paces = {"commands": front.gateway.submissions.pace, "reads": front.gateway.reading.pace}
-    taken = _labelled("taken_at_once", "Requests that are worked on at once at most", "what")
+def _refusals(context: MetricSources) -> Iterator[Metric]:
+    limiters = {
+        "commands": context.gateway.submissions.limiter,
+        "reads": context.gateway.reads.limiter,
+    }
+    limits = _labelled("concurrency_limit", "Current limit on concurrent requests", "what")
     refused = CounterMetricFamily(
         "raftcoord_refused",
-        "Requests that were refused because there were too many",
+        "Requests rejected by a concurrency limit or rate limit",
         labels=("why",),
     )
-    for name, pace in paces.items():
-        taken.add_metric((name,), pace.limit)
-        refused.add_metric((name,), pace.refused)
-    refused.add_metric(("caller",), 0 if front.quotas is None else front.quotas.refused)
-    yield taken
+    for name, limiter in limiters.items():
+        limits.add_metric((name,), limiter.limit)
+        refused.add_metric((name,), limiter.refused)
+    refused.add_metric(("caller",), 0 if context.quotas is None else context.quotas.refused)
+    yield limits
     yield refused
 
 
 _BACKLOG: Final = ("queued", "appended", "forwarded", "held")
 
 
-def _state(front: AppContext) -> Iterator[Metric]:
-    """Of the replicated state: the same at all nodes that are up to date."""
-    machine = front.machine
-    yield _gauge("sessions", "Sessions that live", len(machine.sessions.table))
-    yield _gauge(
-        "locks", "Locks and elections that are held or waited for", len(machine.locks.table)
-    )
+def _state(context: MetricSources) -> Iterator[Metric]:
+    """Yield metrics about the replicated state, which is the same on all up-to-date nodes."""
+    machine = context.machine
+    yield _gauge("sessions", "Open sessions", len(machine.sessions.table))
+    yield _gauge("locks", "Locks and elections with holders or waiters", len(machine.locks.table))
     yield _gauge("rings", "Rings", len(machine.rings.table))
     transactions = _labelled("transactions", "Transactions by state", "state")
     for state, count in machine.transactions.count().items():
         transactions.add_metric((state,), count)
     yield transactions
-    ages = _labelled("transaction_age_seconds", "How long one has been in a state", "state")
+    ages = _labelled(
+        "transaction_age_seconds", "Longest time a transaction has been in a state", "state"
+    )
     for state in LISTED:
-        ages.add_metric((state,), front.gateway.ages.longest(state))
+        ages.add_metric((state,), context.gateway.ages.longest(state))
     yield ages
-    yield _gauge("alarms", "Bugs that were met and undone, of those kept", len(machine.alarms))
+    yield _gauge("alarms", "Retained alarms for entries that hit a bug", len(machine.alarms))
 
 
-def _audit(front: AppContext) -> Iterator[Metric]:
+def _audit(context: MetricSources) -> Iterator[Metric]:
     lines = CounterMetricFamily(
         "raftcoord_audit_lines",
-        "Lines for the audit log, by what became of them",
+        "Audit log lines written or dropped",
         labels=("state",),
     )
-    file = None if front.audit is None else front.audit.file
+    file = None if context.audit is None else context.audit.file
     lines.add_metric(("written",), 0 if file is None else file.written)
     lines.add_metric(("dropped",), 0 if file is None else file.dropped)
     yield lines
 
 
-def _gauge(name: str, said: str, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"raftcoord_{name}", said, value=float(value))
+def _gauge(name: str, description: str, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", description, value=float(value))
 
 
-def _labelled(name: str, said: str, label: str) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"raftcoord_{name}", said, labels=(label,))
+def _labelled(name: str, description: str, label: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"raftcoord_{name}", description, labels=(label,))
 
 
 def _add(metric: HistogramMetricFamily, labels: Iterable[str], timing: Timing) -> None:

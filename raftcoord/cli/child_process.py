@@ -1,0 +1,224 @@
+"""`raftcoord lock run`: a child process that never runs without its lock."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from types import FrameType
+
+import click
+
+from raftcoord.client import Grant
+from raftcoord.client.clock import now
+
+LOST = 76
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+POLL_INTERVAL = 0.1
+"""Longest time in seconds between two checks of the lock and the command."""
+KILL_MARGIN = 0.5
+"""Seconds before the lease expires at which the command is killed."""
+TERM_GRACE = 5.0
+"""Seconds between SIGTERM and SIGKILL if an operator released the lock by force."""
+_NOT_FORWARDED = frozenset(
+    (signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGTSTP)
+)
+_STDIN = 0
+_BACKGROUND_IO = (signal.SIGTTIN, signal.SIGTTOU)
+_WATCHDOG = 'read -r group && { read -r _; kill -s KILL -- "-$group" 2> /dev/null; }'
+"""Shell script that kills the command's process group when this process ends, even by SIGKILL."""
+_Register = Callable[[subprocess.Popen[bytes]], None]
+
+
+def run_with(grant: Grant, ttl: float, command: Sequence[str]) -> int:
+    """Run a command in its own process group, forward signals to it, and return its exit status.
+
+    The command has ended when this returns or raises, so the caller may release the lock.
+    """
+    environment = {**os.environ, "RAFTCOORD_LOCK": grant.name, "RAFTCOORD_TOKEN": str(grant.token)}
+    # Set up both before starting the command, so that it never runs unprotected.
+    with _watchdog() as watchdog, _forwarding_signals() as forward:
+        try:
+            process = subprocess.Popen(command, env=environment, process_group=0)
+        except OSError as error:
+            click.echo(f"raftcoord: {command[0]} cannot be run: {error.strerror}", err=True)
+            return NOT_EXECUTABLE if isinstance(error, PermissionError) else NOT_FOUND
+        try:
+            watchdog(process)
+            forward(process)
+            with _Terminal(process, grant) as terminal:
+                lost = _watch(process, grant, ttl, terminal)
+        finally:
+            # Also ends the command after an error here: the caller is about to release the lock.
+            _signal(process, signal.SIGKILL)
+            process.wait()
+    if lost:
+        why = grant._held.lost or "its lease was not renewed in time"
+        text = f"raftcoord: lock {grant.name} was lost ({why}); the command was ended"
+        click.echo(text, err=True)
+        return LOST
+    code = process.returncode
+    return 128 - code if code < 0 else code
+
+
+def _watch(process: subprocess.Popen[bytes], grant: Grant, ttl: float, terminal: _Terminal) -> bool:
+    """Wait for the command to exit. Return whether it was terminated because of a lost lock."""
+    kill_at = 0.0
+    while True:
+        left = grant.remaining() - KILL_MARGIN
+        try:
+            process.wait(max(min(left, POLL_INTERVAL), 0.01))
+        except subprocess.TimeoutExpired:
+            terminal.follow_suspension()
+        else:
+            return kill_at > 0
+        # After a forced release the lock is lost but its session is still alive.
+        is_forced = grant.lost.is_set() and grant._held.lease.over is None
+        # Renewals are sent every third of the TTL, so with one third left two have failed.
+        if not kill_at and (is_forced or left < ttl / 3):
+            kill_at = now() + (TERM_GRACE if is_forced else max(left, 0.0))
+            _signal(process, signal.SIGTERM)
+        if left <= 0 if not is_forced else now() >= kill_at:
+            _signal(process, signal.SIGKILL)
+            process.wait()
+            return True
+
+
+def _signal(process: subprocess.Popen[bytes], number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(process.pid, number)
+
+
+@contextmanager
+def _watchdog() -> Iterator[_Register]:
+    """Start a watchdog that kills the command if this process dies and stops renewing the lock.
+
+    Yields a function that registers the command.
+    """
+    watchdog = subprocess.Popen(
+        ["/bin/sh", "-c", _WATCHDOG],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+        bufsize=0,
+    )
+
+    def register(process: subprocess.Popen[bytes]) -> None:
+        assert watchdog.stdin is not None
+        with suppress(OSError):  # the watchdog was killed; continue without it
+            watchdog.stdin.write(b"%d\n" % process.pid)
+
+    try:
+        yield register
+    finally:
+        watchdog.kill()
+        watchdog.wait()
+
+
+@contextmanager
+def _forwarding_signals() -> Iterator[_Register]:
+    """Forward signals to the command, buffering any that arrive before it has started.
+
+    Ignored signals stay ignored, here and in the command: `nohup` and shells that start a job in
+    the background rely on that.
+    """
+    process: subprocess.Popen[bytes] | None = None
+    early: list[int] = []
+
+    def forward(number: int, frame: FrameType | None) -> None:
+        if process is None:
+            early.append(number)
+        else:
+            _signal(process, number)
+
+    def register(command: subprocess.Popen[bytes]) -> None:
+        nonlocal process
+        process = command
+        for number in early:
+            _signal(command, number)
+
+    before = {}
+    for number in signal.valid_signals() - _NOT_FORWARDED:
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            with suppress(OSError, ValueError):  # the C library reserves some signals
+                before[number] = signal.signal(number, forward)
+    try:
+        yield register
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+class _Terminal:
+    """Job control for the command.
+
+    Only the foreground process group may read from the terminal, so this process passes the
+    foreground on to the command. If the command is suspended (Ctrl-Z), this process suspends itself
+    too, which returns control to the shell.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes], grant: Grant) -> None:
+        self._process = process
+        self._grant = grant
+        self._own = os.getpgrp()
+        self._is_tty = os.isatty(_STDIN)
+
+    def __enter__(self) -> _Terminal:
+        self._ignored = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+        self._pass_foreground(self._process.pid)
+        self._is_suspended(os.WNOWAIT)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._reclaim_foreground()
+        signal.signal(signal.SIGTTOU, self._ignored)
+
+    def follow_suspension(self) -> None:
+        """Suspend this process if the command was suspended, and resume both together."""
+        if self._is_suspended():
+            self._reclaim_foreground()
+            os.kill(0, signal.SIGSTOP)
+            # Resumed by SIGCONT. The lease was not renewed in the meantime.
+            if self._grant.remaining() > KILL_MARGIN:
+                self._pass_foreground(self._process.pid)
+                _signal(self._process, signal.SIGCONT)
+
+    def _is_suspended(self, flags: int = 0) -> bool:
+        """Return whether the command is suspended.
+
+        A command that stopped only because it used the terminal before it was in the foreground is
+        resumed instead.
+        """
+        # Without waitid(2), as in Python 3.12 on macOS, polling would consume the exit status.
+        with suppress(ChildProcessError):
+            if not hasattr(os, "waitid"):
+                return False
+            flags |= os.WSTOPPED | os.WNOHANG
+            stopped = os.waitid(os.P_PID, self._process.pid, flags)
+            if stopped is not None:
+                if (
+                    stopped.si_status not in _BACKGROUND_IO
+                    or self._foreground() != self._process.pid
+                ):
+                    return True
+                _signal(self._process, signal.SIGCONT)
+        return False
+
+    def _foreground(self) -> int:
+        with suppress(OSError):
+            return os.tcgetpgrp(_STDIN)
+        return 0
+
+    def _pass_foreground(self, group: int) -> None:
+        # A background job must not change the foreground process group.
+        if self._is_tty and self._foreground() == self._own:
+            with suppress(OSError):
+                os.tcsetpgrp(_STDIN, group)
+
+    def _reclaim_foreground(self) -> None:
+        if self._is_tty and self._foreground() == self._process.pid:
+            with suppress(OSError):
+                os.tcsetpgrp(_STDIN, self._own)

@@ -1,0 +1,176 @@
+"""`raftcoord recover`: create a new cluster from one member after the majority is lost."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+import click
+
+from raftcoord.cli.common import OFFLINE, PLAINTEXT, SINCE, fail, refuse_as_root, require_new_name
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData, others
+from raftcoord.consensus.environment import RealEnvironment
+from raftcoord.consensus.transport.peers import PeerAddress
+from raftcoord.errors import ConfigInvalid, RaftcoordError
+from raftcoord.machine.fork import Successor
+from raftcoord.server.config.aliases import aliases_of
+from raftcoord.server.config.config import Config, load
+from raftcoord.server.config.sources import PREFIX
+from raftcoord.server.process import CANNOT_START, node_settings
+
+PROBE_TIMEOUT = 2.0
+"""Seconds to wait for another member to accept a connection."""
+_CONSEQUENCES = """\
+- All locks, sessions and queue positions end; former holders may not notice until their TTL ends.
+- Acknowledged writes that did not reach {node} are lost.
+- Transactions that were open report outcome-lost{doubtful}.
+- The data of {cluster} is removed from {data}: keep a copy."""
+
+
+@click.command("recover")
+@click.option(
+    "--force-new-cluster",
+    "new_cluster",
+    is_flag=True,
+    required=True,
+    help="Create a new cluster from this member's data alone.",
+)
+@click.option("--config", metavar="FILE", help="The member's configuration, as for `serve`.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--force",
+    *aliases_of("--force"),
+    is_flag=True,
+    help="Proceed even if other members are reachable or this one was not a voter.",
+)
+@PLAINTEXT
+@SINCE
+def recover(
+    new_cluster: bool, config: str | None, yes: bool, force: bool, since: tuple[str, ...]
+) -> None:
+    """Continue with one member after permanently losing the majority.
+
+    If a majority can be brought back, do that instead: it loses no data. Otherwise stop all
+    members, choose the one with the highest last term and log index, and give it a new
+    cluster.name. Its data becomes the initial state of the new cluster; the other nodes join with
+    `serve --join`.
+    """
+    try:
+        settings = load(config or os.environ.get(f"{PREFIX}CONFIG"), os.environ, OFFLINE)
+        refuse_as_root(f"{settings.data}/journal")
+        data = StoppedNodeData(RealEnvironment(), node_settings(settings, "normal"))
+        if data.cluster == settings.cluster and [*data.members.members] == [settings.id]:
+            click.echo(f"{settings.cluster} is a cluster of {settings.id} alone: start it as usual")
+            return
+        if data.cluster == settings.cluster:
+            raise ConfigInvalid(
+                f"{settings.data} belongs to {data.cluster}, which may still have running members:"
+                " give the new cluster another cluster.name",
+                field="cluster.name",
+            )
+        require_new_name(settings.cluster, since)
+        _check(data, settings, force=force)
+        _confirm(data, settings, yes=yes)
+        revision = fork_cluster(data, since)
+    except RaftcoordError as error:
+        fail(error)
+    except OSError as error:
+        click.echo(f"raftcoord: the data cannot be read or written: {error}", err=True)
+        sys.exit(CANNOT_START)
+    click.echo(
+        f"{settings.cluster} begins with {data.cluster} as of revision {revision}: start"
+        f" {settings.id} as usual, and the others with empty data folders and `serve --join`"
+    )
+
+
+def _check(data: StoppedNodeData, settings: Config, *, force: bool) -> None:
+    """Raise ConfigInvalid if recovery from this member is impossible or, without `force`, risky."""
+    if not data.members.members:
+        raise ConfigInvalid(
+            f"{settings.id} had not finished joining {data.cluster} and has none of its data: use"
+            " another member, or a backup (`raftcoord snapshot restore`)",
+            field="node.data",
+        )
+    warnings = [
+        f"{name} answers at {address}: stop it, or use it to restore a majority"
+        for name, address in _reachable_members(data, settings.id)
+    ]
+    if not data.votes:
+        warnings.insert(
+            0,
+            f"{settings.id} was not a voter in {data.cluster} and may lack committed entries: use"
+            " a voter",
+        )
+    for warning in warnings:
+        if not force:
+            raise ConfigInvalid(f"{warning}; or pass --force", field="force")
+        click.echo(f"! {warning}")
+
+
+def _reachable_members(data: StoppedNodeData, me: str) -> list[tuple[str, str]]:
+    """Return (id, address) for each address of another member that accepts connections."""
+    places = others(data.members, me).items()
+    calls = [(name, address) for name, addresses in places for address in addresses]
+    with ThreadPoolExecutor(max_workers=max(1, len(calls))) as workers:
+        taken = workers.map(_is_reachable, [address for _, address in calls])
+        return [call for call, answers in zip(calls, taken, strict=True) if answers]
+
+
+def _is_reachable(address: str) -> bool:
+    place = PeerAddress.read(address)
+    try:
+        with socket.create_connection((place.host, place.port), timeout=PROBE_TIMEOUT):
+            return True
+    except OSError:
+        return False
+
+
+def _confirm(data: StoppedNodeData, settings: Config, *, yes: bool) -> None:
+    """Print the consequences of the recovery and require confirmation."""
+    members = ", ".join(data.members.members)
+    click.echo(
+        f"{settings.data} belongs to {settings.id} in cluster {data.cluster} ({members}); its log"
+        f" ends with term {data.term}, entry {data.last}."
+    )
+    if data.cut:
+        click.echo(
+            "! The end of that log was damaged: the last acknowledged writes may be missing."
+        )
+    last = data.last - data.commit
+    doubtful = (
+        f"; so do those decided in the last {last} entries, which may be uncommitted"
+        if last
+        else ""
+    )
+    click.echo(f"It becomes the initial state of a new cluster, {settings.cluster}:")
+    names = {"node": settings.id, "cluster": data.cluster, "data": settings.data}
+    click.echo(_CONSEQUENCES.format(doubtful=doubtful, **names))
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise ConfigInvalid(
+            "nothing was changed: pass --yes to confirm without a terminal", field="yes"
+        )
+    click.confirm(f"Create {settings.cluster}?", abort=True)
+
+
+def fork_cluster(data: StoppedNodeData, since: Sequence[str] = ()) -> int:
+    """Write the new cluster's initial data and return the old cluster's last included revision.
+
+    Args:
+        since: abandoned clusters that were created from this state earlier.
+
+    Raises:
+        DataDamaged, CannotApply, OSError: the data cannot be read, applied or written.
+    """
+    certain, whole = Successor(), Successor()
+    data.restore(certain)
+    whole.restore(certain.pack())
+    data.go_on(whole)
+    revision = whole.revision
+    first = whole.begin_after((data.cluster, *since), certain)
+    data.fork_cluster(first.chunks, index=first.applied, clock=first.clock)
+    return revision

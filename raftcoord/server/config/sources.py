@@ -1,0 +1,235 @@
+"""Readers for the three sources of configuration: TOML file, environment and flags."""
+
+import codecs
+import re
+import tomllib
+import unicodedata
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from raftcoord.errors import ConfigInvalid
+from raftcoord.server.config.aliases import KEY_ALIASES
+from raftcoord.server.config.keys import (
+    ACCEPTED_KEYS,
+    KEYS,
+    LISTS,
+    TEXTS,
+    Key,
+    address_problem,
+    name_problem,
+)
+
+PREFIX = "RAFTCOORD_"
+_LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
+"""Unicode categories of spaces, invisible characters, dashes and curly quotes."""
+
+
+@dataclass(frozen=True)
+class Setting:
+    """A validated value and its source, for error messages."""
+
+    value: Any
+    source: str
+
+
+def read_file(path: str | None) -> dict[str, Any]:
+    """Parse a TOML file; return an empty dict if `path` is None. Raises ConfigInvalid."""
+    if path is None:
+        return {}
+    try:
+        return tomllib.loads(_text(Path(path).read_bytes()))
+    except OSError as error:
+        raise ConfigInvalid(
+            f"the configuration file {path} cannot be read: {error.strerror}", field="config"
+        ) from error
+    except UnicodeDecodeError as error:
+        raise ConfigInvalid(f"{path} is not UTF-8: {error}", field="config") from error
+    except tomllib.TOMLDecodeError as error:
+        text = f"{path} is not TOML: {error}{_lookalike_hint(path, str(error))}"
+        raise ConfigInvalid(text, field="config") from error
+
+
+def _lookalike_hint(path: str, error: str) -> str:
+    """Return a hint if the line of a syntax error has a character that only looks like ASCII.
+
+    Such characters are common in text copied from web pages.
+    """
+    found = re.search(r"at line (\d+)", error)
+    if found is None:
+        return ""
+    line = _text(Path(path).read_bytes()).split("\n")[int(found[1]) - 1]
+    odd = next(
+        (one for one in line if one > "~" and unicodedata.category(one) in _LOOKALIKES), None
+    )
+    return "" if odd is None else f"; the line contains a {unicodedata.name(odd, repr(odd))}"
+
+
+def _text(data: bytes) -> str:
+    """Decode UTF-8 with or without a BOM, or UTF-16 with a BOM as Windows PowerShell writes it."""
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n")
+
+
+def pop_members(document: dict[str, Any], path: str | None) -> dict[str, tuple[str, str]]:
+    """Remove `cluster.members` from the document and return it, validated."""
+    cluster = document.get("cluster")
+    if not isinstance(cluster, dict) or "members" not in cluster:
+        raise invalid(
+            "cluster.members",
+            path or "no configuration file",
+            "is missing",
+            'a table for each member with "peer" and "http" as "host:port"'
+            + ("" if path else "; pass --config FILE, or --dev for a single node"),
+        )
+    table = cluster.pop("members")
+    if not isinstance(table, dict):
+        raise invalid("cluster.members", path, "is not a table", "a table for each member")
+    members = {}
+    for name, entry in table.items():
+        key = f"cluster.members.{name}"
+        if (problem := name_problem(name)) is not None:
+            raise invalid(key, path, problem, "letters, digits, - and _, at most 64")
+        if not isinstance(entry, dict):
+            raise invalid(key, path, "is not a table", 'a table with "peer" and "http"')
+        for unknown in entry.keys() - {"peer", "http"}:
+            raise invalid(f"{key}.{unknown}", path, "is unknown", '"peer" and "http"')
+        members[name] = (
+            _address(entry, f"{key}.peer", "peer", path),
+            _address(entry, f"{key}.http", "http", path),
+        )
+    _refuse_shared_addresses(members, path)
+    return members
+
+
+def _address(entry: dict[str, Any], key: str, word: str, path: str | None) -> str:
+    value = entry.get(word)
+    if value is None:
+        raise invalid(key, path, "is missing", '"host:port"')
+    if not isinstance(value, str) or (problem := address_problem(value)) is not None:
+        what = problem if isinstance(value, str) else "is not text"
+        raise invalid(key, path, f"{value!r} {what}", '"host:port" with a port from 1 to 65535')
+    return value
+
+
+def _refuse_shared_addresses(members: dict[str, tuple[str, str]], path: str | None) -> None:
+    owners: dict[str, str] = {}
+    for name, addresses in members.items():
+        for address in addresses:
+            if address in owners:
+                raise invalid(
+                    f"cluster.members.{name}",
+                    path,
+                    f"has the address {address} of {owners[address]}",
+                    "a distinct address for each member's peer and http",
+                )
+            owners[address] = name
+
+
+def from_file(document: dict[str, Any], path: str | None) -> dict[str, Setting]:
+    """Return the validated settings of a parsed file, by key."""
+    found = {}
+    sections = sorted({key.section for key in KEYS.values()})
+    for section, table in document.items():
+        if section not in sections:
+            raise invalid(section, path, "is unknown", ", ".join(f"[{name}]" for name in sections))
+        if not isinstance(table, dict):
+            raise invalid(section, path, "is not a table", f"a table [{section}]")
+        for word, value in table.items():
+            name = f"{section}.{word}"
+            if name not in ACCEPTED_KEYS:
+                known = sorted(one.name for one in KEYS.values() if one.section == section)
+                raise invalid(name, path, "is unknown", ", ".join(known))
+            key = ACCEPTED_KEYS[name]
+            is_text = isinstance(value, str) and key.kind not in TEXTS
+            checked = _check(key, key.parse(value) if is_text else value, str(path))
+            if key.kind == "path":
+                # Paths are relative to the file, not to the working directory.
+                checked = str(Path(str(path)).resolve().parent / checked)
+            found[name] = Setting(checked, str(path))
+    return _resolve_aliases(found)
+
+
+def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
+    """Return the validated settings of the RAFTCOORD_ variables, by key."""
+    by_variable = {key.variable(PREFIX): key for key in ACCEPTED_KEYS.values()}
+    ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
+    found = {}
+    # Upper case comes last, so it overrides the same variable in lower case.
+    for variable, text in sorted(environment.items(), reverse=True):
+        key = by_variable.get(variable.upper())
+        if is_service_variable(variable, text):
+            continue
+        if key is not None:
+            if not text.strip() and key.kind not in LISTS:
+                continue  # a compose file with `${PORT:-}` sets it to "" if PORT is missing
+            source = f"environment {variable}"
+            found[str(key)] = Setting(_check(key, key.parse(text), source), source)
+        elif variable.startswith(ours):
+            known = sorted(one.variable(PREFIX) for one in KEYS.values())
+            raise invalid(variable, "environment", "is unknown", ", ".join(known))
+    return _resolve_aliases(found)
+
+
+def from_flags(flags: Mapping[str, Any]) -> dict[str, Setting]:
+    """Return the validated settings of the given flags, by key."""
+    found = {}
+    for name, value in flags.items():
+        source = f"flag {ACCEPTED_KEYS[name].flag}"
+        parsed = ACCEPTED_KEYS[name].parse(value) if isinstance(value, str) else value
+        found[name] = Setting(_check(ACCEPTED_KEYS[name], parsed, source), source)
+    return _resolve_aliases(found)
+
+
+def _resolve_aliases(found: dict[str, Setting]) -> dict[str, Setting]:
+    """Replace aliases by their keys within one source, so that precedence ignores the spelling.
+
+    Raises:
+        ConfigInvalid: a key and its alias have different values.
+    """
+    for alias, name in KEY_ALIASES.items():
+        if (aliased := found.pop(alias, None)) is None:
+            continue
+        setting = found.setdefault(name, aliased)
+        if setting.value != aliased.value:
+            raise invalid(
+                name,
+                setting.source,
+                f"is {setting.value}, but its alias {alias} ({aliased.source}) is {aliased.value}",
+                "only one of the two names, or the same value for both",
+            )
+    return found
+
+
+_SERVICE_VARIABLE = re.compile(
+    r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
+)
+_SERVICE_URL = re.compile(r"(tcp|udp|sctp)://")
+
+
+def is_service_variable(variable: str, text: str) -> bool:
+    """Return whether Kubernetes set this variable for a Service.
+
+    Every container gets variables for all Services of its namespace. With a Service named
+    raftcoord-http, `RAFTCOORD_HTTP_PORT` is `tcp://10.0.0.1:8080`.
+    """
+    if variable.endswith("_PORT") and _SERVICE_URL.match(text):
+        return True
+    return _SERVICE_VARIABLE.fullmatch(variable) is not None
+
+
+def _check(key: Key, value: Any, source: str) -> Any:
+    value = key.normalize(value)
+    if (problem := key.problem(value)) is not None:
+        raise invalid(str(key), source, problem, key.allowed)
+    return value
+
+
+def invalid(key: str, source: str | None, problem: str, allowed: str) -> ConfigInvalid:
+    """Return an error that names the key, its source and the allowed values."""
+    return ConfigInvalid(
+        f"{key} ({source or 'the configuration'}): {problem}; allowed: {allowed}",
+        field=key,
+        allowed=allowed,
+    )

@@ -1,0 +1,154 @@
+"""The concurrency limiter in front of a simulated queue in virtual time."""
+
+from collections import deque
+from collections.abc import Callable
+from random import Random
+from typing import NamedTuple
+
+import pytest
+
+from raftcoord.server.gateway.concurrency_limit import MIN_LIMIT, TARGET_LATENCY, ConcurrencyLimiter
+
+MAX_LIMIT = 8_192
+
+
+class Result(NamedTuple):
+    """Latencies in seconds of the served requests, and the number of rejected ones."""
+
+    times: list[float]
+    refused: int
+
+    @property
+    def served(self) -> int:
+        return len(self.times)
+
+    def quantile(self, share: float) -> float:
+        """Return the latency at this quantile."""
+        return sorted(self.times)[int(share * (len(self.times) - 1))]
+
+
+class Server:
+    """Simulated server that processes requests one at a time.
+
+    Args:
+        cost: service time per request in seconds.
+        delay: additional network latency in seconds.
+        stalled_until: maps a time to the end of the stall in progress, or to itself.
+        target_latency: see `ConcurrencyLimiter`.
+    """
+
+    def __init__(
+        self,
+        cost: float,
+        delay: float = 0.002,
+        stalled_until: Callable[[float], float] = lambda now: now,
+        target_latency: float = TARGET_LATENCY,
+    ) -> None:
+        self.limiter = ConcurrencyLimiter(MAX_LIMIT, target_latency)
+        self._cost = cost
+        self._delay = delay
+        self._stalled_until = stalled_until
+        self._random = Random(1)
+        self._now = self._free_at = 0.0
+        self._begun = 0
+        self._queue: deque[tuple[float, float]] = deque()
+        self._times: list[float] = []
+
+    def run(self, seconds: float, arrivals: float) -> Result:
+        """Send `arrivals` requests per second at random times, then drain the queue."""
+        until, refused, self._times = self._now + seconds, 0, []
+        while self._now < until:
+            self._now += self._random.expovariate(arrivals)
+            self._end(self._now)
+            load = len(self._queue)
+            if self.limiter.is_full(load):
+                refused += 1
+            else:
+                self._take(load + 1)
+        self._now = max(self._now, self._free_at + self._delay)
+        self._end(self._now)
+        return Result(self._times, refused)
+
+    def _take(self, load: int) -> None:
+        self._begun += 1
+        if self._now >= self.limiter.sample_at:
+            self.limiter.sample(self._now, load, self._begun - load, self._now)
+        self._free_at = self._stalled_until(max(self._free_at, self._now)) + self._cost
+        self._queue.append((self._free_at + self._delay, self._now))
+
+    def _end(self, now: float) -> None:
+        while self._queue and self._queue[0][0] <= now:
+            ended, came = self._queue.popleft()
+            self._times.append(ended - came)
+            if came == self.limiter.sampled:
+                self.limiter.end(self._begun - len(self._queue), ended)
+
+
+def loaded(
+    cost: float, factor: float, target_latency: float = TARGET_LATENCY
+) -> tuple[Server, Result]:
+    """Run a server at `factor` times its capacity; return it and the steady-state result."""
+    server = Server(cost, target_latency=target_latency)
+    assert server.run(2, 0.3 / cost).refused == 0
+    server.run(1, factor / cost)
+    return server, server.run(3, factor / cost)
+
+
+@pytest.mark.parametrize("factor", [1.2, 3, 10])
+@pytest.mark.parametrize("cost", [0.0001, 0.0003, 0.002])
+def test_too_many_are_refused_and_the_others_served_in_time(cost: float, factor: float) -> None:
+    _, found = loaded(cost, factor)
+    assert found.served > 0.95 * 3 / cost  # throughput stays at capacity
+    assert found.refused > 0.7 * (factor - 1) * 3 / cost
+    assert found.quantile(0.99) < 1.5 * max(TARGET_LATENCY, MIN_LIMIT * cost)
+
+
+def test_a_lower_target_latency_serves_admitted_requests_faster() -> None:
+    _, found = loaded(0.0003, 3, target_latency=0.005)
+    assert found.served > 0.9 * 3 / 0.0003
+    assert found.quantile(0.99) < 0.012 < MIN_LIMIT * 0.0003
+
+
+def test_the_backlog_at_the_onset_of_overload_is_short() -> None:
+    server = Server(0.0002)
+    server.run(2, 1_500)
+    found = server.run(3, 15_000)
+    assert max(found.times) < 0.3  # 6 s without the limiter
+
+
+def test_the_limit_recovers_after_overload() -> None:
+    server, _ = loaded(0.0002, 3)
+    assert server.limiter.limit < 200
+    assert server.run(1, 2_500).refused == 0
+    assert server.run(5, 4_500).refused == 0
+    assert server.limiter.limit > 1_000
+
+
+def test_a_burst_after_silence_is_taken() -> None:
+    server, _ = loaded(0.0002, 3)
+    server._now += 2
+    burst = server.run(0.01, 20_000)
+    assert burst.refused == 0
+    assert burst.served > 2 * MIN_LIMIT
+
+
+def test_a_brief_stall_is_not_overload() -> None:
+    def stalled_until(now: float) -> float:
+        """Stall for 0.3 s of every second."""
+        return int(now) + 0.3 if now % 1 < 0.3 else now
+
+    found = Server(0.00001, stalled_until=stalled_until).run(10, 3_000)
+    assert found.refused == 0
+    assert max(found.times) > 0.25
+
+
+def test_network_latency_is_not_overload() -> None:
+    server = Server(0.0001, delay=0.2)
+    assert server.run(2, 20).refused == 0  # establishes the baseline
+    assert server.run(5, 5_000).refused == 0
+
+
+def test_load_below_the_minimum_limit_is_never_rejected() -> None:
+    server = Server(0.1)
+    for _ in range(20):
+        assert server.run(0.5, 100).refused == 0

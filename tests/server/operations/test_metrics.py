@@ -1,0 +1,150 @@
+"""/metrics, and the dashboard and alerts in docs/monitoring that use it."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftcoord.commands import BeginTransaction
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.transactions.records import begun
+from raftcoord.server.config.aliases import METRIC_ALIASES
+from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
+from tests.server.house import House, in_loop, served, until
+
+PAGES = Path(__file__).parents[3] / "docs"
+OWN = re.compile(r"\b(?:raftcoord|process)_\w+\b")
+
+Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
+
+
+async def samples(server: House) -> Samples:
+    """Scrape /metrics and return the values by name and labels."""
+    reply = await server.get("/metrics")
+    assert reply.headers["content-type"].startswith("text/plain; version=")
+    found = text_string_to_metric_families(reply.body.decode())
+    return {
+        (sample.name, frozenset(sample.labels.items())): sample.value
+        for family in found
+        for sample in family.samples
+    }
+
+
+def value(found: Samples, name: str, **labels: str) -> float:
+    return found[name, frozenset(labels.items())]
+
+
+@in_loop
+async def test_requests_are_counted_by_route_and_status_however_they_come() -> None:
+    async with served() as server:
+        for owner in "ab":
+            await server.acquire("x", owner)  # the second is rejected
+        headers = {"Idempotency-Key": "k"}  # bypasses the fast path
+        await server.request("POST", "/v1/locks/y/acquire", {"owner": "a", "ttl": 9}, headers)
+        await server.get("/nowhere")
+        found = await samples(server)
+        assert server.manager.hot is not None
+        assert server.manager.hot.taken == 2
+    place = {"method": "POST", "route": "/v1/locks/{name}/acquire"}
+    assert value(found, "raftcoord_request_seconds_count", **place, status="200") == 2
+    assert value(found, "raftcoord_request_seconds_count", **place, status="409") == 1
+    assert 0 < value(found, "raftcoord_request_seconds_sum", **place, status="200") < 10
+    assert value(found, "raftcoord_request_seconds_bucket", **place, status="200", le="30.0") == 2
+    nowhere = {"method": "", "route": "", "status": "404"}
+    assert value(found, "raftcoord_request_seconds_count", **nowhere) == 1
+
+
+@in_loop
+async def test_the_state_is_counted() -> None:
+    async with served() as server:
+        await server.post("/v1/sessions", {"ttl": 10})
+        await server.acquire("x", "a")
+        for _ in range(2):
+            await server.post("/v1/transactions", {"participants": ["db"], "timeout": 9})
+        await server.post("/v1/transactions/1/rollback")
+        found = await samples(server)
+    assert value(found, "raftcoord_sessions") == 1
+    assert value(found, "raftcoord_locks") == 1
+    assert value(found, "raftcoord_transactions", state="open") == 1
+    assert value(found, "raftcoord_transactions", state="over") == 1
+    assert value(found, "raftcoord_is_leader") == 1
+    assert value(found, "raftcoord_member_connected", member="n2") == 1
+    assert value(found, "process_cpu_seconds_total") > 0
+
+
+@in_loop
+async def test_an_alias_has_the_samples_of_its_metric() -> None:
+    async with served() as server:
+        found = await samples(server)
+    assert value(found, "raftcoord_leads") == value(found, "raftcoord_is_leader") == 1
+    for what, limit in (("commands", 8_192), ("reads", 16_384)):
+        assert value(found, "raftcoord_concurrency_limit", what=what) == limit
+        assert value(found, "raftcoord_taken_at_once", what=what) == limit
+
+
+@in_loop
+async def test_waiting_acquires_are_counted() -> None:
+    async with served() as server:
+        await server.acquire("x", "a")
+        connection = await server.connect()
+        connection.send("POST", "/v1/locks/x/acquire", {"owner": "b", "ttl": 9, "wait": 60})
+        await until(lambda: len(server.gateway.acquires) == 1)
+        assert value(await samples(server), "raftcoord_waiting", queue="acquires") == 1
+        connection.close()
+
+
+@in_loop
+async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
+    async with served() as server:
+        await server.get("/livez")
+        names = {name for name, _ in await samples(server)}
+    families = {re.sub("_(bucket|count|sum)$", "", name) for name in names}
+    families -= METRIC_ALIASES.keys()  # the manual lists them in its table of aliases
+    files = {
+        name: (PAGES / "monitoring" / name).read_text() for name in ("grafana.json", "alerts.yml")
+    }
+    for name, text in files.items():
+        named = set(OWN.findall(text))
+        assert len(named) > 5, name
+        assert named <= names, f"{name} names {named - names}"
+    rows = re.findall(r"^\| (`raftcoord_.*?) \|", (PAGES / "operating.md").read_text(), re.M)
+    table = [name for row in rows for name in re.findall(r"`(raftcoord_\w+)", row)]
+    assert sorted(table) == sorted(name for name in families if name.startswith("raftcoord_"))
+    assert not re.findall(r"\b(?:max|sum)\(", files["alerts.yml"]), "one cluster would hide another"
+    panels = json.loads(files["grafana.json"])["panels"]
+    assert all(target["expr"] for panel in panels for target in panel.get("targets", ()))
+
+
+@in_loop
+async def test_transaction_ages_are_reported_by_state() -> None:
+    async with served() as server:
+        now = [100.0]
+        server.gateway.ages = TransactionAges(server.machine, lambda: now[0])
+        begin = {"participants": ["db"], "timeout": 900}
+        for _ in range(3):
+            await server.post("/v1/transactions", begin)
+            now[0] += 10
+        found = await samples(server)
+        assert value(found, "raftcoord_transaction_age_seconds", state="open") == 30
+        assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 0
+        await server.post("/v1/transactions/1/votes", {"participant": "db", "vote": "commit"})
+        await server.post("/v1/transactions/1/commit")
+        now[0] += 5
+        found = await samples(server)
+        assert value(found, "raftcoord_transaction_age_seconds", state="open") == 25
+        assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 5
+        await server.post("/v1/transactions/1/acks", {"participant": "db"})
+        assert server.gateway.ages.longest("committed") == 0
+
+
+def test_ages_of_finished_transactions_are_discarded() -> None:
+    machine = Machine()
+    machine.transactions.table.rows[7] = begun(BeginTransaction(("db",), 900), 0)
+    ages = TransactionAges(machine, lambda: 5.0)
+    for number in range(3 * AGES_SLACK):
+        ages.record(str(number))
+    assert len(ages._since) <= AGES_SLACK + 1
+    assert 7 in ages._since
