@@ -1,6 +1,22 @@
-"""Clients of the cluster: `AsyncClient` for asyncio, `Client` for threads, with the same words.
+"""Python clients for raftcoord: `Client` for blocking code and `AsyncClient` for asyncio.
 
-With them, the errors that one meets most; all are in `raftcoord.errors`.
+    with Client("a:8080,b:8080,c:8080") as client:
+        with client.lock("orders/42") as grant:
+            ship(token=grant.token)
+
+Both clients have the same methods. This package exports them, the objects they return, their option
+types and the most common errors; `raftcoord.errors` has the other errors of the cluster.
+
+The implementation, from top to bottom:
+
+- `sync`, `aio`: the public classes, thin wrappers around the rest.
+- `core`: wires the components of one client together.
+- `options`: option types and their validation.
+- `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `leases`: sessions and their renewal.
+- `transport`: connections, leader discovery and retries.
+- `runtime`: the background thread, the clock and process exit.
+- `errors`: errors that originate in the client.
 """
 
 from raftcoord.client.aio.client import AsyncClient

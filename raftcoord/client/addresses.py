@@ -1,4 +1,4 @@
-"""Where the nodes are."""
+"""Connection settings: node addresses, TLS files and the credential."""
 
 import os
 import ssl
@@ -11,23 +11,23 @@ from raftcoord.errors import Malformed
 
 PORT = 8080
 NODES = "RAFTCOORD_NODES"
-"""The variable with the addresses, where a program does not name them."""
+"""Environment variable with the default node addresses."""
 CA = "RAFTCOORD_CA"
-"""The variable with the file of the authorities that sign the nodes' certificates."""
+"""Environment variable with the path of the CA certificates."""
 CERT, KEY = "RAFTCOORD_CERT", "RAFTCOORD_KEY"
-"""The variables with the files of this program's own certificate and its key."""
+"""Environment variables with the paths of the client certificate and its key."""
 CREDENTIAL = "RAFTCOORD_CREDENTIAL"
-"""The variable with what shows who this is, where a program does not say it."""
+"""Environment variable with the default credential."""
 DEFAULT = f"http://127.0.0.1:{PORT}"
 _SCHEMES = {"raftcoord": "http", "http": "http", "https": "https"}
 ALLOWED = "host:port or http(s)://host:port, several with commas between, or a list of them"
 
 
 def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
-    """The nodes' URLs, each once, in order.
+    """Return the node URLs in the given order, without duplicates.
 
     Raises:
-        Malformed: there is none, or one cannot be read.
+        Malformed: there is no address, or one is invalid.
     """
     wrong: Any = addresses
     if isinstance(wrong, bytes) or not isinstance(wrong, Iterable):
@@ -36,7 +36,7 @@ def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
     given = [arguments.name("addresses", address) for address in given]
     scheme, urls = "raftcoord", dict[str, None]()
     for address in given:
-        scheme, url = _url(address.strip(), scheme)  # https://a:1,b:2 says it once
+        scheme, url = _url(address.strip(), scheme)  # in https://a:1,b:2 both use https
         urls[url] = None
     if not urls:
         raise Malformed("there is no address of a node", field="addresses", allowed=ALLOWED)
@@ -56,15 +56,18 @@ def check_path(option: str, path: Any) -> None:
 def trust(
     ca: File, urls: tuple[str, ...], cert: File = None, key: File = None
 ) -> ssl.SSLContext | None:
-    """What https:// is spoken with; None for what is usual on this machine.
+    """Return the TLS context for https:// addresses, or None for the system default.
+
+    Environment variables apply only if there is an https:// address.
 
     Args:
-        ca: a PEM file; without one, the one in RAFTCOORD_CA, if there is an https:// address.
-        cert, key: this program's own certificate and its key, which may be in one file; without
-            them, those in RAFTCOORD_CERT and RAFTCOORD_KEY, if there is an https:// address.
+        ca: PEM file with the certificate authorities. Defaults to RAFTCOORD_CA.
+        urls: node URLs.
+        cert: PEM file with the client certificate. Defaults to RAFTCOORD_CERT with RAFTCOORD_KEY.
+        key: PEM file with the private key, unless `cert` contains it.
 
     Raises:
-        Malformed: one cannot be read, or is given and an address would not be encrypted.
+        Malformed: a file cannot be used, or is given together with an unencrypted address.
     """
     plain = [url for url in urls if not url.startswith("https://")]
     for given, file in (("ca", ca), ("cert", cert)):
@@ -114,11 +117,11 @@ def _url(address: str, scheme: str) -> tuple[str, str]:
 
 
 def checked(credential: str | None) -> str | None:
-    """A credential that a header can carry; None where there is none. Raises Malformed."""
+    """Return the stripped credential, or None. Raises Malformed if a header cannot carry it."""
     if not credential:
         return None
     shown = arguments.text("credential", credential).strip()
     if not (shown.isascii() and shown.isprintable() and " " not in shown):
-        text = "the credential has characters that none has"  # and is not repeated here
+        text = "the credential has characters that none has"  # never echo the secret
         raise Malformed(text, field="credential", allowed="as the cluster gave it")
     return shown

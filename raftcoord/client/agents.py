@@ -1,4 +1,4 @@
-"""Who asks: each thread, and each task of an event loop, is an owner of its own."""
+"""Owner names: each thread and each asyncio task holds locks under its own name."""
 
 import asyncio
 import itertools
@@ -13,10 +13,10 @@ MOST_OF_A_NAME = 100
 
 
 class Agents:
-    """The agents of one client, by names that nobody else in the cluster has.
+    """Cluster-wide unique names for the threads and tasks that use one client.
 
     Args:
-        prefix: of these names; made of host and process where it is None.
+        prefix: start of each name. None derives it from the host and the process.
     """
 
     def __init__(self, prefix: str | None = None) -> None:
@@ -29,11 +29,11 @@ class Agents:
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
 
     def word(self) -> str:
-        """One that nobody used before: an idempotency key, or the owner of a slot."""
+        """Return a new unique string, for an idempotency key or the owner of a slot."""
         return f"{self._prefix}:{next(self._numbers)}"
 
     def name(self) -> str:
-        """Of the running task, or else thread."""
+        """Return the name of the running task, or of the current thread outside a task."""
         # Without a loop `current_task` raises an exception, which takes several times as long.
         task = None if asyncio._get_running_loop() is None else asyncio.current_task()
         if task is None:
@@ -47,12 +47,12 @@ class Agents:
         return known
 
     def task(self, name: str) -> asyncio.Task[Any] | None:
-        """Return the task that has this name; None if it is gone, or a thread's."""
+        """Return the task with this name, or None if it is gone or the name is a thread's."""
         if not name.startswith(self._prefix):
             return None
         return next((task for task, known in self._tasks.items() if known == name), None)
 
 
 def where() -> dict[str, Any]:
-    """What others see of who holds something."""
+    """Return the session metadata that identifies this process to other clients."""
     return {"host": socket.gethostname()[:MOST_OF_A_NAME], "pid": os.getpid()}

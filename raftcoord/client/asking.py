@@ -1,4 +1,4 @@
-"""What a caller may say about a lock, checked before anything is sent."""
+"""Option types of the public API, and their validation before any request is sent."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ WAIT: Final = 30.0
 SHORTEST_TTL, LONGEST_TTL = 2.0, 86_400.0
 Duration = float | timedelta
 """Seconds, or a timedelta."""
-_encode: Final = msgspec.msgpack.Encoder().encode  # of the stream
+_encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
 _DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
 
 
 class Waiting(TypedDict, total=False):
-    """How long to wait.
+    """Options that limit the wait for a lock.
 
-    wait: seconds, 30 where nothing is said; None for ever.
-    blocking_timeout: the same word as redis-py has for it.
+    Attributes:
+        wait: seconds to wait; None waits forever.
+        blocking_timeout: alias of `wait`, as in redis-py.
     """
 
     wait: Duration | None
@@ -36,19 +37,27 @@ class Waiting(TypedDict, total=False):
 
 
 class LockOptions(Waiting, total=False):
-    """How a lock is wanted.
+    """Options of `Client.lock` and `Client.synchronized`. Durations can also be timedeltas.
 
-    ttl: seconds after which others get it when this process is gone, 15 where nothing is said. It
-        is renewed in the background for as long as this lives, however busy it is.
-    mode: `exclusive`, or `shared` beside others who share it.
-    permits, limit: take so many (1) of a semaphore's `limit`.
-    reentrant: who has it may take it again, and releases it as often.
-    delay: seconds it stays closed when its holder is lost.
-    hold_at_least: seconds in which nobody else gets it, also when it is released earlier.
-    max_hold: seconds after which it is over, whatever happens.
-    meta: what others see of the holder.
-    on_lost: called with the grant when it is lost: in the event loop of `AsyncClient`, in a thread
-        of its own of `Client`.
+    Example:
+        client.lock("config", mode="shared")  # a read lock
+        client.lock("gpus", limit=8, permits=2)  # a semaphore
+
+    Attributes:
+        wait: seconds to wait for the lock; None waits forever. Defaults to 30.
+        blocking_timeout: alias of `wait`, as in redis-py.
+        ttl: seconds after which the lock is released if this process dies, from 2 to 86,400.
+            Defaults to 15. A background thread renews the lease, however busy the holder is.
+        mode: `"exclusive"` (default), or `"shared"` to allow other shared holders.
+        permits: number of semaphore permits to acquire. Defaults to 1.
+        limit: total number of permits, which makes the lock a semaphore.
+        reentrant: whether the holder may acquire the lock again. Each acquire needs a release.
+        delay: seconds for which the lock stays unavailable after its holder is lost.
+        hold_at_least: seconds for which no other owner gets the lock, even if it is released.
+        max_hold: seconds after which the lock expires regardless of renewals.
+        meta: JSON object that other clients see with the holder.
+        on_lost: called with the grant if the lock is lost. `AsyncClient` calls it in the event
+            loop, `Client` in a new thread.
     """
 
     ttl: Duration
@@ -64,9 +73,14 @@ class LockOptions(Waiting, total=False):
 
 
 class LeadOptions(Waiting, total=False):
-    """How somebody wants to lead; without `wait`, for ever.
+    """Options of `Election.lead` and `Election.run`.
 
-    ttl, on_lost: as of a lock. value: the election's from then on. meta: what others see.
+    Attributes:
+        wait: seconds to wait for leadership. Defaults to None, which waits forever.
+        ttl: seconds after which the term ends if this process dies. Defaults to 15.
+        value: JSON value to publish on becoming leader.
+        meta: JSON object that other clients see with the leader.
+        on_lost: called with the term if leadership is lost; see `LockOptions`.
     """
 
     ttl: Duration
@@ -76,7 +90,7 @@ class LeadOptions(Waiting, total=False):
 
 
 class TransactionFields(TypedDict, total=False):
-    """Of a transaction; see docs/api.md, "Transactions"."""
+    """Optional fields of a transaction; see docs/api.md, "Transactions"."""
 
     decide: Literal["on_request", "auto"]
     votes: Mapping[str, str]
@@ -87,11 +101,13 @@ class TransactionFields(TypedDict, total=False):
 
 
 class RingOptions(TypedDict, total=False):
-    """How a ring is made; see docs/api.md, "Rings".
+    """Options of `Ring.configure`; see docs/api.md, "Rings".
 
-    hash: md5, xxh64 or ketama. virtual_nodes: points of a member of weight 1.
-    replicas: members for a key where nobody says how many.
-    handoff: no key has two members who both may serve it.
+    Attributes:
+        hash: `"md5"`, `"xxh64"` or `"ketama"`.
+        virtual_nodes: points on the ring for a member of weight 1.
+        replicas: default number of members that `Ring.replicas` returns.
+        handoff: whether a key's new owner waits until the previous owner has stopped serving it.
     """
 
     hash: Literal["md5", "xxh64", "ketama"]
@@ -101,13 +117,7 @@ class RingOptions(TypedDict, total=False):
 
 
 class MemberFields(TypedDict, total=False):
-    """Fields of a ring's member, which `Member.update` changes.
-
-    weight: 0.01 to 100; 1 by default.
-    state: `active`, or `draining`: the member stays in the ring and gets no keys.
-    zone: members of different zones come first among replicas.
-    address, meta: shown to others.
-    """
+    """Fields that `Member.update` can change; see `MemberOptions`."""
 
     weight: float
     state: Literal["active", "draining"]
@@ -117,14 +127,20 @@ class MemberFields(TypedDict, total=False):
 
 
 class MemberOptions(MemberFields, total=False):
-    """How to join a ring; with the fields of `MemberFields`.
+    """Options of `Ring.join`.
 
-    ttl: seconds after which the member is removed if this process dies.
-    on_assigned: called with ranges that the member may serve from now on.
-    on_revoked: called with ranges that the member has lost. In a ring that hands over, no other
-        member serves them before this has returned.
-    on_lost: called when the member was removed by force, or another client joined under its name.
-        After a session that expired it joins again by itself.
+    Attributes:
+        weight: relative share of the keys, from 0.01 to 100. Defaults to 1.
+        state: `"active"`, or `"draining"` to stay in the ring without getting keys.
+        zone: failure domain. Replicas are chosen from different zones first.
+        address: address that other clients see with the member.
+        meta: JSON object that other clients see with the member.
+        ttl: seconds after which the member is removed if this process dies. Defaults to 15.
+        on_assigned: called with the ranges that the member may serve from now on.
+        on_revoked: called with the ranges that the member has lost. With `handoff`, no other member
+            serves them until the callback has returned.
+        on_lost: called if the member was removed by force, or another client joined under its name.
+            After an expired session the member rejoins automatically instead.
     """
 
     ttl: Duration
@@ -134,7 +150,7 @@ class MemberOptions(MemberFields, total=False):
 
 
 class Wish(NamedTuple):
-    """What follows from the options. wait: seconds."""
+    """Validated options of a lock or an election. `wait` is in seconds."""
 
     terms: Terms
     wait: float
@@ -142,7 +158,7 @@ class Wish(NamedTuple):
 
 
 def of_lock(names: tuple[Any, ...], options: Mapping[str, Any]) -> Wish:
-    """Raises Malformed; TypeError for what is no option, or no name."""
+    """Validate the arguments of `Client.lock`. Raises Malformed, TypeError."""
     if not names:
         raise Malformed("there is no name of a lock", field="name", allowed="one, or up to 64")
     if isinstance(names[0], list | tuple | set | frozenset):
@@ -156,7 +172,7 @@ def of_lock(names: tuple[Any, ...], options: Mapping[str, Any]) -> Wish:
 
 
 def of_election(name: str, options: Mapping[str, Any]) -> Wish:
-    """Raises as `of_lock`."""
+    """Validate the arguments of `Election.lead`. Raises Malformed, TypeError."""
     return _wish("elections", (name,), options, LeadOptions, None)
 
 
@@ -165,11 +181,9 @@ def _wish(
 ) -> Wish:
     names = tuple([arguments.name("name", name) for name in names])
     simple = dict(options)
-    on_lost = simple.pop("on_lost", None)  # not to be kept alive by the cache
+    on_lost = simple.pop("on_lost", None)  # the cache must not keep the callback alive
     read = None
-    with suppress(
-        TypeError
-    ):  # a value that cannot be hashed, or an error that the next line raises
+    with suppress(TypeError):
         read = _read_again(known, wait, **simple)
     ttl, seconds, reentrant, how = read or _read(known, wait, **simple)
     return Wish(Terms(names, ttl, kind, how, reentrant), seconds, on_lost)
@@ -178,11 +192,11 @@ def _wish(
 def _read(
     known: type, wait: float | None, /, **options: Any
 ) -> tuple[float, float, bool, dict[str, Any]]:
-    """Return the TTL, the seconds to wait, `reentrant`, and the API's other fields.
+    """Return the TTL, the seconds to wait, `reentrant`, and the other request fields.
 
     Args:
-        known: a TypedDict with the options that are allowed.
-        wait: the default.
+        known: TypedDict that lists the allowed options.
+        wait: default of the `wait` option.
     """
     check_options(options, known)
     how = {key: value for key, value in options.items() if value is not None}
@@ -203,7 +217,7 @@ def _read(
 
 
 _read_again: Final = lru_cache(256, typed=True)(_read)
-"""Most programs take all their locks with a few sets of options."""
+"""Most programs use only a few distinct sets of options."""
 
 
 def of_member(options: Mapping[str, Any]) -> tuple[float, dict[str, Any], dict[str, Any]]:

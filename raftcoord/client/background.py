@@ -1,6 +1,7 @@
-"""A thread with an event loop of its own: what keeps leases alive, whatever their holders do.
+"""The client's background thread, which runs its own event loop.
 
-A body that computes for a minute, or blocks its event loop, must not lose its lock by that.
+Leases are renewed here, so a holder that computes for a minute or blocks its event loop keeps its
+lock.
 """
 
 import asyncio
@@ -22,16 +23,16 @@ from raftcoord.errors import RaftcoordError
 T = TypeVar("T")
 Undo = Callable[[T], Coroutine[Any, Any, object]]
 WAKE_AGAIN: Final = 0.05
-"""Seconds after which the loop is woken again if it has not started the jobs that wait."""
+"""Seconds after which the loop is woken again if it has not started the queued jobs."""
 
 
 class Job(Generic[T]):
-    """Work that a thread hands to the client's event loop, and waits for.
+    """Work that a thread submits to the background loop and waits for.
 
-    All methods but `result` run in that loop, so they need no lock.
+    All methods except `result` run in that loop, so they need no lock.
 
     Attributes:
-        error: what the work raised, if it did.
+        error: exception raised by the work, if any.
     """
 
     def __init__(self) -> None:
@@ -50,15 +51,15 @@ class Job(Generic[T]):
         raise NotImplementedError
 
     def discard(self) -> None:
-        """Free what a job has that is never started."""
+        """Free the resources of a job that will never start."""
 
     def succeed(self, value: T) -> None:
-        """Return this in the thread that waits."""
+        """Pass a result to the waiting thread."""
         self._value = value
         self._end()
 
     def fail(self, error: BaseException) -> None:
-        """Raise this in the thread that waits."""
+        """Pass an exception to the waiting thread."""
         if not self._is_over:
             self.error = error
             self._end()
@@ -68,7 +69,7 @@ class Job(Generic[T]):
         self._waiting.release()
 
     def result(self) -> T:
-        """Wait for the end of the work. Returns what it returned, or raises what it raised."""
+        """Wait for the job, then return its result or raise its exception."""
         self._waiting.acquire()
         if self.error is not None:
             raise self.error
@@ -76,10 +77,10 @@ class Job(Generic[T]):
         return value
 
     def run(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> None:
-        """End as this coroutine does, which runs in a task.
+        """Run a coroutine in a task, and complete the job with its outcome.
 
         Args:
-            undo: takes back what it returned if the job is cancelled.
+            undo: called with the result if the job was cancelled, to revert its effect.
         """
         self._undo = undo
         self._task = asyncio.get_running_loop().create_task(
@@ -105,7 +106,7 @@ class Job(Generic[T]):
         self.fail(Misused("the client was closed meanwhile", reason="closed"))
 
     def cancel(self) -> None:
-        """Stop the work, or undo it: its thread does not wait for it any more."""
+        """Stop or undo the work, because its thread has stopped waiting."""
         self.is_cancelled = True
         loop = asyncio.get_running_loop()
         if self._task is None:
@@ -117,7 +118,7 @@ class Job(Generic[T]):
 
 
 class _CoroutineJob(Job[T]):
-    """A coroutine, run in a task."""
+    """Job that runs a coroutine in a task."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> None:
         super().__init__()
@@ -132,7 +133,7 @@ class _CoroutineJob(Job[T]):
 
 
 class _FutureJob(_CoroutineJob[T]):
-    """A coroutine that sets a future, for callers that do not wait, or not only for it."""
+    """Job that reports to a future, for callers that do not block on it alone."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         super().__init__(coroutine)
@@ -155,7 +156,7 @@ class _FutureJob(_CoroutineJob[T]):
 
 
 _tasks: set[asyncio.Task[None]] = set()
-"""Tasks that nothing waits for: the event loop keeps only weak references."""
+"""Strong references to unawaited tasks; the event loop keeps only weak ones."""
 
 
 def _keep(task: asyncio.Task[None]) -> None:
@@ -170,7 +171,7 @@ async def _quietly(undoing: Coroutine[Any, Any, object]) -> None:
 
 async def _cancel_others() -> None:
     """Cancel all other tasks of the loop: callers that wait for them get Misused."""
-    # Requests that end with their connections may start new tasks.
+    # A request that fails with its connection may start a new task.
     while others := asyncio.all_tasks() - {asyncio.current_task()}:
         for task in others:
             task.cancel()
@@ -178,11 +179,11 @@ async def _cancel_others() -> None:
 
 
 class _RunningLoop:
-    """asyncio's note of the loop that runs in a thread, which several loops take turns to use.
+    """Switch for asyncio's per-thread "running loop", so that several loops can share a thread.
 
-    gevent and eventlet run all "threads" in one, as greenlets, while asyncio allows a thread one
-    running loop. Greenlets take turns while a loop waits for its sockets, so the client's loop
-    then puts back the note that it found.
+    gevent and eventlet run all "threads" as greenlets in one thread, but asyncio allows one running
+    loop per thread. Greenlets switch while a loop waits for its sockets, so the client's loop
+    restores the previous value for the duration of each `select`.
     """
 
     def __init__(self) -> None:
@@ -194,10 +195,10 @@ class _RunningLoop:
         asyncio._set_running_loop(other)
 
     def new_loop(self) -> asyncio.AbstractEventLoop:
-        """Create a loop that others can run beside."""
+        """Create a loop that can share its thread with other loops."""
         swap = self.swap
 
-        class Selector(selectors.DefaultSelector):  # defined here: it may have been patched
+        class Selector(selectors.DefaultSelector):  # defined late: the base may be patched
             def select(
                 self, timeout: float | None = None
             ) -> list[tuple[selectors.SelectorKey, int]]:
@@ -211,11 +212,11 @@ class _RunningLoop:
 
 
 class Background:
-    """The thread; it begins with the first thing that is to run in it."""
+    """The background thread and its event loop, started by the first job."""
 
     def __init__(self) -> None:
         self._process = os.getpid()
-        self._lock = threading.RLock()  # a signal's handler may come in the midst of it
+        self._lock = threading.RLock()  # a signal handler may re-enter
         self._loop: asyncio.AbstractEventLoop | None = None
         self._running_loop = _RunningLoop()
         self._thread: threading.Thread | None = None
@@ -225,7 +226,8 @@ class Background:
 
     @property
     def is_ours(self) -> bool:
-        """Whether this process has made it. A forked child has the object, and no thread."""
+        """Whether this process created the object. A forked child inherits it without the
+        thread."""
         return os.getpid() == self._process
 
     @property
@@ -235,25 +237,25 @@ class Background:
 
     @property
     def is_begun(self) -> bool:
-        """Whether it runs, in this process."""
+        """Whether the thread is running in this process."""
         return self._loop is not None and self.is_ours and not self._closed
 
     def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run it there. Raises Misused after `close`, and in a forked child."""
+        """Schedule a coroutine. Raises Misused after `stop` and in a forked child."""
         job = _FutureJob(coroutine)
         self._send(job)
         return job.future
 
     def run(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
-        """Run a coroutine there and wait for its end; see `call`.
+        """Run a coroutine in the background and return its result; see `call`.
 
         Args:
-            undo: takes back what the coroutine returned if this thread is interrupted.
+            undo: called with the result if the calling thread is interrupted.
         """
         return self.call(_CoroutineJob(coroutine, undo))
 
     def finish(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine there and wait for its end. It goes on if this thread is interrupted."""
+        """Run a coroutine like `run`, but let it finish if the calling thread is interrupted."""
         self._stop_daemons()
         try:
             return self.begin(coroutine).result()
@@ -261,9 +263,9 @@ class Background:
             self._stop_daemons()
 
     def call(self, job: Job[T]) -> T:
-        """Run a job there and wait for its end; cancel it if this thread is interrupted.
+        """Run a job and return its result. Cancel it if the calling thread is interrupted.
 
-        Raises Misused if the client is closed meanwhile, or if this is the client's own thread.
+        Raises Misused if the client is closed meanwhile, or if called from the background thread.
         """
         if threading.current_thread() is self._thread:
             job.discard()
@@ -274,8 +276,8 @@ class Background:
             self._send(job)
             return job.result()
         except BaseException:
-            # Either the job raised this, or a signal handler did so in this thread, at any
-            # moment: KeyboardInterrupt, or a time limit of the program's own.
+            # The exception comes from the job or from a signal handler in this thread, which can
+            # raise at any moment: KeyboardInterrupt, or the program's own time limit.
             if job.error is None:
                 self._cancel(job)
             raise
@@ -291,22 +293,22 @@ class Background:
         self._ends = True
 
     def _stop_daemons(self) -> None:
-        # Only in calls that block anyway: a garbage collection may call `begin` in any thread.
+        # Only used in calls that block anyway: garbage collection may call `submit` in any thread.
         if self._ends:
             thread = threading.current_thread()
             if thread.daemon and thread is not self._thread:
                 threading.Event().wait()
 
     def _send(self, job: Job[Any]) -> None:
-        """Let the loop start a job. Many jobs wake it once."""
+        """Queue a job for the loop. A burst of jobs causes a single wake-up."""
         try:
-            # Looked at without the lock: whoever had that at the fork is not in this process.
+            # Checked without the lock: the thread that held it at the fork is gone in the child.
             if not self.is_ours:
                 text = "this belongs to the parent of this forked process; make a new one here"
                 raise Misused(text, reason="forked")
             if threading.current_thread() is self._thread:
-                # Without the lock: the main thread may have it while a signal handler closes the
-                # client there, and waits for this thread.
+                # Avoid the lock: the main thread may hold it while its signal handler closes the
+                # client and waits for this thread.
                 self._running().call_soon(self._start, job)
                 return
             loop = self._loop
@@ -334,7 +336,7 @@ class Background:
             self._refuse_all()
 
     def _start_all(self) -> None:
-        self._woken_at = -math.inf  # before the look: what is added behind it wakes the loop again
+        self._woken_at = -math.inf  # reset first, so that a job queued later wakes the loop
         while self._jobs:
             self._start(self._jobs.popleft())
 
@@ -347,7 +349,7 @@ class Background:
             job.fail(error)
 
     def _refuse_all(self) -> None:
-        """End the jobs that came too late for the loop."""
+        """Fail the jobs that were queued after the loop stopped."""
         with suppress(IndexError):
             while True:
                 job = self._jobs.popleft()
@@ -387,7 +389,7 @@ class Background:
             self._refuse_all()
 
     def stop(self) -> None:
-        """End the thread, and whatever runs there still."""
+        """Stop the thread and cancel its remaining tasks."""
         if not self.is_ours:
             return
         with self._lock:

@@ -14,15 +14,18 @@ from raftcoord.client.errors import LockTimeout, Misused
 
 
 def is_in_event_loop() -> bool:
-    """Whether the caller runs in an event loop."""
+    """Return whether the caller runs in an event loop."""
     return asyncio._get_running_loop() is not None
 
 
 def refuse_endless_wait(refusal: LockTimeout) -> None:
     """Raise Misused if only tasks of the running event loop could release the lock.
 
+    A blocking call in a coroutine stops all tasks of the loop. That is harmless if the call does
+    not depend on them, as in a notebook, but it never returns if one of them holds the lock.
+
     Args:
-        refusal: of an acquire that did not wait; names the holders.
+        rejection: error of an acquire that did not wait; it lists the holders.
     """
     name, holders = refusal.fields["name"], refusal.fields["holders"]
     if holders and all(_is_stopped(holder["owner"], name) for holder in holders):
@@ -34,7 +37,7 @@ def refuse_endless_wait(refusal: LockTimeout) -> None:
 
 
 def _is_stopped(owner: str, name: str) -> bool:
-    """Whether the owner is a suspended task of the running loop, and keeps the lock until then."""
+    """Return whether the owner is a suspended task of this loop and its lock cannot expire."""
     for core in exits.holders():
         task = core.agents.task(owner) if isinstance(core, Core) else None
         if task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop():

@@ -1,4 +1,4 @@
-"""What the agents of this client hold and ask for: known here before it is asked of the cluster."""
+"""Local record of the locks that this client's threads and tasks hold, acquire or release."""
 
 from __future__ import annotations
 
@@ -11,20 +11,24 @@ from raftcoord.client.errors import LockLost
 from raftcoord.client.leases import MARGIN, RATE_ERROR, Lease
 
 Key = tuple[str, str]
-"""Owner, and path of what is held: `locks/NAME` or `elections/NAME`."""
+"""Owner and path of a held lock. The path is `locks/NAME` or `elections/NAME`."""
 
 
 class Held:
-    """One lock, or several taken at once, held by one agent, once or more often: that is kept here,
-    and the cluster knows of one grant.
+    """One owner's grant of a lock, or of several locks acquired together.
+
+    Reentrant holds are counted here; the cluster sees a single grant.
 
     Args:
-        kind: `locks` or `elections`. tokens: name → token.
-        key: of the first time that the agent has it; each time has another one, and ends once.
-        how: the way in which it is held: mode, permits, limit.
-        ends: when it ends however often it is renewed (`clock.now`); None for never.
+        kind: `locks` or `elections`.
+        tokens: fencing token for each name.
+        sharing: mode, permits and limit of the grant.
+        expires_at: end of `max_hold` (`clock.now`), or None.
+        key: identifies the first hold. Each hold has its own key, so it is released only once.
 
-    `paths`: of all that is held.
+    Attributes:
+        paths: registry path for each name.
+        lost: reason why the lock was lost, or None.
     """
 
     def __init__(
@@ -50,36 +54,35 @@ class Held:
         self._told: dict[object, Callable[[str], None]] = {}
 
     def remaining(self) -> float:
-        """Seconds for which it is surely held, if nothing more is renewed."""
+        """Return the seconds for which the lock is guaranteed without further renewals."""
         if self.lost is not None or not self._keys:
             return 0.0
         left = self.lease.remaining()
         return left if self.ends is None else min(left, max(self.ends - MARGIN - now(), 0.0))
 
     def again(self, key: object) -> bool:
-        """Its agent has it once more; False where it was just given back."""
+        """Add a reentrant hold. Return False if the lock has just been released."""
         with self._lock:
             if self._keys:
                 self._keys.add(key)
             return bool(self._keys)
 
     def less(self, key: object) -> bool:
-        """Its agent does not have it by this key any more. Returns whether that was the last one,
-        and just now."""
+        """Remove a hold. Return whether this call removed the last one."""
         with self._lock:
             had = key in self._keys
             self._keys.discard(key)
             return had and not self._keys
 
     def error(self, why: str | None = None) -> LockLost:
-        """What is said where it is not held any more."""
+        """Return the LockLost error for this grant."""
         name, token = next(iter(self.tokens.items()))
         why = why or self.lost or "its lease was not renewed in time"
         text = f"{self.owner} does not hold {', '.join(self.tokens)} any more: {why}"
         return LockLost(text, name=name, token=token, reason=why)
 
     def lose(self, why: str) -> None:
-        """It is lost; whoever wants to know is told, once."""
+        """Mark the lock as lost and notify the listeners, once."""
         with self._lock:
             if self.lost is not None:
                 return
@@ -89,12 +92,12 @@ class Held:
             tell(why)
 
     def revoke(self, by: str | None) -> None:
-        """Lose it, because an operator released it by force."""
+        """Mark the lock as lost because an operator released it by force."""
         how = "the leader was deposed" if self.kind == "elections" else "it was released by force"
         self.lose(f"{how} by {by}" if by else how)
 
     def tell(self, grant: object, tell: Callable[[str], None]) -> None:
-        """Call this when it is lost, at once where it is; perhaps in another thread."""
+        """Call `listener`, from any thread, when the lock is lost; at once if it already is."""
         with self._lock:
             if self.lost is None:
                 self._told[grant] = tell
@@ -102,18 +105,21 @@ class Held:
         tell(self.lost)
 
     def tell_no_more(self, grant: object) -> None:
-        """Whoever had this grant of it does not have it any more."""
         with self._lock:
             self._told.pop(grant, None)
 
 
 def ends_at(since: float, longest: float) -> float:
-    """When a grant that began then ends, whatever happens."""
+    """Return the local time at which a grant with `max_hold` must be treated as expired."""
     return since + longest * (1 - RATE_ERROR)
 
 
 class Book:
-    """The locks of all agents, and who is about to take or leave one."""
+    """Held locks of all owners of a client, and the claims on them.
+
+    A claim is a local mutex on (owner, path). It keeps an acquire, a release and the sweeper from
+    sending requests for the same grant concurrently.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -121,16 +127,14 @@ class Book:
         self._at_work: set[Key] = set()
 
     def held(self, owner: str, path: str) -> Held | None:
-        """What the agent holds there."""
+        """Return the owner's lock at this path, if any."""
         return self._held.get((owner, path))
 
     def add(self, held: Held) -> None:
-        """It was granted."""
         with self._lock:
             self._held.update({(held.owner, path): held for path in held.paths})
 
     def remove(self, held: Held) -> None:
-        """It is over."""
         with self._lock:
             for path in held.paths:
                 if self._held.get((held.owner, path)) is held:
@@ -138,7 +142,7 @@ class Book:
         held.tell_no_more(self)
 
     def begin(self, owner: str, paths: Iterable[str]) -> bool:
-        """Whether nobody is at work for the agent there; then the caller is, until `end`."""
+        """Claim all paths until `unclaim`. Return False if one is already claimed."""
         keys = {(owner, path) for path in paths}
         with self._lock:
             if not self._at_work.isdisjoint(keys):
@@ -147,7 +151,7 @@ class Book:
             return True
 
     def begin_new(self, owner: str, path: str) -> bool:
-        """As `begin` for one path; False also if the agent holds something there."""
+        """Claim one path. Return False if it is already claimed or the owner holds it."""
         key = owner, path
         with self._lock:
             if key in self._at_work or key in self._held:
@@ -156,6 +160,5 @@ class Book:
             return True
 
     def end(self, owner: str, paths: Iterable[str]) -> None:
-        """The work is done."""
         with self._lock:
             self._at_work.difference_update([(owner, path) for path in paths])

@@ -1,8 +1,8 @@
-"""Functions that users pass: decorated functions, the work of a leader, and callbacks.
+"""Checks for user-supplied functions: decorated functions, a leader's work, and callbacks.
 
-A lock protects a function only until the function returns. A coroutine or a generator has not run
-its body by then, so the body would run without the lock. Such functions are refused: when they are
-passed, if their kind shows it, else when they return, before the body runs.
+A lock protects a function only until it returns. A coroutine or generator has not run its body by
+then, so the body would run without the lock. Such functions are rejected when they are passed, if
+their type shows it, and otherwise when they return, before the body runs.
 """
 
 from __future__ import annotations
@@ -36,16 +36,17 @@ def decorate(
     *,
     awaited: bool,
 ) -> Any:
-    """Return a function that runs under a lock, and is a method of the same kind as before.
+    """Wrap a function so that it runs under a lock. Class and static methods keep their kind.
 
     Args:
-        template: see `name_for`.
-        function: a function, or what `@classmethod` or `@staticmethod` makes of one.
-        wrap: makes the function that takes the lock, from `function` and the name for each call.
-        awaited: whether it has to be a coroutine function.
+        template: see `name_formatter`.
+        function: a function, classmethod or staticmethod.
+        wrap: builds the wrapper from `function` and a formatter for the lock's name.
+        awaited: whether `function` must be a coroutine function.
 
     Raises:
-        WrongType: the lock could not protect the body. Malformed: see `name_for`.
+        WrongType: the lock could not protect the body.
+        Malformed: the template is invalid.
     """
     if isinstance(function, classmethod | staticmethod):
         inner = decorate(template, function.__func__, wrap, awaited=awaited)
@@ -66,7 +67,8 @@ def check_callback(option: str, function: Any, *, awaited: bool) -> None:
     """Raise WrongType for a callback that this client could not run.
 
     Args:
-        option: its name. awaited: whether the client awaits coroutines.
+        option: name of the option, for the error message.
+        awaited: whether the client awaits coroutines.
     """
     if function is None:
         return
@@ -83,7 +85,7 @@ def finished(function: Callable[..., Any], result: T) -> T:
     if isinstance(result, Coroutine):
         result.close()
         raise _refused(title(function), "returned a coroutine")
-    is_expression = getattr(result, "__name__", None) == "<genexpr>"  # of a body that has run
+    is_expression = getattr(result, "__name__", None) == "<genexpr>"  # the body has already run
     if isinstance(result, Generator) and not is_expression:
         result.close()
         raise _refused(title(function), "returned a generator")
@@ -101,7 +103,7 @@ def _refused(what: str, why: str, field: str = "function") -> WrongType:
 
 
 def title(function: Any) -> str:
-    """Return a function's name; that of its class for an object that can be called."""
+    """Return a function's name, or the class name of a callable object."""
     while isinstance(function, functools.partial):
         function = function.func
     known = getattr(function, "__name__", None)
@@ -128,14 +130,14 @@ def _innermost(function: Any) -> Any:
 
 
 def name_for(template: str, function: Callable[..., Any]) -> Callable[..., str]:
-    """Return a function that makes the lock's name from the arguments of a call.
+    """Return a function that formats the lock's name from the arguments of a call.
 
     Args:
-        template: `{f_name}-{user.id}` holds the function's name, and the `id` of its argument
-            `user`.
+        template: format string. `{f_name}-{user.id}` gives the function's name and the `id` of its
+            argument `user`.
 
     Raises:
-        Malformed: `function` has no parameter that `template` names.
+        Malformed: the template refers to a parameter that `function` does not have.
     """
     try:
         fields = [field for _, field, _, _ in string.Formatter().parse(name("name", template))]

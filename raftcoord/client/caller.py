@@ -1,12 +1,12 @@
-"""Sends requests to the cluster: to the leader if it is known, and to another node if that fails.
+"""Request routing: to the leader if it is known, and to another node if that fails.
 
-A request ends in one of three ways, and callers are told which:
+A request has one of three outcomes, which callers can distinguish:
 
-- A node answered, with a result or an error.
-- It was not executed: no node could be reached, or the cluster could not execute it. It is
-  retried for `patience` seconds, counted from the first failure.
-- The outcome is unknown: it was sent, and no node answered. An error page of a proxy is no
-  answer. It is retried if executing it twice does no harm; otherwise `OutcomeUnknown` is raised.
+- A node responded, with a result or an error.
+- It was not executed, because no node was reachable or the cluster could not execute it. It is
+  retried for `retry_timeout` seconds, counted from the first failure.
+- The outcome is unknown: it was sent, but no node responded. A proxy's error page does not count as
+  a response. It is retried if it is safe to execute twice; otherwise `OutcomeUnknown` is raised.
 """
 
 from __future__ import annotations
@@ -56,32 +56,35 @@ from raftcoord.errors import (
 )
 
 SHORTEST, LONGEST = 0.02, 1.0
-"""Seconds between two attempts."""
+"""Bounds of the delay between attempts, in seconds."""
 LOOK: Final = 10.0
-"""Seconds between two looks for the leader: a request to another node takes a way more."""
+"""Seconds between checks for a new leader. A request to a follower takes an extra hop."""
 AVOIDED: Final = 5.0
-"""Seconds in which a node that failed is not followed as the leader."""
+"""Seconds for which a failed node is not used, even if it is reported as the leader."""
 _log = logging.getLogger("raftcoord.client")
 _HARMLESS: Final = ("/check", "/lookup", "/keepalive", "/v1/sessions")
-"""Ends of targets that may get a POST twice: reads, renewals, and new sessions, which expire if no
-client knows them."""
+"""Path suffixes for which a POST is safe to repeat: reads, renewals, and new sessions, which expire
+if no client uses them.
+"""
 _SESSIONS: Final = "/v1/sessions/"
-"""Ended under a number that no other session ever gets, so a second time does no harm."""
+"""Session ids are never reused, so deleting a session twice is safe."""
 _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
 
 
 class Pause:
-    """The time between attempts: longer each time, and never the same for two clients."""
+    """Exponential backoff with jitter."""
 
     def __init__(self) -> None:
         self._next = SHORTEST
 
     async def rest(self, until: float, wanted: float = 0.0) -> None:
-        """Wait, but not beyond `until` (`clock.now`).
+        """Sleep before the next attempt.
 
         Args:
-            wanted: seconds that a node asks for; who all were refused together come back apart.
+            until: latest time to wake up (`clock.now`).
+            wanted: delay requested by a node, in seconds. Jitter keeps clients that were rejected
+                together from retrying together.
         """
         seconds = max(self._next * random.uniform(0.5, 1.0), wanted * random.uniform(1.0, 2.0))
         self._next = min(self._next * 2, LONGEST)
@@ -89,15 +92,14 @@ class Pause:
 
 
 class Caller:
-    """Requests of one event loop.
+    """Connections from one event loop to a cluster, with failover and retries.
 
     Args:
-        urls: of the nodes.
-        patience: seconds for which the cluster may be unable to answer.
-        connector: makes the way to the network, where it is another one than usual.
-        tls: what https:// is spoken with.
-        credential: goes with every request, and connection.
-
+        urls: node URLs.
+        retry_timeout: seconds to keep retrying while the cluster cannot serve a request.
+        connector: factory for the aiohttp connector; None for TCP.
+        tls: returns the TLS context for https:// addresses.
+        credential: sent with each request and each handshake.
     """
 
     def __init__(
@@ -124,7 +126,7 @@ class Caller:
 
     @property
     def cluster(self) -> str | None:
-        """The name of the cluster; None until a node answered."""
+        """The name of the cluster; None until a node has responded."""
         return self._dialer.cluster
 
     async def ask(
@@ -140,22 +142,24 @@ class Caller:
         version: int | None = None,
         sent: Sent | None = None,
     ) -> Answer:
-        """The answer to a request, which has a status below 300.
+        """Send a request, retrying if that is safe, and return its successful response.
 
         Args:
-            target: path and query, encoded. body: as the API's JSON.
-            key: an idempotency key: the cluster executes the request once, however often it is
-                sent. PUT and DELETE get one by default, because executing them twice may undo what
-                another client did in between.
-            once: the request must not be sent twice, and takes no key.
-            wait: seconds that the node is asked to wait.
-            version: of a ring, at which alone the change is to be made.
-            sent: the first attempt, if it was made already.
+            target: percent-encoded path and query.
+            body: JSON value of the request.
+            key: idempotency key, with which the cluster executes the request only once. PUT and
+                DELETE get one by default, because repeating them could undo another client's
+                change.
+            once: never resend the request if it may have been executed, and add no default key.
+            retry_timeout: overrides the connection's value.
+            wait: seconds for which the node may hold the request.
+            version: ring version that the change is conditional on.
+            sent: the first attempt, if the fast path has already made it.
 
         Raises:
-            Unavailable: for as long as the patience lasts nobody could answer; nothing was done.
-            OutcomeUnknown: no answer came, and it must not be asked again, or was in vain.
-            Else the error that a node answered.
+            Unavailable: no node could serve the request in time; nothing was executed.
+            OutcomeUnknown: no response arrived, and retries were unsafe or failed.
+            RaftcoordError: the node responded with this error.
         """
         headers, harmless = passed_on(), method == "GET" or target.endswith(_HARMLESS)
         key = key or (None if once else _own_key(method, target))
@@ -196,7 +200,7 @@ class Caller:
                 if isinstance(failure, NotLeader):
                     await self._go_over(wire, failure)
                 elif _is_cut_off(failure) and len(self._urls) > 1:
-                    self.leave(wire)  # another one may not be
+                    self.leave(wire)  # another node may reach the leader
             until = until or now() + patience
             if (unsure and once and key is None) or now() >= until:
                 self._give_up(failure, unsure=unsure)
@@ -205,16 +209,16 @@ class Caller:
     def _give_up(
         self, failure: Exception, earlier: Exception | None = None, *, unsure: bool
     ) -> NoReturn:
-        """Raise the error for a request that is not retried any more.
+        """Raise the final error of a request.
 
         Args:
-            earlier: the failure of the last attempt that had a connection; it says more than that
-                there was none later.
+            earlier: failure of the last attempt that had a connection. It is more informative than
+                a later failure to connect.
         """
         if earlier is not None and isinstance(failure, Unavailable):
             failure = earlier
         error = self._final(failure, unsure=unsure)
-        # Programs follow `__cause__` to its end, so no error may be its own.
+        # Programs follow `__cause__` to its end, so an error must not be its own cause.
         raise error from (None if error is failure else failure)
 
     def _final(self, failure: Exception, *, unsure: bool) -> Exception:
@@ -232,17 +236,17 @@ class Caller:
         return self.unavailable(str(failure))
 
     def unavailable(self, why: str) -> Unavailable:
-        """Return the error for a cluster of which no node answers."""
+        """Return the error for a cluster in which no node responds."""
         text = f"no node of {', '.join(self._urls)} answers: {why}"
         return Unavailable(text, reason="unreachable", addresses=list(self._urls))
 
     async def listen(self, target: str, told: Told, headers: dict[str, str]) -> Answer:
-        """Hear what a watch tells until it ends; its last answer.
+        """Run a watch request until it ends, and return its final response.
 
         Args:
-            told: of each answer that another one follows.
+            on_partial: called with each response before the final one.
 
-        Raises ConnectionOver, Unavailable.
+        Raises NoResponse, Unavailable.
         """
         wire = self._free() or await self._connect(now() + self.patience)
         answer = await wire.ask("GET", target, None, headers, more=told)
@@ -253,12 +257,12 @@ class Caller:
     # Connections.
 
     def stream(self) -> Stream | None:
-        """Return a WebSocket that takes one more request; None if there is none now."""
+        """Return a WebSocket with capacity for another request, or None."""
         wire = self._free()
         return wire if isinstance(wire, Stream) else None
 
     def _free(self) -> Wire | None:
-        """One that takes a request more."""
+        """Return an open connection with capacity for another request, or None."""
         for wire in self._wires:
             if wire.is_open and wire.load < MOST:
                 return wire
@@ -268,8 +272,8 @@ class Caller:
         """Return a connection to a node, the leader if possible.
 
         Raises:
-            Unavailable: no node could be reached until then.
-            Else the error with which nodes refused the connection.
+            Unavailable: no node was reachable before `until`.
+            RaftcoordError: the nodes rejected the connection with this error.
         """
         async with self._connecting:
             pause = Pause()
@@ -285,33 +289,33 @@ class Caller:
                     if not wire.is_open:
                         self._avoid(wire.url)
                 self._wires = [wire for wire in self._wires if wire.is_open]
-                # Where all are busy, one more to the same node.
+                # If all connections are full, open another one to the same node.
                 urls = [wire.url for wire in self._wires[:1]] or self._in_order()
                 failures = await self._try(urls, until)
                 if not failures:
                     self._why = None
                     continue
-                # The last attempt may have had no time for more than a timeout.
+                # Keep the earlier error if the last attempt merely ran out of time.
                 if self._why is None or not all(map(_is_timeout, failures.values())):
                     self._why = self._summary(failures)
                 if now() >= until:
-                    raise copy(self._why)  # each raise adds to the traceback of its error
+                    raise copy(self._why)  # copied: each raise extends the traceback
                 await pause.rest(until, max(map(rest_after, failures.values())))
 
     async def _try(self, urls: list[str], until: float) -> dict[str, Exception]:
         """Connect to the first node that accepts; otherwise return each node's failure.
 
-        If none accepts, and another cluster has taken the place of this one, requests go to that
-        cluster from now on, and the client finds that everything it held is lost.
+        If none accepts and a successor cluster has replaced this one, later requests go to the
+        successor, and the client finds that everything it held is lost.
 
-        Raises the error of a node if all refuse, and none of them for now only.
+        Raises the first node's error if all nodes reject the connection permanently.
         """
         failures, heir = dict[str, Exception](), None
         for url in urls:
             if self._closed:
                 raise Misused("the client is closed", reason="closed")
             if heir is not None and now() < self._left_until.get(url, 0.0):
-                continue  # it could do nothing: it may be left of a majority that is lost
+                continue  # it could not serve requests, so it may have lost its majority
             try:
                 async with asyncio.timeout(min(CONNECTING, max(until - now(), 0.1))):
                     found = await self._open(url)
@@ -339,8 +343,11 @@ class Caller:
         return self.unavailable("; ".join(_cause(url, error) for url, error in failures.items()))
 
     def _in_order(self) -> list[str]:
-        """The leader that was, then the others in any order: clients spread over the nodes. Last
-        the one that failed last."""
+        """Return the URLs in the order to try them.
+
+        The last known leader comes first and the node that failed most recently last. The others
+        are shuffled to spread clients over the nodes.
+        """
         others = [url for url in self._urls if url not in (self._first, self._last)]
         random.shuffle(others)
         if self._first is not None and self._first != self._last:
@@ -354,9 +361,9 @@ class Caller:
         return await self._dialer.open(url)
 
     async def _follow(self, found: Found) -> None:
-        """Go over to the leader, now and whenever it is another one.
+        """Switch to the leader, now and after each leader change.
 
-        Go over to a WebSocket too if the first one failed at a proxy that does not decline them.
+        Also retry the WebSocket if it failed at a proxy without being declined.
         """
         wire, status = found
         self._followed = wire
@@ -378,8 +385,7 @@ class Caller:
                 status = await self._dialer.status(wire)
 
     async def _reach(self, url: str) -> Found | None:
-        """Return a connection to a node, or None if it cannot be reached from here: nodes may know
-        each other by addresses of a network of their own."""
+        """Connect to a node, or return None: its address may belong to a private network."""
         if url == self._last and now() < self._avoided_until:
             return None
         try:
@@ -389,7 +395,7 @@ class Caller:
             return None
 
     async def _go_over(self, wire: Wire, refusal: NotLeader) -> None:
-        """Ask the leader from now on, which alone can do what was asked; else another node."""
+        """Switch to the leader after a leader-only request, or to another node if that fails."""
         address = refusal.fields.get("leader_http")
         leader = await self._reach(_beside(wire, address)) if address else None
         if leader is not None:
@@ -398,7 +404,7 @@ class Caller:
             self.leave(wire)
 
     def _replace(self, wire: Wire, found: Found) -> None:
-        """Use another connection from now on; where the old one is not used any more, neither."""
+        """Switch to a new connection, or close it if the old one has already been replaced."""
         if wire not in self._wires:
             self._begin(found.wire.close())
             return
@@ -408,8 +414,10 @@ class Caller:
         self._begin(self._follow(found))
 
     def leave(self, wire: Wire | None = None) -> None:
-        """Ask another node from now on: this one stops, or does not answer. By default the present
-        one; what it was asked may still be answered."""
+        """Stop using a node, by default the current one, that is shutting down or unresponsive.
+
+        Requests in flight may still get their responses.
+        """
         if wire is None or wire in self._wires:
             old, self._wires = self._wires, []
             for one in old:
@@ -418,7 +426,7 @@ class Caller:
                 self._begin(_retire(one))
 
     def _avoid(self, url: str) -> None:
-        """Try this one last for a while."""
+        """Try this node last for a while."""
         self._last, self._avoided_until = url, now() + AVOIDED
 
     def _begin(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -427,7 +435,7 @@ class Caller:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """End all connections; what waits is taken back by the nodes, and told `Misused`."""
+        """Close all connections. Nodes withdraw the waiting requests, which raise Misused."""
         self._closed = True
         wires, self._wires = self._wires, []
         for task in list(self._tasks):
@@ -445,7 +453,7 @@ def _own_key(method: str, target: str) -> str | None:
 
 
 def _beside(wire: Wire, address: str) -> str:
-    """Return the URL of another node, which speaks TLS if this one does."""
+    """Return the URL of another node, with the scheme of this connection."""
     return f"{wire.url.partition('://')[0]}://{address}"
 
 
@@ -458,7 +466,7 @@ def _cause(url: str, error: Exception) -> str:
 
 
 def rest_after(failure: Exception) -> float:
-    """Return the seconds after which a node, or a proxy, wants to be asked again."""
+    """Return the seconds that a node or a proxy wants the client to wait before a retry."""
     if isinstance(failure, ConnectionOver):
         return failure.rest
     return rest_wanted(failure) if isinstance(failure, RaftcoordError) else 0.0
@@ -469,28 +477,28 @@ def _is_timeout(failure: Exception) -> bool:
 
 
 def _is_final(failure: Exception) -> bool:
-    """Whether a node that refused a connection like this will do so again."""
+    """Return whether a node would reject another connection attempt in the same way."""
     return isinstance(failure, RaftcoordError) and not isinstance(
         failure, ClusterError | LimitReached
     )
 
 
 def _passes(failure: RaftcoordError) -> bool:
-    """Whether the cluster may be able to do it in a moment."""
+    """Return whether a retry may succeed soon."""
     return isinstance(failure, ClusterError | OutcomeUnknown) and not isinstance(
         failure, InternalError | UpgradeUnfinished
     )
 
 
 def _is_cut_off(failure: RaftcoordError) -> bool:
-    """Whether another node may be able to do it, and this one not."""
+    """Return whether the failure is specific to this node, so that another node may succeed."""
     if isinstance(failure, NotReady):
         return failure.fields.get("reason") != "not-now"
     return isinstance(failure, NoLeader)
 
 
 async def _retire(wire: Wire) -> None:
-    """Close a connection that is not used any more, once all of its requests are answered."""
+    """Close a replaced connection once its requests have completed."""
     try:
         while wire.is_open and wire.load:  # noqa: ASYNC110  # a wait there may take an hour
             await asyncio.sleep(1.0)

@@ -1,4 +1,4 @@
-"""Who waits for a lock just now, to be called off from wherever somebody knows better."""
+"""Tracking of waiting acquires, so that `Lock.cancel` can interrupt them from any thread."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Wait(Protocol):
-    """An acquire that waits. loop: the one that `call_off` has to run in."""
+    """A waiting acquire. `interrupt` must be called in `loop`."""
 
     loop: asyncio.AbstractEventLoop
 
@@ -21,12 +21,12 @@ class Wait(Protocol):
 
 
 def called_off(name: str) -> WaitCancelled:
-    """Return the error for a wait that was called off."""
+    """Return the error for an interrupted wait."""
     return WaitCancelled(f"the wait for {name} was called off", name=name)
 
 
 class _TaskWait:
-    """What a task waits for, from its loop (`Wait`)."""
+    """The `Wait` of an asyncio task."""
 
     def __init__(self) -> None:
         task = asyncio.current_task()
@@ -41,7 +41,7 @@ class _TaskWait:
             self._is_off = self._task.cancel("the wait was called off")
 
     def ended(self) -> bool:
-        """It is over; whether it was called off, and not cancelled for anything else."""
+        """End the wait. Return whether `interrupt` was the only reason for a cancellation."""
         if self._is_over:
             return False
         self._is_over = True
@@ -49,21 +49,19 @@ class _TaskWait:
 
 
 class Waits:
-    """All waits for one lock object."""
+    """The waiting acquires of one lock object."""
 
     def __init__(self) -> None:
         self._all: dict[Wait, None] = {}
 
     def add(self, wait: Wait) -> None:
-        """Let `call_off` end this wait."""
         self._all[wait] = None
 
     def discard(self, wait: Wait) -> None:
-        """Forget a wait that has ended."""
         self._all.pop(wait, None)
 
     async def watch(self, name: str, acquire: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Wait for what this begins. Raises WaitCancelled where that was called off."""
+        """Run an acquire. Raises WaitCancelled if `interrupt` is called meanwhile."""
         wait = _TaskWait()
         self.add(wait)
         try:
@@ -77,7 +75,7 @@ class Waits:
             self.discard(wait)
 
     def call_off(self) -> bool:
-        """End all of them, from any thread; whether there were any."""
+        """Interrupt all waits, from any thread. Return whether there were any."""
         waits = list(self._all)
         for wait in waits:
             if not wait.loop.is_closed():

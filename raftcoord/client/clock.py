@@ -1,15 +1,15 @@
-"""Seconds on a clock that never goes back, and goes on while the machine sleeps, where it can."""
+"""Monotonic clock that also counts system suspend, if the platform allows it."""
 
 import time
 
-# On macOS it is the other one that goes on: clock_gettime(3).
+# On macOS, CLOCK_MONOTONIC counts suspend; see clock_gettime(3).
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", None) or getattr(time, "CLOCK_MONOTONIC", None)
 
 
 def now() -> float:
-    """Seconds since some moment in the past.
+    """Return the seconds since an arbitrary point in the past.
 
-    A lease ends at the cluster while a laptop is closed, so what says whether one is held must
-    count that time as well; `time.monotonic` does not on Linux, nor on macOS.
+    A lease expires in the cluster while a laptop sleeps, so the client must count that time too.
+    `time.monotonic` does not, on Linux or on macOS.
     """
     return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)

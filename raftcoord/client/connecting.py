@@ -1,4 +1,4 @@
-"""Opens connections to nodes, and says why a node cannot be used."""
+"""Connection setup: WebSocket handshake, HTTP fallback, and checks of the node's identity."""
 
 from __future__ import annotations
 
@@ -30,27 +30,27 @@ from raftcoord.errors import (
 )
 
 CONNECTING: Final = 3.0
-"""Seconds for a connection to one node."""
+"""Seconds allowed for connecting to one node."""
 HANDSHAKE: Final = 2.0
-"""Seconds of these for a WebSocket; some proxies never respond to the handshake."""
+"""Part of CONNECT_TIMEOUT allowed for the WebSocket handshake, which some proxies never answer."""
 TOO_MANY: Final = 429
 SHORTEST_REST: Final = 0.05
-"""Seconds until a node that limits the rate is asked for its status again; then twice as many."""
+"""Seconds before a rate-limited status request is retried; doubled for each retry."""
 UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, ConnectionOver)
-"""Raised if no node answers at an address."""
+"""Exceptions that mean that no node responds at an address."""
 _UNKNOWN: Final = {"role": "unknown", "leader_http": None}
-"""Status of a node that limits the rate; it is read again later."""
+"""Placeholder status of a node that rate-limited the request; it is read again later."""
 _NO_STREAM: Final = (Malformed, MethodNotAllowed, NotFound)
 """A node's errors if a proxy removed the handshake's headers, or if the node has no /v1/stream."""
 _UNKNOWN_SIGNER: Final = frozenset((2, 18, 19, 20, 21))
-"""OpenSSL's numbers for it (x509_vfy.h, X509_V_ERR_*)."""
+"""OpenSSL's error codes for an unknown issuer (x509_vfy.h, X509_V_ERR_*)."""
 
 
 class OtherCluster(ConnectionOver):
-    """The node belongs to another cluster than the client.
+    """Raised when a node belongs to a different cluster than the client.
 
     Attributes:
-        heir: the name of that cluster if it may take the place of the client's; else None.
+        successor: name of that cluster if it may replace the client's; otherwise None.
     """
 
     def __init__(self, text: str, heir: str | None = None) -> None:
@@ -66,15 +66,15 @@ class Found(NamedTuple):
 
 
 class Dialer:
-    """Opens connections for one event loop.
+    """Factory of node connections for one event loop.
 
     Args:
-        connector: makes the HTTP client's connections; None for TCP.
+        connector: factory for the aiohttp connector; None for TCP.
         tls: returns the TLS context for https:// addresses.
-        credential: sent with each request and each connection.
+        credential: sent with each request and each handshake.
 
     Attributes:
-        cluster: the name of the cluster that nodes must belong to; None until a node answered.
+        cluster: name of the cluster that nodes must belong to; None until a node has responded.
     """
 
     def __init__(
@@ -93,8 +93,9 @@ class Dialer:
         """Connect to a node, by WebSocket if the network allows it.
 
         Raises:
-            Misused: it is no node, or one of another cluster. RaftcoordError: it refuses.
-            One of UNREACHABLE: it does not answer.
+            Misused: the server is not a raftcoord node, or belongs to another cluster.
+            RaftcoordError: the node rejected the connection.
+            One of UNREACHABLE: the node does not respond.
         """
         if self._http is None:
             self._http = aiohttp.ClientSession(
@@ -143,15 +144,15 @@ class Dialer:
         try:
             answer = await wire.ask("GET", "/v1/status")
             if answer.status == TOO_MANY and self.cluster is None:
-                return _UNKNOWN  # it is a node, and there is no cluster yet that it must belong to
+                return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
             rest = SHORTEST_REST
-            while answer.status == TOO_MANY:  # a new connection would be one more request
+            while answer.status == TOO_MANY:  # reconnecting would cost another request
                 wanted = rest_wanted(error_of(answer))
                 await asyncio.sleep(max(rest, wanted) * random.uniform(1.0, 2.0))
                 rest *= 2
                 answer = await wire.ask("GET", "/v1/status")
         except NotFromNode as error:
-            # An address that has led to a node before will do so again.
+            # If the client has reached the cluster before, the failure is temporary.
             if error.may_pass or self.cluster is not None:
                 raise
             raise _no_node(wire.url, f": {error}") from error
@@ -166,7 +167,7 @@ class Dialer:
         return value
 
     def _refusal(self, url: str, answer: Answer) -> RaftcoordError:
-        """Return the error with which a node refuses a connection, and what to do about it."""
+        """Return the error for a rejected connection, with advice on how to fix it."""
         error = error_of(answer)
         text = f"{url}: {error.detail}"
         if isinstance(error, Unauthenticated):
@@ -182,8 +183,8 @@ class Dialer:
     def _other(self, url: str, status: dict[str, Any]) -> Exception:
         """Return the error for a node of another cluster.
 
-        A cluster that was made from a backup of the client's, or from its last member, may take its
-        place, never the other way round. A node that is not ready cannot say yet.
+        A cluster restored from a backup or from the last member of the client's cluster may replace
+        it, never the reverse. A node that is not ready may not know its ancestors yet.
         """
         text = f"{url} belongs to cluster {status['cluster']}, not {self.cluster}"
         if self.cluster in [each["cluster"] for each in status["ancestors"]]:
@@ -203,7 +204,7 @@ def _no_node(url: str, why: str = "") -> Misused:
 
 
 def _other_tls(url: str, error: aiohttp.ClientSSLError) -> Misused:
-    """Return the error for a failed TLS handshake, which no retry repairs."""
+    """Return the error for a failed TLS handshake, which a retry cannot fix."""
     why = getattr(error, "certificate_error", None) or error.os_error
     text = f"{url} and this client do not agree on TLS: {why}"
     if getattr(why, "reason", None) == "WRONG_VERSION_NUMBER":

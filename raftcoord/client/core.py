@@ -1,4 +1,4 @@
-"""What all faces of the client are made of."""
+"""The components that `Client` and `AsyncClient` share."""
 
 from __future__ import annotations
 
@@ -29,21 +29,15 @@ from raftcoord.client.trust import Trust
 from raftcoord.errors import RaftcoordError
 
 PATIENCE: Final = 10.0
-"""Seconds for which the cluster may be unable to answer, where nothing else is said."""
+"""Default seconds to keep retrying while the cluster cannot serve a request."""
 LAST_WORD: Final = 1.5
-"""Seconds that giving everything back may take when the process ends."""
+"""Seconds that `close` may take in addition to the retry timeout."""
 
 
 class Core:
-    """Connections, sessions and books of one client.
+    """Connections, sessions, lock registry and background thread of one client.
 
-    Args:
-        addresses: of nodes, see `addresses.urls_of`.
-        patience: seconds for which the cluster may be unable to answer.
-        ca, cert, key: see `addresses.trust`.
-        credential: shows who this is, to a cluster that asks.
-
-    Raises Malformed.
+    See `Client` for the arguments. Raises Malformed.
     """
 
     def __init__(
@@ -71,14 +65,14 @@ class Core:
         self._rings: dict[str, Followed] = {}
         self._in_children: dict[int, Core] = {}
         exits.add(self)
-        # Who drops a client, and everything that he got of it, leaves no thread behind.
+        # Stop the thread when the client and all its objects have been garbage-collected.
         dropped = finalize(self, _end, self.background, self.leases, self.caller, self._rings)
-        dropped.atexit = False  # that is the business of `exits`
+        dropped.atexit = False  # `exits` handles interpreter exit
 
     def here(self) -> Core:
-        """Return the core of the running process: a forked child gets its own.
+        """Return the core of the current process. A forked child gets a new one.
 
-        The parent's threads do not exist there, and its connections and sessions stay its own.
+        The child has none of the parent's threads and must not use its connections or sessions.
         """
         if self.background.is_ours or self.background.is_closed:
             return self
@@ -89,23 +83,23 @@ class Core:
         return self._in_children[process]
 
     def new_caller(self) -> Caller:
-        """For one event loop."""
+        """Create a cluster connection for one event loop."""
         return Caller(self.urls, self.patience, tls=self._tls, credential=self.credential)
 
     def locker_for(self, caller: Caller) -> Locker:
-        """For another event loop than the background's."""
+        """Create a locker for the event loop of this connection."""
         return Locker(caller, self.agents, self.leases, self.book, self.sweeper)
 
     def ask(self, method: str, target: str, body: Any = None, **how: Any) -> Answer:
-        """`Caller.ask`, from a thread."""
+        """Run `ClusterConnection.request` and block until it returns."""
         return self.background.run(self.caller.ask(method, target, body, **how))
 
     def ring(self, name: str) -> Followed:
-        """A ring, followed once for all who ask for it."""
+        """Return the cache of a ring, which all its `Ring` objects share."""
         return self._rings.setdefault(name, Followed(self.caller, name))
 
     def close(self) -> None:
-        """Give everything back, and end the thread. Once more, it does nothing."""
+        """Release everything and stop the thread. Further calls do nothing."""
         if self.background.is_begun:
             limit = min(LAST_WORD + self.patience, TIMEOUT_MAX)
             with suppress(RaftcoordError, NotInTime):
@@ -126,10 +120,10 @@ class Core:
 
 
 class Forkable:
-    """An object that a forked child can use like its parent, because it only names things.
+    """Mixin for objects that a forked child can keep using, because they only hold names.
 
-    Grants, members, transactions and watches are no such objects: they stay with the process that
-    made them.
+    Grants, members, transactions and watches are different: they belong to the process that created
+    them.
     """
 
     _made_with: Core
@@ -144,7 +138,8 @@ class Forkable:
 
 
 def _forget_rings() -> None:
-    """Let a forked child load its rings again: the parent's thread, which follows them, is gone."""
+    """Make a forked child reload its rings: the thread that updates them exists only in the
+    parent."""
     for core in exits.holders():
         if isinstance(core, Core):
             for ring in core._rings.values():
@@ -165,7 +160,7 @@ async def _close(leases: Leases, caller: Caller, rings: dict[str, Followed]) -> 
 def _end(
     background: Background, leases: Leases, caller: Caller, rings: dict[str, Followed]
 ) -> None:
-    """Close it without waiting for that: nobody knows in which thread this runs."""
+    """Close a client without blocking: the garbage collector may call this in any thread."""
     if background.is_begun:
         with suppress(RaftcoordError):
             closed = background.begin(_close(leases, caller, rings))

@@ -1,27 +1,29 @@
-"""What only a client can say.
+"""Errors that originate in the client.
 
-Each is one of the errors of `raftcoord.errors` too, with its slug and exit status, so that whoever
-catches that one catches these.
+Each subclasses an error of `raftcoord.errors` and inherits its slug and exit status, so a handler
+for the base class catches it too.
 """
 
 from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady
 
 
 class Unavailable(NotReady):
-    """No node could be reached, or none could answer, for as long as the client is patient; nothing
-    was executed. Fields: reason, addresses."""
+    """Raised when no node could serve a request within `retry_timeout`. Nothing was executed.
+
+    Fields: reason, addresses.
+    """
 
 
 class LockTimeout(LockHeld):
-    """The lock was not free in time. Fields: as of `LockHeld`: name, reason, holders, queue."""
+    """Raised when a lock did not become free in time. Fields: name, reason, holders, queue."""
 
 
 class LockLost(NotHolder):
-    """The lock is, or may be, somebody else's by now. Fields: name, token, reason."""
+    """Raised when a lock is not guaranteed to be held any more. Fields: name, token, reason."""
 
 
 class Misused(CallerError):
-    """The client cannot be used like this.
+    """Raised when the client is used or configured in a way that cannot work.
 
     Fields: reason (closed | forked | blocked-loop | other-loop | not-begun | not-joined | foreign |
     tls).

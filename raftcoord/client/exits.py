@@ -33,10 +33,10 @@ _AFTER_CHILDREN: Final = -100
 
 
 class Holder(Protocol):
-    """Something that holds sessions."""
+    """An object with sessions to close at exit."""
 
     def release_at_exit(self) -> Future[Any] | None:
-        """Start to end all sessions, without waiting; None if there are none."""
+        """Start closing all sessions without blocking. Return None if there are none."""
 
 
 _holders: WeakSet[Any] = WeakSet()
@@ -68,12 +68,12 @@ def holders() -> list[Any]:
 
 
 def release_all() -> None:
-    """End the sessions of all clients; returns after `LONGEST` at the latest."""
+    """Close the sessions of all clients, waiting at most `RELEASE_TIMEOUT`."""
     wait(_releases(), LONGEST)
 
 
 def _releases() -> list[Future[Any]]:
-    """Start to end the sessions of all clients."""
+    """Start closing the sessions of all clients."""
     releases = []
     for holder in holders():
         try:
@@ -108,7 +108,7 @@ def _at_end_of_worker() -> None:
 
 
 def _other_threads() -> list[threading.Thread]:
-    """Threads that the interpreter waits for, except the main and the current one."""
+    """Return the non-daemon threads other than the main thread and the current one."""
     ignored = (threading.main_thread(), threading.current_thread())
     return [each for each in threading.enumerate() if not each.daemon and each not in ignored]
 
@@ -119,7 +119,7 @@ def _handle_signals() -> None:
 
 
 def _is_free(number: signal.Signals) -> bool:
-    """Whether the signal ends the process, and nothing else handles it."""
+    """Return whether the signal still has its default action."""
     if signal.getsignal(number) is not signal.SIG_DFL:
         return False
     # Python does not know of handlers that were installed in C after its start, as by uWSGI.
@@ -136,8 +136,8 @@ def _terminated(number: int, frame: object) -> None:
     if not releases or isinstance(_thread.start_new_thread, BuiltinFunctionType):
         _end_by(number, releases)
     else:
-        # gevent and eventlet have replaced it. They may call signal handlers between two greenlets,
-        # where waiting is impossible.
+        # gevent or eventlet has patched `_thread`. They may call signal handlers between two
+        # greenlets, when blocking is impossible.
         _thread.start_new_thread(_end_by, (number, releases))
 
 
@@ -152,14 +152,14 @@ def _end_by(number: int, releases: list[Future[Any]]) -> None:
 
 
 _pending: list[object] = []
-"""Keeps the functions that C code is about to call."""
+"""References that keep callbacks alive until C code calls them."""
 
 
 def _call_in_main_thread(call: Callable[[], None]) -> None:
     """Call a function in the main thread as soon as that executes Python code again.
 
-    A main thread that waits for another one, as in `Thread.join`, is interrupted for it. The waits
-    of `threading` go on after a signal; others, as `signal.pause`, would end.
+    If the main thread is blocked in `threading`, as in `Thread.join`, a signal interrupts it. Those
+    waits resume after a signal; others, such as `signal.pause`, would end, so they are left alone.
     """
     try:
         from ctypes import CDLL, PYFUNCTYPE, c_int, c_void_p, cast, pythonapi
@@ -187,6 +187,6 @@ def _call_in_main_thread(call: Callable[[], None]) -> None:
         signal.pthread_kill(main, _HARMLESS)
 
 
-# At import, not with the first client: atexit calls the latest function first, and the program's
-# own functions may still work under its locks.
+# Registered at import rather than with the first client: atexit runs functions in reverse order,
+# and the program's own exit functions may still need their locks.
 atexit.register(_at_exit)

@@ -1,8 +1,7 @@
-"""Fast path for acquire and release of one lock: a single request, without a task and a timer.
+"""Fast path for acquiring and releasing one lock: a single request, without a task or a timer.
 
-Almost every acquire and release ends with the response to its first request. If that is no
-success, or the connection ends, `Locker` continues from there: it has the rules for retries and all
-else.
+Almost every acquire and release completes with its first response. After an error or a lost
+connection, `Locker` takes over and applies the retry rules.
 """
 
 from __future__ import annotations
@@ -23,14 +22,15 @@ from raftcoord.errors import RaftcoordError
 
 
 class FastAcquire:
-    """The first request of an acquire, made and ended in the event loop of its `Locker`.
+    """The first request of an acquire. It is used only in the event loop of its `Locker`.
 
     Args:
-        wait, key: as of `Locker.acquire`. headers: of the request.
-        done: called when it has ended. Unless it has got the lock, `finish` has to be called.
+        args: spec, owner, wait and key, as for `Locker.acquire`.
+        headers: request headers.
+        done: called when the request completes. Unless `held` is set, `finish` must follow.
 
     Attributes:
-        held: the grant; None if it has got none.
+        held: the grant, or None.
     """
 
     __slots__ = (
@@ -63,7 +63,7 @@ class FastAcquire:
         self._stream: Stream
 
     def send(self) -> bool:
-        """Send it. Returns False, and changes nothing, if it is not for this path."""
+        """Send the request. Return False, without side effects, if the fast path does not apply."""
         (terms, owner, wait, _), locker = self._args, self._locker
         stream = locker.caller.stream()
         if stream is None or not terms.is_simple:
@@ -106,18 +106,18 @@ class FastAcquire:
         if self.held is None:
             self._sent = Sent(self._stream, outcome)
         done = self._done
-        del self._done  # else it would be garbage that only the collector frees
+        del self._done  # break the reference cycle
         done()
 
     def finish(self) -> Coroutine[Any, Any, Held]:
-        """Continue after a request that has not got the lock."""
+        """Continue on the slow path after a request that did not get the lock."""
         assert self._sent is not None
         assert self._lease is not None
         first = FirstRequest(self._began, self._lease, self, self._sent)
         return self._locker.acquire(*self._args, first)
 
     def cancel(self) -> None:
-        """Give back what the request got, or may get yet. Not for use after `finish`."""
+        """Withdraw the request and release any grant it gets. Do not call this after `finish`."""
         (terms, owner, _, key), sweeper = self._args, self._locker.sweeper
         if self._lease is None:  # it was not sent
             return
@@ -130,14 +130,15 @@ class FastAcquire:
 
 
 class FastRelease:
-    """The first request of a release, made and ended in the event loop of its `Locker`.
+    """The first request of a release. It is used only in the event loop of its `Locker`.
 
     Args:
-        key: as of `Locker.release`. headers: of the request.
-        done: called when it has ended. Unless `is_released`, `finish` has to be called.
+        key: as for `Locker.release`.
+        headers: request headers.
+        done: called when the request completes. Unless `is_released`, `finish` must follow.
 
     Attributes:
-        kept: whether the lock was held until then.
+        was_held: whether the lock was still held when the release began.
     """
 
     __slots__ = (
@@ -170,7 +171,7 @@ class FastRelease:
         self._stream: Stream
 
     def send(self) -> bool:
-        """Send it. Returns False, and changes nothing, if it is not for this path."""
+        """Send the request. Return False, without side effects, if the fast path does not apply."""
         held, locker = self._held, self._locker
         stream = locker.caller.stream()
         if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.over:
@@ -178,7 +179,7 @@ class FastRelease:
         if not locker.book.begin(held.owner, held.paths):
             return False
         self.kept = held.remaining() > 0
-        if not held.less(self._key):  # released before, or held by another key too
+        if not held.less(self._key):  # already released, or another hold remains
             locker.book.end(held.owner, held.paths)
             return False
         locker.book.remove(held)
@@ -201,13 +202,13 @@ class FastRelease:
         else:
             self._sent = Sent(self._stream, outcome)
         done = self._done
-        del self._done  # else it would be garbage that only the collector frees
+        del self._done  # break the reference cycle
         done()
 
     async def finish(self) -> bool:
-        """Wait for the response if it has none, continue if the lock is not released by it.
+        """Wait for the response, and continue on the slow path if it did not release the lock.
 
-        Returns whether the lock was held until then.
+        Returns whether the lock was held until the release.
         """
         if self._sent is None and not self.is_released:
             ended = asyncio.get_running_loop().create_future()
@@ -221,7 +222,7 @@ class FastRelease:
 async def acquire(
     locker: Locker, terms: Terms, owner: str, wait: float, key: object = None
 ) -> Held:
-    """Take a lock as `Locker.acquire` does."""
+    """Acquire a lock like `Locker.acquire`, trying the fast path first."""
     args = terms, owner, wait, key
     ended, done = _future()
     fast = FastAcquire(locker, args, passed_on(), done)
@@ -236,7 +237,7 @@ async def acquire(
 
 
 async def release(locker: Locker, held: Held, key: object = None) -> bool:
-    """Give a lock back as `Locker.release` does; also if the caller is cancelled meanwhile."""
+    """Release a lock like `Locker.release`, even if the caller is cancelled meanwhile."""
     ended, done = _future()
     fast = FastRelease(locker, held, key, passed_on(), done)
     if not fast.send():
@@ -251,7 +252,7 @@ async def release(locker: Locker, held: Held, key: object = None) -> bool:
 
 
 async def _to_its_end(releasing: Coroutine[Any, Any, bool]) -> bool:
-    """Await a release; if the caller is cancelled, first wait for its end."""
+    """Await a release, delaying the caller's cancellation until it has completed."""
     task = asyncio.ensure_future(releasing)
     try:
         return await asyncio.shield(task)
@@ -263,14 +264,14 @@ async def _to_its_end(releasing: Coroutine[Any, Any, bool]) -> bool:
 
 
 def _fields(outcome: Outcome) -> dict[str, Any]:
-    """Return the fields of a successful response; none for any other outcome."""
+    """Return the fields of a successful response, or an empty dict for any other outcome."""
     if isinstance(outcome, Answer) and outcome.status < 300 and isinstance(outcome.value, dict):
         return outcome.value
     return {}
 
 
 def _future() -> tuple[asyncio.Future[None], Callable[[], None]]:
-    """Return a future and the function that ends it, unless its task was cancelled."""
+    """Return a future and a function that resolves it unless it was cancelled."""
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def end() -> None:

@@ -1,4 +1,4 @@
-"""What whoever holds a lock has in hand."""
+"""Base classes of the blocking and asyncio grants and locks."""
 
 from __future__ import annotations
 
@@ -19,15 +19,12 @@ from raftcoord.errors import NotHolder
 
 
 class Holding(Handle):
-    """One lock, or several taken at once, held by one agent.
-
-    A token is greater than that of every holder before: send it along to what the lock protects,
-    and let that refuse a smaller one than it has seen. A process that stood still may believe that
-    it holds what is another's by now; the token is what tells them apart.
+    """One acquisition of a lock, or of several locks acquired together.
 
     Args:
-        held: what its agent has, perhaps more often than once. key: by which it has it here.
-        names: what was asked for here.
+        held: the owner's registry entry, which reentrant acquisitions share.
+        key: identifies this acquisition in `held`.
+        names: the names requested in this acquisition.
     """
 
     def __init__(self, held: Held, key: object, names: tuple[str, ...]) -> None:
@@ -41,31 +38,37 @@ class Holding(Handle):
 
     @property
     def name(self) -> str:
-        """Of the lock; of several the first."""
+        """The name of the lock, or of the first of several."""
         return self._names[0]
 
     @property
     def token(self) -> int:
-        """The fencing token; of several locks that of the first."""
+        """The fencing token of the lock, or of the first of several.
+
+        It is greater than the token of every earlier holder. A paused process may believe that it
+        still holds an expired lock; the protected resource can detect that by comparing tokens.
+        """
         return self._held.tokens[self._names[0]]
 
     @property
     def tokens(self) -> dict[str, int]:
-        """Name → token."""
+        """The fencing token of each lock, by name."""
         return {name: self._held.tokens[name] for name in self._names}
 
     @property
     def owner(self) -> str:
-        """Who holds it: a thread or a task."""
+        """The name under which the thread or task holds the lock."""
         return self._held.owner
 
     def remaining(self) -> float:
-        """Seconds for which it is surely held if nothing more is renewed; 0 where it is lost, or
-        released."""
+        """Return the seconds for which the lock is guaranteed without further renewals.
+
+        The result is 0 if the lock is lost or released.
+        """
         return 0.0 if self._is_over else self._held.remaining()
 
     def ensure_held(self) -> None:
-        """Raise LockLost where it may be somebody else's by now."""
+        """Raise LockLost unless the lock is still guaranteed to be held."""
         if self.remaining() <= 0:
             raise self._error()
 
@@ -73,7 +76,7 @@ class Holding(Handle):
         return self._held.error("it was released" if self._is_over else None)
 
     def _ends(self) -> bool:
-        """Whether it is released just now, and not before."""
+        """Mark the grant as released. Return False if it already was."""
         with self._lock:
             before, self._is_over = self._is_over, True
         self._held.tell_no_more(self)
@@ -81,7 +84,7 @@ class Holding(Handle):
         return not before
 
     def _is_left(self) -> bool:
-        """Whether the task or thread that took it has ended."""
+        """Return whether the task or thread that acquired the lock has ended."""
         if isinstance(self._taker, threading.Thread):
             return not self._taker.is_alive()
         task = self._taker()
@@ -95,7 +98,7 @@ class Holding(Handle):
 
 
 def _running() -> threading.Thread | ref[asyncio.Task[Any]]:
-    """Return the running task, or else thread."""
+    """Return a weak reference to the running task, or the current thread outside a task."""
     # Without a loop `current_task` raises an exception, which takes several times as long.
     task = None if asyncio._get_running_loop() is None else asyncio.current_task()
     return threading.current_thread() if task is None else ref(task)
@@ -105,7 +108,7 @@ G = TypeVar("G", bound=Holding)
 
 
 class _Kept(Generic[G]):
-    """Grants by their owners, each with the newest last."""
+    """A stack of grants for each owner."""
 
     def __init__(self) -> None:
         self._all: dict[str, list[G]] = {}
@@ -124,8 +127,10 @@ class _Kept(Generic[G]):
                 self._all.pop(grant.owner, None)
 
     def last(self, owner: str) -> G | None:
-        """The owner's, or of one who has ended and left it behind: `asyncio.wait_for` acquires in a
-        task of its own."""
+        """Return the owner's latest grant, or else one left by a finished task or thread.
+
+        The fallback is for `asyncio.wait_for`, which acquires in a task of its own.
+        """
         with self._lock:
             grants = self._all.get(owner)
             if grants:
@@ -134,13 +139,13 @@ class _Kept(Generic[G]):
             return next(left, None)
 
     def of_anybody(self) -> G | None:
-        """The last one of whoever began last."""
+        """Return the latest grant of the most recently added owner."""
         with self._lock:
             return next(reversed(self._all.values()))[-1] if self._all else None
 
 
 class Taken(Handle, Generic[G]):
-    """A lock as its agents see it: what each of them holds of it."""
+    """A lock object, which tracks the grants of each thread or task that uses it."""
 
     def __init__(self, wanted: Terms) -> None:
         self._terms = wanted
@@ -151,15 +156,18 @@ class Taken(Handle, Generic[G]):
     @property
     @abstractmethod
     def _agents(self) -> Agents:
-        """Agents of the running process."""
+        """The owner names of the current process."""
 
     def _label(self) -> str:
         return ", ".join(self._terms.names)
 
     def cancel(self) -> bool:
-        """End every wait for this object, from any thread or task: who waits gets `WaitCancelled`.
+        """Make every acquire waiting on this object raise `WaitCancelled`.
 
-        Returns whether anybody waited. Who holds it already keeps it.
+        Any thread or task can call it. Current holders keep the lock.
+
+        Returns:
+            Whether an acquire was waiting.
         """
         return self._waits.call_off()
 
@@ -168,7 +176,7 @@ class Taken(Handle, Generic[G]):
         self._grants.put(grant)
 
     def _own(self) -> G:
-        """The last grant of the running agent. Raises NotHolder."""
+        """Return the latest grant of the current thread or task. Raises NotHolder."""
         owner = self._agents.name()
         grant = self._grants.last(owner)
         if grant is None:
@@ -180,24 +188,26 @@ class Taken(Handle, Generic[G]):
         return grant
 
     def _left(self) -> G:
-        """The grant of the block that ends now: the running agent's last one, or else the last one
-        of all, for a block may end in another thread or task than it began in."""
+        """Remove and return the grant of the `with` block that is ending.
+
+        Falls back to another owner's grant, because a block may end in a different thread or task.
+        """
         grant = self._entered.last(self._agents.name()) or self._entered.of_anybody()
         assert grant is not None, "the end of a block that did not begin"
         self._entered.drop(grant)
         return grant
 
     def owned(self) -> bool:
-        """Whether the running thread or task holds it."""
+        """Return whether the current thread or task holds the lock."""
         return self.remaining() > 0
 
     def remaining(self) -> float:
-        """Seconds for which it surely does, if nothing more is renewed."""
+        """Return `remaining()` of the current thread's or task's grant, or 0 if it has none."""
         grant = self._grants.last(self._agents.name())
         return 0.0 if grant is None else grant.remaining()
 
     @property
     def token(self) -> int | None:
-        """The fencing token of its grant; None where it holds nothing."""
+        """The fencing token of the current thread or task, or None if it does not hold the lock."""
         grant = self._grants.last(self._agents.name())
         return grant.token if grant is not None and grant.remaining() > 0 else None

@@ -1,4 +1,4 @@
-"""Base of the objects that a client gives to its users."""
+"""Base class of the objects that a client returns."""
 
 from typing import NoReturn
 

@@ -1,8 +1,8 @@
 """Requests over plain HTTP, for networks with proxies that block WebSockets.
 
-A proxy also sends responses of its own: an error page when a node did not respond to it in time,
-a login page, a redirect. They say nothing about the request, which a node may have executed.
-`node_answer` tells them from responses of a node.
+A proxy also sends responses of its own: an error page when a node is too slow, a login page, a
+redirect. They do not show whether a node executed the request. `parse_node_response` distinguishes
+them from a node's responses.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftcoord.client.stream import HEADERS, MORE, Answer, ConnectionOver, Told
 from raftcoord.errors import LONGEST_REST
 
 ANSWERED: Final = 10.0
-"""Seconds for a response, in addition to the time that the request asks the node to wait."""
+"""Seconds allowed for a response, in addition to the request's `wait`."""
 SILENT: Final = 25.0
 """Seconds without data after which a watch is considered dead; nodes send some every 15 s."""
 _REVISION: Final = "Raftcoord-Revision"
@@ -40,12 +40,12 @@ _DECODERS: Final = {
 
 
 class NotFromNode(ConnectionOver):
-    """A response that no node sent, so the outcome of the request is unknown.
+    """Raised for a response that did not come from a node. The request's outcome is unknown.
 
     Args:
-        rest: seconds after which the proxy wants to be asked again (Retry-After), or 0.
-        may_pass: the proxy may forward requests later, because its node is down for instance. Else
-            there is probably no node behind this address.
+        retry_after: the proxy's Retry-After in seconds, or 0.
+        is_temporary: whether the proxy may forward later requests, for example once its node is up
+            again. If False, there is probably no node behind this address.
     """
 
     def __init__(self, why: str, *, rest: float, may_pass: bool) -> None:
@@ -54,10 +54,10 @@ class NotFromNode(ConnectionOver):
 
 
 class UpgradeRefused(Exception):
-    """The response to a WebSocket handshake was not 101.
+    """Raised when the response to a WebSocket handshake is not 101.
 
     Attributes:
-        answer: of the node; None if a proxy refused.
+        response: the node's response, or None if a proxy rejected the handshake.
     """
 
     def __init__(self, answer: Answer | None) -> None:
@@ -73,11 +73,11 @@ async def check_upgrade(response: aiohttp.ClientResponse) -> None:
 
 
 def node_answer(status: int, headers: Mapping[str, str], data: bytes) -> Answer | None:
-    """Return a node's answer, or None if a proxy made the response.
+    """Return a node's response, or None if it came from a proxy.
 
-    Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, successful
-    responses are known by their MessagePack. Errors are problems (RFC 9457) with a slug as type;
-    other servers use a URI.
+    Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, a success is
+    recognized by its MessagePack body. A node's errors are problems (RFC 9457) with a slug as their
+    type; other servers use a URI.
     """
     media = _media(headers)
     decode = _DECODERS.get(media)
@@ -126,10 +126,10 @@ def _retry_after(headers: Mapping[str, str]) -> float:
 
 
 class HttpConnection:
-    """Requests to one node over HTTP (`Wire`).
+    """A `NodeConnection` over plain HTTP.
 
     Attributes:
-        is_fallback: a WebSocket may work later: it failed, and was not declined.
+        is_fallback: whether the WebSocket failed without being declined, so it may work later.
     """
 
     def __init__(
@@ -157,13 +157,13 @@ class HttpConnection:
         wait: float = 0.0,
         more: Told | None = None,
     ) -> Answer:
-        """See `Wire`. Cancelling closes the HTTP connection, which withdraws the request."""
+        """See `NodeConnection`. Cancelling closes the socket, which withdraws the request."""
         said = {**HEADERS, "Accept": _MSGPACK if more is None else _EVENTS, **(headers or {})}
         data = None
         if body is not None:
             said["Content-Type"] = _MSGPACK
             data = _encode(body)
-        # The target is encoded already, and a %2F in it must stay one.
+        # The target is already encoded, and %2F must not be decoded.
         url = URL(self.url + target, encoded=True)
         limit = aiohttp.ClientTimeout(total=wait + ANSWERED)
         if more is not None:
@@ -197,17 +197,16 @@ class HttpConnection:
         answer = node_answer(response.status, response.headers, found)
         if answer is None:
             failure = not_from_node(response.status, response.headers)
-            self.is_open = failure.rest > 0  # connecting anew would be one more request
+            self.is_open = failure.rest > 0  # reconnecting would cost another request
             raise failure
         return answer
 
     async def close(self) -> None:
-        """See `Wire`."""
         self.is_open = False
 
 
 async def _follow(response: aiohttp.ClientResponse, told: Told) -> Answer:
-    """Pass on each message of a watch (WHATWG HTML §9.2); return the answer that ends it."""
+    """Pass on each server-sent event (WHATWG HTML §9.2), and return the final response."""
     chunks, rest = response.content.iter_any(), b""
     try:
         async with asyncio.timeout(ANSWERED):  # a node sends the first message at once

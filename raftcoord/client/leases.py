@@ -1,9 +1,9 @@
-"""Sessions that are kept alive, and everything that ends with them.
+"""Sessions, their renewal, and the resources that end with them.
 
-A client has one session for each TTL that it is asked for; more where it holds very many things.
-It is renewed three times within its TTL. What is held by it counts as lost when the last renewal
-that was answered is a TTL ago, less a margin: counted from before that was sent, so the client
-stops before the cluster lets anybody else in. One node that fails, or an election, is no loss.
+A client opens one session per TTL, and more if that session is full. Each is renewed three times
+per TTL. Its resources count as lost one TTL, less a margin, after the last successful renewal was
+sent. So the client always stops before the cluster grants them to another owner. One node failure
+or leader election causes no loss.
 """
 
 import asyncio
@@ -20,59 +20,62 @@ from raftcoord.client.errors import Misused
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
 
 RENEWALS: Final = 3
-"""Renewals within a TTL."""
 ATTEMPTS: Final = 6
-"""So many times within a TTL another node is asked, where one does not answer a renewal."""
+"""Renewal attempts that fit into one TTL. After each timeout the client tries another node."""
 SHORTEST_ATTEMPT: Final = 0.5
 RATE_ERROR: Final = 0.01
-"""How much faster than this machine's the cluster's clock may run."""
+"""Fraction by which the cluster's clock may run faster than the local one."""
 MARGIN: Final = 0.05
-"""Seconds that it takes to notice, besides."""
+"""Seconds reserved for noticing that a lease has expired."""
 HOLDINGS: Final = 900
-"""What one session holds at most; the cluster lets it have 1,024 things."""
+"""Most resources attached to one session; the cluster's limit is 1,024."""
 AGAIN: Final = 0.5
-"""Seconds until a renewal is tried again that was refused."""
+"""Seconds before a rejected renewal is retried."""
 AT_ONCE: Final = 64
-"""Grants that are verified at once."""
+"""Number of grants verified concurrently."""
 IDLE: Final = 30.0
-"""Seconds after which a session that holds nothing is given up, at least."""
+"""Minimum seconds after which a session without resources is closed."""
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")
 
 
 class Beginner(Protocol):
-    """What runs coroutines in the background."""
+    """Runner of background coroutines."""
 
     def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]: ...
 
 
 @runtime_checkable
 class Revocable(Protocol):
-    """Locks or elections that a session holds. tokens: name → token."""
+    """A session's grant of locks or of an election. `tokens` maps names to fencing tokens."""
 
     tokens: dict[str, int]
 
     def revoke(self, by: str | None) -> None:
-        """Lose them, because the operator `by` released one by force."""
+        """Mark the grant as lost because the operator `by` released it by force."""
 
 
 Lose = Callable[[str], None]
-"""Told, in the background thread, that a thing is lost, and why."""
+"""Called in the background thread with the reason why a resource was lost."""
 
 
 def unheard(why: str) -> None:
-    """For what ends with a session without anybody being told."""
+    """Do nothing; for resources that need no notification."""
 
 
 class Lease:
-    """A session.
+    """The client's view of one session.
 
     Args:
-        begun: when it was asked for (`clock.now`). ttl: seconds.
+        number: session id.
+        ttl: time to live in seconds.
+        started: time at which the session was requested (`clock.now`).
 
-    `over`: why it is over; None while it lives, as far as is known. `refusal`: why the last renewal
-    failed, if it did. `tells`: whether answers to its renewals name revoked grants.
+    Attributes:
+        end_reason: why the session ended; None while it is believed to be alive.
+        last_error: why the last renewal failed, if it did.
+        lists_revoked: whether renewal responses list revoked grants.
     """
 
     def __init__(self, number: int, ttl: float, begun: float) -> None:
@@ -89,19 +92,20 @@ class Lease:
         self.renewed(begun)
 
     def renewed(self, sent: float) -> None:
-        """A renewal was answered that was sent then."""
+        """Extend the deadline after a successful renewal that was sent at time `sent`."""
         self.refusal = None
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
         self.next = sent + self.ttl / RENEWALS
 
     def remaining(self) -> float:
-        """Seconds for which it surely lives; 0 where it is over, and in a forked child."""
+        """Return the seconds for which the session is guaranteed; 0 if ended or in a forked
+        child."""
         if self.over is not None or os.getpid() != self._process:
             return 0.0
         return max(self.deadline - now(), 0.0)
 
     def retire(self) -> bool:
-        """End it where it has held nothing for long; whether that is so."""
+        """End the lease if it has been idle for long enough, and return whether it has."""
         with self._lock:
             if self._held or now() - self._idle_since < max(self.ttl, IDLE):
                 return False
@@ -109,10 +113,11 @@ class Lease:
             return True
 
     def hold(self, thing: object, lose: Lose = unheard, places: int = 1) -> bool:
-        """Let it hold a thing, and tell when that is lost.
+        """Attach a resource. Return False if the lease has ended or is full.
 
-        Returns:
-            False where it is over, or has no room for so many places.
+        Args:
+            on_lost: called if the lease ends while the resource is attached.
+            slots: how much the resource counts towards `MAX_RESOURCES`.
         """
         with self._lock:
             if self.over is not None or self._places + places > HOLDINGS:
@@ -122,14 +127,14 @@ class Lease:
             return True
 
     def become(self, thing: object, other: object, lose: Lose) -> bool:
-        """What was held as one thing is another one now; False where it is lost."""
+        """Give the slots of one resource to another. Return False if the lease has ended."""
         with self._lock:
             if self.over is None:
                 self._held[other] = (lose, self._held.pop(thing)[1])
             return self.over is None
 
     def let_go(self, thing: object) -> None:
-        """It is not held any more."""
+        """Detach a resource, if it is attached."""
         with self._lock:
             _, places = self._held.pop(thing, (unheard, 0))
             self._places -= places
@@ -137,15 +142,15 @@ class Lease:
                 self._idle_since = now()
 
     def held(self) -> tuple[object, ...]:
-        """Return everything that the session holds."""
+        """Return all attached resources."""
         with self._lock:
             return tuple(self._held)
 
     def revoke(self, revoked: Iterable[Mapping[str, Any]]) -> None:
-        """Tell the holders of grants that the cluster released by force.
+        """Notify the holders of grants that the cluster released by force.
 
         Args:
-            revoked: as the answer to a keepalive lists them.
+            revoked: the `revoked` list of a keepalive response.
         """
         by_token = {one["token"]: one.get("by") for one in revoked}
         if not by_token:
@@ -159,7 +164,7 @@ class Lease:
                         _log.exception("the callback of a lost lock failed")
 
     def end(self, why: str) -> None:
-        """Everything that it held is lost."""
+        """End the lease and report all its resources as lost."""
         with self._lock:
             if self.over is not None:
                 return
@@ -173,15 +178,15 @@ class Lease:
 
 
 class Leases:
-    """All sessions of a client. They live in the background, with connections of their own.
+    """All sessions of a client, opened and renewed on the background thread's connection.
 
     Args:
-        meta: what others see of who holds something.
+        meta: session metadata, visible to other clients.
 
-    `is_wanted`: whether anybody is there who could give back what is held; else all of it is left
-    to its leases.
-    `verify`: asks the cluster whether a thing that a session holds is still held, and tells its
-    holder where it is not. Used while responses to renewals do not list revoked grants.
+    Attributes:
+        is_wanted: returns whether user code can still release its resources. If not, renewal stops.
+        verify: checks a grant with the cluster and notifies its holder if it is gone. Used while
+            renewal responses do not list revoked grants.
     """
 
     verify: Callable[[Any], Coroutine[Any, Any, None]]
@@ -198,16 +203,16 @@ class Leases:
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
     def find(self, ttl: float, thing: object, places: int = 1) -> Lease | None:
-        """Return a session of this TTL that holds the thing from now on; None if there is none."""
-        for lease in self._all.get(ttl, ()):  # never changed, but replaced
+        """Attach the resource to an open session with this TTL and return that, or None."""
+        for lease in self._all.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
             if lease.remaining() > 0 and lease.hold(thing, places=places):
                 return lease
         return None
 
     async def get(self, ttl: float, thing: object, places: int = 1) -> Lease:
-        """One of this TTL that holds the thing from now on; from any event loop.
+        """Attach the resource to a session with this TTL, opening one if needed, and return it.
 
-        Raises as `Caller.ask`.
+        Works in any event loop. Raises as `ClusterConnection.request`.
         """
         while True:
             lease = self.find(ttl, thing, places)
@@ -217,7 +222,8 @@ class Leases:
             await asyncio.wrap_future(self._background.begin(more))
 
     async def _more(self, ttl: float, known: int) -> None:
-        """Open one more than were known. Those who come together wait for the same one."""
+        """Open a session unless there are more than `known`. Concurrent callers share the
+        request."""
         if len(self._all.get(ttl, ())) > known:
             return
         if self._is_closed:  # a new session would stay open
@@ -232,25 +238,25 @@ class Leases:
     def _opened(self, ttl: float, done: asyncio.Task[None]) -> None:
         del self._opening[ttl]
         if not done.cancelled():
-            done.exception()  # whoever waited for it may have gone, and nobody else wants to know
+            done.exception()  # mark it as retrieved: all waiters may have been cancelled
 
     async def _open(self, ttl: float) -> None:
         begun = now()
-        # Twice does no harm: one that nobody knows of ends by itself.
+        # Safe to retry: a session that the client never learns of expires.
         answer = await self._caller.ask("POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta})
         lease = Lease(answer.value["id"], ttl, begun)
         self._all[ttl] = [*self._all.get(ttl, ()), lease]
         self._keeping[lease] = asyncio.get_running_loop().create_task(self._keep(lease))
 
     async def _keep(self, lease: Lease) -> None:
-        """Renew it until it is over, or nobody needs it."""
+        """Renew a lease until it ends or is not needed."""
         while lease.over is None:
             await asyncio.sleep(max(min(lease.next, lease.deadline) - now(), 0.0))
             if lease.retire() or not self.is_wanted():
                 break
             await self._renew(lease)
         self._forget(lease)
-        # It may live on in a cluster that could not be asked, with all that it holds.
+        # If the cluster was unreachable, the session and its resources may still exist there.
         await self._close(lease)
 
     async def _renew(self, lease: Lease) -> None:
@@ -264,12 +270,12 @@ class Leases:
         try:
             async with asyncio.timeout(patience):
                 target = f"/v1/sessions/{lease.id}/keepalive"
-                # It gives up before the timeout, so that its error says why.
+                # Give up before the outer timeout, so that the error carries a reason.
                 answer = await self._caller.ask("POST", target, patience=0.8 * patience)
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
         except TimeoutError:
-            self._caller.leave()  # it may stand still, and others answer
+            self._caller.leave()  # this node may be stalled while others respond
             lease.next = now()
         except RaftcoordError as error:
             lease.refusal = error.detail
@@ -297,7 +303,7 @@ class Leases:
             task.add_done_callback(lambda _: self._verifying.pop(lease, None))
 
     async def _verify(self, lease: Lease) -> None:
-        """Ask for each grant of a session whether it is still held."""
+        """Check with the cluster that each grant of a session is still held."""
         things = [thing for thing in lease.held() if isinstance(thing, Revocable)]
         for at in range(0, len(things), AT_ONCE):
             looks = [self.verify(thing) for thing in things[at : at + AT_ONCE]]
@@ -306,12 +312,12 @@ class Leases:
                     _log.error("a look at a grant failed", exc_info=error)
 
     async def renew(self, lease: Lease) -> None:
-        """Renew it now, if it can be: what is left of it then says so."""
+        """Try to renew a lease now. `Lease.remaining` shows whether it worked."""
         if lease.over is None:
             await self._renew(lease)
 
     async def look(self) -> None:
-        """Renew all of them now, and so learn which are over."""
+        """Renew all leases now, which detects those that have ended."""
         await asyncio.gather(*(self._renew(lease) for lease in list(self._keeping)))
         await asyncio.gather(*self._verifying.values())
 
@@ -325,7 +331,7 @@ class Leases:
             async with asyncio.timeout(1.0):
                 await self._caller.ask("DELETE", f"/v1/sessions/{lease.id}", patience=0.5)
         except (RaftcoordError, TimeoutError):
-            return  # it ends by itself
+            return  # the session will expire
 
     async def close(self) -> None:
         """End all sessions, and with them everything that the client holds."""

@@ -1,12 +1,12 @@
-"""How a lock is taken and given back, for every face of the client and every event loop.
+"""Acquire and release with retries, shared by the blocking and asyncio clients.
 
-A request whose answer was lost is asked again. That is safe because a holder is (session, owner):
-what the first request may have got is asked for once more, which is the same grant, or goes on to
-wait in its place. Elections and several locks at once are asked for under a key instead. What is
-given back is given back as often as the cluster counts it.
+A request is retried if its response is lost. That is safe because a holder is identified by
+(session, owner): the retry gets the same grant, or takes over the same place in the queue.
+Elections and multi-lock requests use an idempotency key instead. A release is repeated until the
+cluster's hold count reaches zero.
 
-What nobody expects any more (the caller went away; a node that stood still sends a request off, and
-dies before it can take it back) is looked for, and given back: `sweeping`.
+A grant can also arrive when no caller expects it: the caller was cancelled, or a stalled node
+forwarded the request and died before it could withdraw it. `sweeper` releases such grants.
 """
 
 from __future__ import annotations
@@ -40,18 +40,19 @@ from raftcoord.errors import (
 )
 
 LONGEST_WAIT: Final = 3_600.0
-"""Seconds that one request may wait; who wants to wait longer asks again."""
+"""Seconds that one request may wait. Longer waits take several requests."""
 GRACE: Final = 5.0
-"""Seconds that anything may take besides the wait and the patience."""
+"""Seconds that an operation may take in addition to `wait` and the retry timeout."""
 ASIDE: Final = 0.01
-"""Seconds until it is looked again whether somebody else is done."""
+"""Seconds between attempts to get a registry claim."""
 
 
 class Terms(Struct, frozen=True):
-    """How locks are wanted; see `AsyncClient.lock`.
+    """Description of the locks to acquire; see `LockOptions`.
 
     Args:
-        kind: `locks` or `elections`. how: the API's further fields of an acquire.
+        kind: `locks` or `elections`.
+        fields: further fields of the acquire request.
     """
 
     names: tuple[str, ...]
@@ -62,22 +63,22 @@ class Terms(Struct, frozen=True):
 
     @property
     def paths(self) -> list[str]:
-        """As the book has them."""
+        """The registry path of each name."""
         return [f"{self.kind}/{name}" for name in self.names]
 
     @property
     def is_simple(self) -> bool:
-        """Whether it is one lock, held until it is released."""
+        """Whether this is a single lock without `max_hold`, as the fast path requires."""
         return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.how
 
     @property
     def way(self) -> tuple[Any, ...]:
-        """What must be the same for who takes it again."""
+        """Mode, permits and limit, which must match in a reentrant acquire."""
         how = self.how
         return how.get("mode", "exclusive"), how.get("permits"), how.get("limit")
 
     def request(self, session: int, owner: str, wait: float) -> dict[str, Any]:
-        """Return the body of an acquire. wait: seconds from now; 0 does not wait."""
+        """Return the body of an acquire request that waits for up to `wait` seconds."""
         body = {**self.how, "session": session, "owner": owner}
         if wait:
             body["wait"] = min(max(round(wait, 3), 0.0), LONGEST_WAIT)
@@ -89,8 +90,9 @@ class FirstRequest(NamedTuple):
 
     Args:
         began: time of the request (`clock.now`).
-        lease: its session, which holds `thing` meanwhile.
-        sent: its outcome, which is no grant.
+        lease: the request's session.
+        resource: placeholder attached to that session.
+        sent: the outcome, which is not a grant.
     """
 
     began: float
@@ -100,7 +102,7 @@ class FirstRequest(NamedTuple):
 
 
 class Locker:
-    """Takes and releases locks. `caller`: of the event loop that it is used in."""
+    """Lock operations for the event loop that `connection` belongs to."""
 
     def __init__(
         self, caller: Caller, agents: Agents, leases: Leases, book: Book, sweeper: Sweeper
@@ -119,17 +121,20 @@ class Locker:
         key: object = None,
         first: FirstRequest | None = None,
     ) -> Held:
-        """Take all of the names or none.
+        """Acquire all locks of the spec, or none.
 
         Args:
-            wait: seconds; 0 asks once, infinity for ever.
-            key: by which it is released; another one each time.
-            first: continue after this request. The caller is at work for the owner by the book.
+            wait: seconds to wait; 0 tries once and infinity waits forever.
+            key: unique object that identifies this hold to `release`.
+            first: fast-path request to continue from. The caller hands over its registry claim.
 
         Raises:
-            LockTimeout: others have it still. AlreadyHeld: this agent has it. Deadlock,
-            ModeConflict, LimitMismatch, LimitReached, Malformed.
-            Unavailable, OutcomeUnknown: the cluster could not be asked, or did not answer.
+            LockTimeout: another owner still holds a lock.
+            AlreadyHeld: this owner holds a lock.
+            Unavailable: the cluster is unreachable.
+            OutcomeUnknown: the cluster did not respond.
+            Deadlock, ModeConflict, LimitMismatch, LimitReached, Malformed: the request was
+                rejected.
         """
         paths, limit = terms.paths, self.limit(wait)
         if first is None:
@@ -147,7 +152,7 @@ class Locker:
                 attempt.unsure or late or isinstance(error, asyncio.CancelledError)
             ):
                 self.book.end(owner, paths)
-            else:  # whoever asks for the same next is to find it clean
+            else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
                 self.sweeper.clean(terms.kind, terms.names, owner, lease)
             if late:
                 text = f"nobody could say in time who has {terms.names[0]}; it is undone"
@@ -157,11 +162,11 @@ class Locker:
         return held
 
     def limit(self, wait: float) -> float:
-        """Return the seconds that an acquire may take at most if it waits so long for the lock."""
+        """Return the overall timeout, in seconds, of an acquire with this `wait`."""
         return wait + self.caller.patience + GRACE
 
     async def _begin(self, owner: str, paths: Iterable[str], limit: float) -> None:
-        # What a lost request got may just be given back, in another thread.
+        # The sweeper may be releasing a stray grant in another thread.
         until = now() + limit
         while not self.book.begin(owner, paths):
             if now() > until:
@@ -169,12 +174,12 @@ class Locker:
             await asyncio.sleep(ASIDE)
 
     async def _again(self, terms: Terms, owner: str, key: object) -> Held | None:
-        """What the agent has already, once more."""
+        """Add a hold if the owner already has the lock; otherwise return None."""
         for name, path in zip(terms.names, terms.paths, strict=True):
             held = self.book.held(owner, path)
             if held is None:
                 continue
-            if held.remaining() <= 0:  # it is over here, and not yet in the cluster
+            if held.remaining() <= 0:  # expired locally, but perhaps not yet in the cluster
                 if held.lease.over is None:
                     await release(self.caller, held)
                 self.book.remove(held)
@@ -190,30 +195,31 @@ class Locker:
         return None
 
     def enter(self, held: Held) -> None:
-        """Keep what was granted in the book, until it is lost."""
+        """Keep a grant in the registry until it is released or lost."""
         self.book.add(held)
         held.tell(self.book, lambda _: self.book.remove(held))
         self.sweeper.watch_end(held)
 
     async def release(self, held: Held, key: object = None) -> bool:
-        """Give it back, where its agent does not have it by another key; once for each key, however
-        often it is called.
+        """Remove the hold `key`, and release the lock if it was the last. Idempotent for each key.
 
         Returns:
-            False where it was lost before.
+            False if the lock was already lost.
 
-        Raises Unavailable, OutcomeUnknown: it goes on to be given back in the background, and
-        nobody takes it for this agent before that is done.
+        Raises:
+            Unavailable, OutcomeUnknown: the sweeper keeps trying, and this owner's next acquire of
+                the lock waits for it.
         """
         kept = held.remaining() > 0
         return await self._release(held, kept, None) if held.less(key) else kept
 
     async def release_after(self, held: Held, sent: Sent, *, kept: bool) -> bool:
-        """Give it back after a first request, which did not do so; else as `release`.
+        """Continue a release that failed on the fast path; see `release`.
+
+        The caller hands over its registry claim.
 
         Args:
-            kept: whether it was held when that was sent. The caller is at work for the owner by
-                the book.
+            was_held: whether the lock was held when the first request was sent.
         """
         return await self._release(held, kept, sent)
 
@@ -234,9 +240,9 @@ class Locker:
         return kept
 
     async def verify(self, held: Held) -> None:
-        """Ask the cluster whether the locks are still held, and tell their holder if one is not.
+        """Check with the cluster that the locks are still held, and mark them lost otherwise.
 
-        Raises as `Caller.ask`.
+        Raises as `ClusterConnection.request`.
         """
         for name, token in held.tokens.items():
             if held.kind == "locks":
@@ -255,16 +261,18 @@ class Locker:
                 held.revoke(None)
 
     async def drop(self, terms: Terms, owner: str, key: object) -> None:
-        """Give back what the agent has by this key, if anything."""
+        """Release the owner's hold `key`, if it exists."""
         held = self.book.held(owner, terms.paths[0])
         if held is not None:
             await self.release(held, key)
 
 
 class _Acquire:
-    """One acquire, asked for as often as it takes.
+    """Retry loop of one acquire.
 
-    `lease`: with which it was asked for last. `unsure`: a request may have got it, or may yet.
+    Attributes:
+        lease: session of the latest request.
+        unsure: whether an earlier request may have been granted, or may still be.
     """
 
     def __init__(
@@ -288,7 +296,7 @@ class _Acquire:
             self.lease = first.lease
             first.lease.become(first.thing, self, unheard)
         self._until = (now() if first is None else first.began) + wait
-        # Who waits for ever does so whatever becomes of the cluster meanwhile.
+        # An unlimited wait also outlasts any outage of the cluster.
         self._asking = math.inf if wait == math.inf else locker.caller.patience
         self._patience: float | None = None
         self._pause = Pause()
@@ -325,7 +333,7 @@ class _Acquire:
                 self.lease.let_go(self)
 
     async def _living(self) -> Lease:
-        """The same lease as before, as long as it lives: a request may have got it with that."""
+        """Return a live lease, preferring the previous one, to which the lock may be granted."""
         lease = self.lease
         if lease is not None:
             if self._first is not None or lease.remaining() > 0:
@@ -342,10 +350,10 @@ class _Acquire:
                 await self._pause.rest(math.inf)
 
     async def _wait_for_turn(self, error: RateLimited) -> None:
-        """Sleep for the time that a node demands which limits the rate of requests.
+        """Sleep for the delay that a rate-limiting node requested.
 
-        `patience` does not count, because the node is reachable. Raises the error if the wait for
-        the lock is over.
+        The retry timeout does not apply, because the node is reachable. Raises `error` if the wait
+        for the lock has expired.
         """
         if now() >= self._until:
             raise error
@@ -353,7 +361,7 @@ class _Acquire:
 
     async def _ask(self, lease: Lease) -> dict[str, Any]:
         terms = self._terms
-        # Under a key it must be the very same request, also with the same session.
+        # An idempotency key requires an identical request, including the session.
         is_other = self._body.get("session") != lease.id
         if not self._keyed or self._key is None or is_other:
             left = self._until - now() if self._wait else 0.0
@@ -382,9 +390,10 @@ class _Acquire:
         return value
 
     async def _doubt(self, error: RaftcoordError, lease: Lease, sent: float) -> None:
-        """A request has got it, or may yet: rest, and ask for that. Raises the error in the end.
+        """Back off after a request that may have been granted. Raises `error` once time runs out.
 
-        A request that had waited for a while was ended by a proxy's timeout: no sign of a failure.
+        If the request had been waiting for a while, a proxy's timeout ended it. That does not
+        indicate a failure, so the retry timeout starts again.
         """
         self.unsure = True
         if self._patience is None or (now() - sent > GRACE and now() < self._until):
@@ -393,17 +402,17 @@ class _Acquire:
             raise error
         await self._pause.rest(self._patience, rest_wanted(error))
         if isinstance(error, AlreadyHeld) and self._keyed:
-            # Nothing is known of it here: it is nobody's.
+            # The grant is not in the registry, so no caller is using it.
             await release(self._locker.caller, found(self._terms.kind, error, lease))
             self._key = None
 
     async def _granted(self, lease: Lease, value: dict[str, Any], sent: float) -> Held | None:
-        """What was granted; None where it is over already."""
+        """Return the grant in a response, or None if it has already expired."""
         terms, ends = self._terms, None
         tokens = value.get("tokens") or {terms.names[0]: value["token"]}
         longest = terms.how.get("max_hold")
         if longest is not None:
-            if self._wait or self.unsure:  # it may be held for a while already, or not any more
+            if self._wait or self.unsure:  # the grant's age is unknown, and it may have expired
                 self.unsure = True
                 name, token = next(iter(tokens.items()))
                 target, sent = path_of(terms.kind, name, "check"), now()
@@ -413,7 +422,7 @@ class _Acquire:
                 sent -= said["holder"]["held_for"]
             ends = ends_at(sent, longest)
         held = Held(terms.kind, tokens, self._owner, lease, terms.way, ends, self._held_by)
-        if self.unsure and held.remaining() <= 0:  # an old one, which is about to end
+        if self.unsure and held.remaining() <= 0:  # an earlier grant that is about to expire
             await release(self._locker.caller, held)
             self.unsure, self._key = False, None
             return None

@@ -1,9 +1,9 @@
-"""Being a member of a ring, and knowing which keys one may serve.
+"""Ring membership, and tracking of the key ranges that a member may serve.
 
-In a ring that hands over (`handoff`), a key has no second owner before the first one has stopped:
-whoever loses a range stops serving it, tells its user, and only then acknowledges. What a member
-knows may be old, and is safe all the same: nobody else gets a key before it acknowledged, or before
-its session ended, which it notices earlier.
+With `handoff`, a key never has two owners. A member that loses a range stops serving it, calls
+`on_revoked`, and only then acknowledges. A stale view is safe: the range is not reassigned until
+the member acknowledges or its session expires, and the member notices expiry before the cluster
+does.
 
 Source: docs/api.md, "Rings".
 """
@@ -26,14 +26,17 @@ from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, Unknown
 from raftcoord.hashring import position
 
 AGAIN: Final = 1.0
-"""Seconds until something is tried again that failed."""
+"""Seconds before a failed request or callback is retried."""
 _log = logging.getLogger("raftcoord.client")
 
 
 class Range(NamedTuple):
-    """Positions on the ring, both ends included, that belong to a member.
+    """An interval of ring positions that belongs to one member.
 
-    token: greater than that of every owner before; None in a ring that does not hand over.
+    Attributes:
+        first: first position, inclusive.
+        last: last position, inclusive.
+        token: fencing token, greater than that of every earlier owner; None without `handoff`.
     """
 
     first: int
@@ -46,8 +49,13 @@ Told = Callable[[Ranges], Awaitable[None]]
 
 
 class Hooks(NamedTuple):
-    """What a member's user hears, in the background: it gets ranges; it has to stop serving some,
-    and has when this returns; it is no member any more, and why."""
+    """Callbacks of a member, called in the background thread.
+
+    Attributes:
+        assigned: receives ranges that the member may serve from now on.
+        revoked: receives lost ranges, and returns when the member has stopped serving them.
+        lost: receives the reason why the membership ended.
+    """
 
     assigned: Told
     revoked: Told
@@ -55,12 +63,13 @@ class Hooks(NamedTuple):
 
 
 class Membership:
-    """One member of one ring, in the background.
+    """One member of a ring, maintained in the background thread.
 
     Args:
-        fields: as the API's of a member: weight, state, zone, address, meta.
+        fields: weight, state, zone, address and meta, as in the HTTP API.
 
-    `lost`: why it is no member any more; None while it is one.
+    Attributes:
+        lost: why the membership ended, or None.
     """
 
     def __init__(
@@ -78,7 +87,7 @@ class Membership:
         self._followed = followed
         self._member = arguments.name("member", member)
         self._fields = dict(fields)
-        self._updating = asyncio.Lock()  # each request has all fields, so two would undo each other
+        self._updating = asyncio.Lock()  # each PUT sends all fields, so updates must not overlap
         self._hooks = hooks
         self._target = f"/v1/rings/{quote(followed.name, safe='')}"
         self._ttl = 0.0
@@ -89,7 +98,7 @@ class Membership:
         self._task: asyncio.Task[None] | None = None
 
     def range_of(self, key: str) -> Range | None:
-        """Where a key is that it may serve now, None for others; from any thread."""
+        """Return the key's range if the member may serve it now, or None. Thread-safe."""
         ranges, image, lease = self._ranges, self._followed.image, self._lease
         if not ranges or image is None or lease is None or lease.remaining() <= 0:
             return None
@@ -98,9 +107,9 @@ class Membership:
         return found if found.first <= where <= found.last else None
 
     async def join(self, ttl: float) -> None:
-        """Join the ring; this client's copy of it has the member then.
+        """Join the ring, and wait until the local copy contains the member.
 
-        Raises Malformed, LimitReached; as `Caller.ask`.
+        Raises Malformed, LimitReached, and as `ClusterConnection.request`.
         """
         self._ttl = ttl
         version = await self._enter()
@@ -115,7 +124,7 @@ class Membership:
         self._task = asyncio.get_running_loop().create_task(self._follow())
 
     async def update(self, fields: Mapping[str, Any]) -> None:
-        """Change the member; None removes a field. Raises Malformed; as `Caller.ask`."""
+        """Change fields; None removes one. Raises Malformed, and as `ClusterConnection.request`."""
         async with self._updating:
             changed = {**self._fields, **fields}
             changed = {field: value for field, value in changed.items() if value is not None}
@@ -171,8 +180,7 @@ class Membership:
                 self._news.set()
 
     async def _return(self) -> None:
-        """Its session is over, and with it what it served: come back under another one, unless
-        somebody else has its name by now."""
+        """Revoke all ranges after the session ended, and rejoin unless the name is taken."""
         lease, (gone, self._ranges) = self._lease, (self._ranges, ())
         assert lease is not None
         if gone:
@@ -184,7 +192,7 @@ class Membership:
             await self._enter()
 
     async def _sessions(self) -> dict[str, int | None]:
-        """The ring's members, and their sessions."""
+        """Fetch the session id of each member of the ring."""
         try:
             members = (await self._caller.ask("GET", self._target)).value["members"]
         except UnknownRing:
@@ -195,11 +203,11 @@ class Membership:
         return (await self._sessions()).get(self._member) == lease.id
 
     async def _look(self) -> None:
-        """See what it has now, and stop serving what it has not."""
+        """Fetch the member's ranges, then revoke, acknowledge and assign, in that order."""
         image, lease = self._followed.image, self._lease
         assert image is not None
         assert lease is not None
-        # The image may be older than this member, or its session has ended.
+        # A member can also be missing because the snapshot predates it or its session has ended.
         seen = image.members.get(self._member, {}).get("session") == lease.id
         if not seen and not await self._is_in(lease):
             await self._leases.renew(lease)
@@ -226,7 +234,7 @@ class Membership:
         self._acknowledged = version
 
     async def _fetch(self, image: Image) -> tuple[int, Ranges]:
-        """The ring's version, and what this member may serve in it."""
+        """Return the ring's version and the ranges that this member may serve in it."""
         while True:
             found: list[Range] = []
             versions, after = set[int](), ""
@@ -242,11 +250,11 @@ class Membership:
                 if page["next"] is None:
                     break
                 after = f"&after={page['next']}"
-            if len(versions) == 1:  # else it changed between two pages
+            if len(versions) == 1:  # otherwise the ring changed between two pages
                 return versions.pop(), tuple(found)
 
     async def _say(self, hook: Told, ranges: Ranges) -> None:
-        """Until it is heard: who fails to stop has not stopped."""
+        """Call a hook until it succeeds: after a failure, the member may still be serving."""
         while self.lost is None:
             try:
                 await hook(ranges)
@@ -265,7 +273,7 @@ class Membership:
             self._hooks.lost(why)
 
     async def leave(self) -> None:
-        """Stop serving, and be no member any more."""
+        """Stop serving all ranges and leave the ring."""
         if self.lost is not None or self._lease is None:
             return
         if self._task is not None:
@@ -274,7 +282,7 @@ class Membership:
         gone, self._ranges = self._ranges, ()
         lease, self.lost = self._lease, "it left"
         if gone:
-            try:  # once: whoever leaves serves nothing any more, whatever this says
+            try:  # no retry: the member leaves even if the callback fails
                 await self._hooks.revoked(gone)
             except Exception:  # noqa: BLE001  # it is the user's
                 _log.exception("member %s was told that it leaves, and failed", self._member)
@@ -292,7 +300,7 @@ def _first(each: Range) -> int:
 
 
 def _without(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """What is in the ranges, and not in the others under the same token. Both are in order."""
+    """Return the parts of `ranges` not in `others` with the same token. Both must be sorted."""
     found, kept = [], iter(_common(ranges, others))
     piece = next(kept, None)
     for each in ranges:
@@ -307,7 +315,7 @@ def _without(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
 
 
 def _common(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """What is in both under the same token."""
+    """Return the parts that both sequences contain with the same token."""
     mine, theirs = list(ranges), list(others)
     found, at, on = [], 0, 0
     while at < len(mine) and on < len(theirs):

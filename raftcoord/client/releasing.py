@@ -1,4 +1,4 @@
-"""Giving a lock back, until the cluster says that it is."""
+"""Release requests, retried until the cluster confirms them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from raftcoord.client.stream import Sent
 from raftcoord.errors import AlreadyHeld, NotHolder, OutcomeUnknown, RateLimited, SessionGone
 
 TURN: Final = 30.0
-"""Seconds for which a release waits if the node limits the rate; others wait for the lock."""
+"""Seconds for which a rate-limited release is retried, since other clients wait for the lock."""
 
 
 def path_of(kind: str, name: str, verb: str) -> str:
-    """The route of what is done to a lock or an election."""
+    """Return the API path of an action on a lock or an election."""
     return f"/v1/{kind}/{_quoted(name)}/{verb}"
 
 
@@ -33,14 +33,13 @@ def identity(held: Held) -> dict[str, Any]:
 
 
 async def release(caller: Caller, held: Held, sent: Sent | None = None) -> bool:
-    """Give it back as often as the cluster counts it: a request without an answer may have taken it
-    once more.
+    """Release a grant until its hold count is zero: a retried acquire may have counted twice.
 
     Args:
-        sent: the first request, if it was sent already; of a single lock.
+        sent: the first request, if the fast path has sent it. Only for a single lock.
 
     Returns:
-        False where it, or one of several, was lost before.
+        False if the lock, or one of several, was already lost.
 
     Raises Unavailable, OutcomeUnknown.
     """
@@ -50,7 +49,7 @@ async def release(caller: Caller, held: Held, sent: Sent | None = None) -> bool:
         found = await _once(caller, "/v1/locks:release", {**who, "tokens": held.tokens})
         if found == 0:
             return True
-        # It takes back all or nothing: one of them was lost, and the others are to be given back.
+        # The request is all-or-nothing. One lock was lost, so release the others one by one.
         unsure = found is not None
     verb, kept = "resign" if held.kind == "elections" else "release", True
     for name, token in held.tokens.items():
@@ -64,8 +63,12 @@ async def release(caller: Caller, held: Held, sent: Sent | None = None) -> bool:
 async def _once(
     caller: Caller, target: str, body: dict[str, Any], sent: Sent | None = None
 ) -> int | None:
-    """How often it is held still; None where it was not, and of several locks -1 where nobody can
-    tell."""
+    """Release one hold.
+
+    Returns:
+        The remaining hold count; None if the lock was not held; -1 if the outcome of a multi-lock
+            release is unknown.
+    """
     unsure, until, pause, begun = False, 0.0, Pause(), now()
     while True:
         first, sent = sent, None
@@ -74,7 +77,7 @@ async def _once(
         except (NotHolder, SessionGone):
             if not unsure:
                 return None
-            return 0 if "token" in body else -1  # the request that was not answered released it
+            return 0 if "token" in body else -1  # the unanswered request released it
         except RateLimited as error:
             if now() > begun + TURN:
                 raise
@@ -90,6 +93,6 @@ async def _once(
 
 
 def found(kind: str, error: AlreadyHeld, lease: Lease) -> Held:
-    """What the cluster says that an agent has."""
+    """Return the grant that an AlreadyHeld error describes."""
     name, grant = error.fields["name"], error.fields["grant"]
     return Held(kind, {name: grant["token"]}, grant["owner"], lease)

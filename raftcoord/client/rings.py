@@ -1,6 +1,6 @@
-"""A ring as a client has it: fetched once, followed by a watch, and looked up here.
+"""Local copy of a ring: fetched once, then kept current by a watch.
 
-It is followed in the client's background thread, for all who look keys up, whatever their loop.
+The background thread updates it for all threads and event loops that look up keys.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftcoord.errors import RaftcoordError, RevisionForgotten, UnknownRing
 from raftcoord.hashring import ALGORITHMS, HashRing, Table
 
 AGAIN: Final = 1.0
-"""Seconds until it is tried again to follow a ring."""
+"""Seconds before a failed watch or fetch is retried."""
 _NOTHING: Final[Mapping[str, Any]] = {
     "version": 0,
     "replicas": 1,
@@ -35,7 +35,7 @@ _log = logging.getLogger("raftcoord.client")
 
 
 class Image:
-    """One version of a ring. members: id → its fields (weight, state, zone, address, meta, …)."""
+    """One version of a ring. `members` maps ids to weight, state, zone, address, meta and so on."""
 
     def __init__(
         self, value: Mapping[str, Any], members: dict[str, dict[str, Any]], ring: HashRing
@@ -49,13 +49,13 @@ class Image:
         self._asked = 0
 
     def owner(self, key: str) -> str | None:
-        """The member that a key belongs to; None in a ring without members."""
+        """Return the member that owns the key, or None if the ring is empty."""
         if self._table is None and not self._pays(1):
             return self.ring.owner(key)
         return self._known.owner(key)
 
     def owners(self, keys: Iterable[str]) -> dict[str, str | None]:
-        """Key → its member."""
+        """Return the owner of each key."""
         if isinstance(keys, str) or not isinstance(keys, Iterable):
             raise TypeError("keys are a list of them; a single one is for `get`")
         asked = tuple(keys)
@@ -65,8 +65,7 @@ class Image:
         return self._known.owners(asked)
 
     def first(self, key: str, count: int | None) -> list[str]:
-        """Members for a key: its own first, then as many others as are wanted, the ring's replicas
-        where nothing is said."""
+        """Return `count` members for a key, its owner first. None uses the ring's `replicas`."""
         try:
             wanted = self._replicas if count is None else index(count)
         except TypeError as error:
@@ -75,7 +74,8 @@ class Image:
         return self.ring.lookup(arguments.name("key", key), wanted)
 
     def _pays(self, more: int) -> bool:
-        """Whether so many keys are looked up that a table of their owners is worth its making."""
+        """Count lookups, and return whether there were enough to justify building a lookup
+        table."""
         self._asked += more
         return self._asked > self.ring.size
 
@@ -87,14 +87,15 @@ class Image:
 
 
 Told = Callable[[], object]
-"""Called when there is another image, or none any more; it is quick and raises nothing."""
+"""Called after each new snapshot and on close. It must be fast and must not raise."""
 
 
 class Followed:
-    """A ring that is kept up to date.
+    """The latest known version of a ring.
 
-    `image`: the newest version that is known; None before `load`. A ring that was deleted, or is
-    not there yet, has version 0 and no members. `is_closed`: there will be no other one.
+    Attributes:
+        snapshot: None before `load`. A ring that does not exist has version 0 and no members.
+        is_closed: whether updates have stopped for good.
     """
 
     def __init__(self, caller: Caller, name: str) -> None:
@@ -109,13 +110,13 @@ class Followed:
         self._fetching = asyncio.Lock()  # so that no response replaces a later one
 
     async def load(self) -> None:
-        """Return when there is an image, which is followed from now on.
+        """Wait for the first snapshot, and start following changes.
 
-        Raises as `Caller.ask`; Misused for a ring with a hash that this version does not know.
+        Raises as `ClusterConnection.request`, and Misused if the ring's hash is not supported.
         """
         if self._loading is None:
             self._loading = asyncio.get_running_loop().create_task(self._begin())
-            # Whoever waits for it may go.
+            # Mark an exception as retrieved: all waiters may have been cancelled.
             self._loading.add_done_callback(lambda done: done.cancelled() or done.exception())
         try:
             await asyncio.shield(self._loading)
@@ -132,7 +133,7 @@ class Followed:
         return int(answer.value["version"])
 
     async def reach(self, version: int) -> None:
-        """Return when `image` is as new as a change that this client made.
+        """Wait until the snapshot includes a change that this client made.
 
         Args:
             version: the ring's version after the change.
@@ -175,14 +176,15 @@ class Followed:
                     await watching.close()
                     watching, is_old = self._watching(), True
                 except RaftcoordError as error:
-                    # What is known still holds, as far as anybody can tell.
+                    # Lookups keep using the last snapshot.
                     _log.warning("ring %s cannot be followed for now: %s", self.name, error)
                     await asyncio.sleep(AGAIN)
         finally:
             await watching.close()
 
     async def _fetch(self, version: int | None = None) -> None:
-        """Replace `image`, unless it has this version already: many members may join at once."""
+        """Refresh the snapshot unless it already has this version: many members may join at
+        once."""
         async with self._fetching:
             if version is None or self.image is None or self.image.version < version:
                 await self._replace()
@@ -209,16 +211,16 @@ class Followed:
         former = None if self.image is None else self.image.ring
         same = (value["virtual_nodes"], value["hash"])
         if former is not None and (former.virtual_nodes, former.algorithm.id) == same:
-            return former.changed(weights, zones)  # most points stay where they are
+            return former.changed(weights, zones)  # reuses most points
         return HashRing(weights, *same, zones)
 
     def tell(self, told: Told) -> None:
-        """Call this in the background thread when there is a new version."""
+        """Call `listener` in the background thread for each new version."""
         with self._lock:
             self._told[told] = None
 
     async def close(self) -> None:
-        """Follow it no more."""
+        """Stop following the ring."""
         for task in (self._loading, self._following):
             if task is not None:
                 task.cancel()

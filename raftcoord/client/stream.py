@@ -1,7 +1,7 @@
-"""A WebSocket to a node, on which many requests are under way at once.
+"""The node connection interface, and its implementation as a multiplexed WebSocket.
 
-A frame is a MessagePack array of requests there and of answers back, see docs/api.md, "The stream".
-All requests of one turn of the loop leave together.
+Each frame is a MessagePack array of requests or responses; see docs/api.md, "The stream". All
+requests from one iteration of the event loop are sent together.
 """
 
 import asyncio
@@ -18,18 +18,19 @@ from raftcoord import __version__
 from raftcoord.errors import BodyTooLarge, RaftcoordError
 
 HEARTBEAT = 4.0
-"""Seconds between two signs of life; half as long without an answer, and the connection is over."""
+"""Seconds between pings. The connection is closed if a pong takes more than half as long."""
 MOST = 1_000
-"""Requests under way on one connection; a node takes 1,024."""
+"""Concurrent requests per connection; a node accepts 1,024."""
 MAX_FRAME = (1 << 20) - 16
 MORE = 100
 SLICE = 32
-"""Responses handed out in one turn of the loop. The next requests of these callers then leave
-early, and the node works on them while this process handles the remaining responses."""
+"""Responses dispatched per loop iteration. Their callers can then send their next requests early,
+and the node works on those while this process handles the remaining responses.
+"""
 TICK = 1.0
-"""Seconds between two looks for requests whose time is over: one timer for all of them."""
+"""Seconds between checks for timed-out requests, which share one timer."""
 HEADERS = {"User-Agent": f"raftcoord/{__version__}", "Accept-Encoding": "identity"}
-"""The same from every Python: each would say its own version, and what it can unpack."""
+"""Fixed, because the defaults vary with the Python version and the available codecs."""
 _STREAM = "/v1/stream"
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -37,7 +38,7 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class Answer(NamedTuple):
-    """What a node answered. `value` is what the JSON of the API says."""
+    """A node's response. `value` is the decoded body."""
 
     status: int
     revision: int
@@ -48,11 +49,11 @@ Told = Callable[[Answer], None]
 
 
 class ConnectionOver(Exception):
-    """There is no answer of a node.
+    """Raised when a request gets no response from a node.
 
     Args:
-        sent: the request may have reached the node.
-        rest: seconds after which a retry makes sense; 0 if unknown.
+        sent: whether the request may have reached the node.
+        retry_after: seconds to wait before a retry; 0 if unknown.
     """
 
     def __init__(self, why: str, *, sent: bool, rest: float = 0.0) -> None:
@@ -62,7 +63,13 @@ class ConnectionOver(Exception):
 
 
 class Wire(Protocol):
-    """A connection. url: of its node. is_open: it takes requests. load: how many have no answer."""
+    """A connection to one node.
+
+    Attributes:
+        url: URL of the node.
+        is_open: whether the connection accepts requests.
+        load: number of requests in flight.
+    """
 
     url: str
 
@@ -82,26 +89,26 @@ class Wire(Protocol):
         wait: float = 0.0,
         more: Told | None = None,
     ) -> Answer:
-        """Return the answer, which may be an error. Cancelling withdraws the request.
+        """Send a request and return its response, even an error. Cancelling withdraws the request.
 
         Args:
-            wait: seconds that the node is asked to wait.
-            more: called with each answer of status 100; another answer follows it.
+            wait: seconds for which the node may hold the request.
+            on_partial: called with each response of status 100, which another response follows.
 
-        Raises ConnectionOver; BodyTooLarge, and TypeError for what has no MessagePack.
+        Raises NoResponse, BodyTooLarge, and TypeError if MessagePack cannot encode the body.
         """
 
     async def close(self) -> None:
-        """End it; what has no answer is taken back."""
+        """Close the connection, withdrawing the requests in flight."""
 
 
 Outcome = Answer | Exception
-"""Response to a request, or the reason why there is none: ConnectionOver or TimeoutError."""
+"""Response to a request, or the reason why there is none: NoResponse or TimeoutError."""
 Done = Callable[[Outcome], None]
 
 
 class Sent(NamedTuple):
-    """A request that was sent without `Wire.ask`, and its outcome."""
+    """A request sent with `Stream.send`, and its outcome."""
 
     wire: "Wire"
     outcome: Outcome
@@ -114,12 +121,12 @@ class Sent(NamedTuple):
 
 
 class _Asked:
-    """A request without a response.
+    """A request in flight.
 
     Args:
         done: called once with the outcome.
-        more: called with each response of status 100.
-        until: time of the event loop at which the request ends with TimeoutError.
+        on_partial: called with each response of status 100.
+        until: event loop time at which the request fails with TimeoutError.
     """
 
     __slots__ = ("done", "more", "sent", "until")
@@ -132,7 +139,7 @@ class _Asked:
 
 
 class Stream:
-    """A WebSocket (`Wire`)."""
+    """A `NodeConnection` over a WebSocket."""
 
     def __init__(self, url: str, socket: aiohttp.ClientWebSocketResponse) -> None:
         self.url = url
@@ -174,7 +181,7 @@ class Stream:
         wait: float = 0.0,
         more: Told | None = None,
     ) -> Answer:
-        """See `Wire`."""
+        """See `NodeConnection`."""
         response: asyncio.Future[Outcome] = self._loop.create_future()
 
         def done(outcome: Outcome) -> None:
@@ -202,18 +209,18 @@ class Stream:
         more: Told | None = None,
         timeout: float = math.inf,
     ) -> int:
-        """Send a request together with the others of this turn of the event loop.
+        """Queue a request, to be sent with the others from this iteration of the event loop.
 
         Args:
             done: called once with the outcome.
-            timeout: seconds after which the outcome is TimeoutError, `TICK` late at most.
+            timeout: seconds after which the outcome is TimeoutError, at most `TICK` late.
 
-        Returns the number of the request, for `cancel`. Raises as `Wire.ask`.
+        Returns the request number, for `cancel`. Raises as `NodeConnection.request`.
         """
         if self._over is not None:
             raise ConnectionOver(self._over, sent=False)
         number = self._last + 1
-        if headers:  # nil is no body for a node
+        if headers:  # nodes do not accept nil as a body
             data = _encode((number, method, target, {} if body is None else body, headers))
         elif body is not None:
             data = _encode((number, method, target, body))
@@ -239,7 +246,7 @@ class Stream:
             self._put(number, _encode((number, "CANCEL")))
 
     def _end_late(self) -> None:
-        """End the requests whose time is over."""
+        """Fail the requests that have timed out."""
         time = self._loop.time()
         for number, asked in list(self._asked.items()):
             if time >= asked.until:
@@ -262,7 +269,7 @@ class Stream:
         except (Exception, asyncio.CancelledError):
             await self._leave(parts, why)
             raise
-        # No `finally`: where the loop itself is gone (GeneratorExit) nothing can be awaited.
+        # Not in `finally`: nothing can be awaited once the loop is gone (GeneratorExit).
         await self._leave(parts, why)
 
     async def _leave(self, parts: list[asyncio.Task[str]], why: str) -> None:
@@ -274,7 +281,7 @@ class Stream:
             await self._socket.close()
 
     async def _write(self) -> str:
-        """Send what there is, on and on; why it could not."""
+        """Send queued requests until the connection fails, and return the reason."""
         try:
             while True:
                 await self._ready.wait()
@@ -292,7 +299,7 @@ class Stream:
             return f"it broke: {error!r}"
 
     async def _read(self) -> str:
-        """Take answers until there are no more; why."""
+        """Dispatch responses until the connection ends, and return the reason."""
         try:
             while (message := await self._socket.receive()).type is aiohttp.WSMsgType.BINARY:
                 for number, row in enumerate(_decode(message.data)):
@@ -326,7 +333,7 @@ class Stream:
                 one.done(ConnectionOver(why, sent=one.sent))
 
     async def close(self) -> None:
-        """See `Wire`."""
+        """See `NodeConnection`."""
         self._end("it was closed")
         self._running.cancel()
         await asyncio.gather(self._running, return_exceptions=True)
@@ -337,7 +344,7 @@ def _ignore(_: Outcome) -> None:
 
 
 def _fitting(rows: list[tuple[int, bytes]]) -> int:
-    """How many of them go into one frame."""
+    """Return how many of the rows fit into one frame."""
     size = 0
     for count, (_, data) in enumerate(rows):
         size += len(data)
@@ -347,14 +354,14 @@ def _fitting(rows: list[tuple[int, bytes]]) -> int:
 
 
 def _array(count: int) -> bytes:
-    """The head of an array of so many entries (MessagePack specification, "Array format")."""
+    """Return the header of an array (MessagePack specification, "Array format")."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)
 
 
 def error_of(answer: Answer) -> RaftcoordError:
-    """The error that an answer is (RFC 9457)."""
+    """Convert a problem response (RFC 9457) to an exception."""
     value = answer.value if isinstance(answer.value, dict) else {}
     slug, detail = value.get("type"), value.get("detail")
     fields = {

@@ -1,4 +1,4 @@
-"""What agents have and do not know of, or could not give back. It lives in the background."""
+"""Background cleanup of grants that no caller knows of, and of releases that failed."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from raftcoord.client.releasing import found, path_of, release
 from raftcoord.errors import AlreadyHeld, RaftcoordError, SessionGone
 
 LOOKS: Final = (0.0, 1.0, 5.0, 30.0)
-"""Seconds between the looks for what a lost request may have got: a node gives up after 5."""
+"""Seconds between checks for a grant to a lost request. A node abandons a request after 5 s."""
 AGAIN: Final = 1.0
-"""Seconds until something is tried to be given back again."""
+"""Seconds before a failed check or release is retried."""
 
 
 class Sweeper:
-    """Gives it back.
+    """Background worker that releases stray grants.
 
     Args:
-        begin: runs a coroutine in the background.
+        submit: runs a coroutine in the background.
     """
 
     def __init__(
@@ -36,9 +36,9 @@ class Sweeper:
         self._begin = begin
 
     def clean(self, kind: str, names: Iterable[str], owner: str, lease: Lease) -> None:
-        """Give back what requests of the agent got, or get within the next half a minute.
+        """Release any grant that the owner's lost requests got, or get in the next half minute.
 
-        The caller is at work there by the book, which ends with the first look.
+        The caller hands over its registry claim, which ends after the first check.
         """
         paths = [f"{kind}/{name}" for name in names]
         try:
@@ -52,8 +52,8 @@ class Sweeper:
         begun = True
         for pause in LOOKS:
             await asyncio.sleep(pause)
-            # One that nobody answered is no look. Where it is asked for again, whoever does that
-            # gets it, or has it cleaned.
+            # Repeat a check until it gets a response. Skip it if a new acquire has the claim: that
+            # acquire adopts the grant or starts its own cleanup.
             while lease.over is None and (begun or self._book.begin(owner, paths)):
                 try:
                     looks = [
@@ -71,7 +71,7 @@ class Sweeper:
             self._book.end(owner, paths)
 
     async def _look(self, kind: str, name: str, owner: str, lease: Lease) -> bool:
-        """Whether it is given back, or was not there."""
+        """Withdraw the owner's wait or release its grant. Return whether neither is left."""
         body = {"session": lease.id, "owner": owner}
         try:
             await self._caller.ask("POST", path_of(kind, name, "cancel"), body)
@@ -87,10 +87,10 @@ class Sweeper:
         return True
 
     def give_back(self, held: Held, *, begun: bool) -> None:
-        """Try until it is given back, or its lease is over.
+        """Retry a release until it succeeds or the lease ends.
 
         Args:
-            begun: the caller is at work there by the book, which ends with this.
+            claimed: whether the caller hands over a registry claim.
         """
         try:
             self._begin(self._give_back(held, begun))
@@ -114,7 +114,7 @@ class Sweeper:
                 self._book.end(held.owner, held.paths)
 
     def watch_end(self, held: Held) -> None:
-        """Tell when it is over however often it is renewed."""
+        """Mark the lock as lost when its `max_hold` expires."""
         if held.ends is not None:
             with suppress(Misused):
                 self._begin(self._watch_end(held, held.ends))

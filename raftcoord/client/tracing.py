@@ -4,10 +4,10 @@ import sys
 
 
 def passed_on() -> dict[str, str]:
-    """The headers that tell a node of the present span (W3C Trace Context).
+    """Return the headers that propagate the current OpenTelemetry span (W3C Trace Context).
 
-    None where the program has not imported OpenTelemetry: nothing is imported for it. None of a
-    span that is over: a lease that is renewed in the background does not belong to it any more.
+    The result is empty unless the program has imported OpenTelemetry. It is also empty once the
+    span has ended, so later lease renewals are not attributed to it.
     """
     trace = sys.modules.get("opentelemetry.trace")
     if trace is None:

@@ -11,15 +11,15 @@ from raftcoord.client.addresses import CA, CERT, KEY, File, check_path, trust
 from raftcoord.errors import Malformed
 
 Tls = Callable[[], ssl.SSLContext | None]
-"""What a new connection is made with; None for what is usual on this machine."""
+"""Returns the TLS context for a new connection, or None for the system default."""
 _log: Final = logging.getLogger("raftcoord.client")
 
 
 class Trust:
-    """A client's certificate, and the authorities that it believes, as the files say now (`Tls`).
+    """A `TlsProvider` that reloads its files when they change, so certificates can be rotated.
 
-    Args and errors as of `addresses.trust`. What is put into the files later and is of no use
-    leaves the former in use: of two files, one is there before the other.
+    Arguments and errors are those of `create_tls_context`. If a reload fails, the previous context
+    stays in use: a certificate and its key are not replaced at the same instant.
     """
 
     def __init__(self, ca: File, urls: tuple[str, ...], cert: File, key: File) -> None:
@@ -32,7 +32,7 @@ class Trust:
         self._context = trust(*self._args)
 
     def __call__(self) -> ssl.SSLContext | None:
-        """For a connection that is made now."""
+        """Return the context for a new connection."""
         if self._context is not None and (seen := self._state()) != self._seen:
             self._seen = seen
             try:
@@ -42,7 +42,7 @@ class Trust:
         return self._context
 
     def _state(self) -> list[tuple[int, ...]]:
-        """What changes when a file does."""
+        """Return a fingerprint of each file that changes when the file does."""
         states: list[tuple[int, ...]] = []
         for file in self._files:
             state: tuple[int, ...] = ()

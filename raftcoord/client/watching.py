@@ -1,4 +1,4 @@
-"""What happens in the cluster, in order and once, whatever happens to connections and nodes.
+"""Watches, which deliver each change once and in order across reconnects and node failures.
 
 Source: docs/api.md, "Watching".
 """
@@ -19,19 +19,21 @@ from raftcoord.client.stream import Answer, ConnectionOver, error_of
 from raftcoord.errors import ClusterError, LimitReached, SlowReader
 
 MOST: Final = 10_000
-"""Changes that wait to be read; more are asked for again when there is room."""
+"""Unread changes above which the watch pauses until the reader has caught up."""
 RESYNC: Final = "resync"
 
 
 class Change(NamedTuple):
-    """Something happened.
+    """An event delivered by a watch; docs/api.md lists the kinds.
 
-    Args:
-        revision: where. kind, path, data: as docs/api.md lists them: `lock.granted`,
-            `locks/orders/42`, `{"token": 91, "owner": "w7"}`.
+    If the watch cannot resume at its position, it delivers a change of kind `resync`. Its path is
+    the watched prefix and its data the current state: `{"revision", "complete", "state"}`.
 
-    Where the watch lost its place, kind is `resync`, path its prefix, and data what there is under
-    it now: `{"revision", "complete", "state"}`.
+    Attributes:
+        revision: cluster revision of the event.
+        kind: type of the event, such as `lock.granted`.
+        path: affected resource, such as `locks/orders/42`.
+        data: details, such as `{"token": 91, "owner": "w7"}`.
     """
 
     revision: int
@@ -41,10 +43,11 @@ class Change(NamedTuple):
 
 
 class Watching:
-    """One watch, in the event loop of its caller.
+    """One watch, running in the event loop of its connection.
 
     Args:
-        prefix: the beginning of a path. since: the revision behind which it begins; now, if None.
+        prefix: start of the paths to watch.
+        since: revision after which to start; None starts from now.
     """
 
     def __init__(self, caller: Caller, prefix: str, since: int | None) -> None:
@@ -60,11 +63,11 @@ class Watching:
         self._task: asyncio.Task[None] | None = None
 
     async def next(self) -> Change | None:
-        """The next change, once there is one; None after `close`.
+        """Wait for the next change and return it, or None after `close`.
 
         Raises:
-            RevisionForgotten: not all that happened since then is kept.
-            Unavailable: at its begin, no node could be asked for as long as the client is patient.
+            RevisionForgotten: the cluster has discarded some of the changes after `since`.
+            Unavailable: the watch could not be established within the retry timeout.
         """
         while not self._changes:
             if self._closed:
@@ -73,12 +76,12 @@ class Watching:
         return self._changes.popleft()
 
     async def ready(self) -> None:
-        """Return when it hears what happens from now on, or is closed. Raises as `next`."""
+        """Wait until the watch is established or closed. Raises as `next`."""
         while self._place is None and not self._closed:
             await self._hear()
 
     async def _hear(self) -> None:
-        """Wait for news, or for what ended the listening."""
+        """Wait for a message, or raise the error that stopped the listening task."""
         task = self._task
         if task is None:
             self._news.clear()
@@ -98,7 +101,8 @@ class Watching:
         self._news.set()
 
     async def _listen(self) -> None:
-        """Listen until there is too much to read, or nobody can tell."""
+        """Receive changes, reconnecting as needed, until the buffer is full or an error is
+        final."""
         self._heard, pause = now(), Pause()
         while True:
             target, headers = self._target, dict[str, str]()
@@ -115,7 +119,7 @@ class Watching:
                 raise error
             if self._heard != begun:
                 self._heard, pause = now(), Pause()
-            # Who has heard something will hear the rest, whatever becomes of the cluster meanwhile.
+            # Once established, a watch outlasts any outage of the cluster.
             until = self._heard + self._caller.patience if self._place is None else math.inf
             if now() > until:
                 raise (
@@ -137,10 +141,10 @@ class Watching:
             ]
         self._news.set()
         if len(self._changes) > MOST and self._task is not None:
-            self._task.cancel()  # it goes on from its place
+            self._task.cancel()  # `next` resumes from the last event id
 
     async def close(self) -> None:
-        """Hear no more, nor let anybody wait for it."""
+        """Stop the watch and wake its readers."""
         self._closed = True
         self._news.set()
         if self._task is not None:

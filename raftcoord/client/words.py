@@ -1,4 +1,4 @@
-"""What is asked of the cluster beside locks, for every face of the client and every event loop."""
+"""Two-phase commit, shared by the blocking and asyncio clients."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from raftcoord.errors import (
 )
 
 Guard = Holding | Mapping[str, Any]
-"""What a commit rests on: a grant, or `{ring, version}`, `{ring, key, member}`, `{session}`."""
+"""A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
 LONGEST_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
 
@@ -40,7 +40,7 @@ async def proclaim(caller: Caller, term: Holding, value: Any) -> None:
 
 
 async def election(caller: Caller, name: str) -> dict[str, Any]:
-    """Who leads, and the value: `{name, leader, last, value, value_token, value_ago, queue}`."""
+    """Return `{name, leader, last, value, value_token, value_ago, queue}` of an election."""
     answer = await caller.ask("GET", f"/v1/elections/{quote(name, safe='')}")
     value: dict[str, Any] = answer.value
     return value
@@ -51,7 +51,7 @@ async def once(
 ) -> bool:
     """Return whether this call got the slot. Raises Malformed."""
     name, slot = arguments.name("name", name), arguments.name("slot", slot)
-    # Each call is another owner: the cluster would treat the same owner as a retry.
+    # Each call uses a new owner, because the cluster treats a repeated owner as a retry.
     owner = locker.agents.word()
     body: dict[str, Any] = {"owner": owner, "retention": arguments.seconds("retention", retention)}
     if meta is not None:
@@ -66,9 +66,11 @@ async def once(
 
 
 class Deal:
-    """A transaction that was begun.
+    """A transaction that has begun in the cluster.
 
-    `id`: of it. `decision`: commit or abort, None as long as none is known here.
+    Attributes:
+        id: id assigned by the cluster.
+        decision: `commit`, `abort`, or None while this client knows of no decision.
     """
 
     def __init__(self, caller: Caller, lease: Lease, value: Mapping[str, Any]) -> None:
@@ -90,7 +92,7 @@ class Deal:
         guards: Iterable[Guard] | Guard,
         fields: Mapping[str, Any],
     ) -> Deal:
-        """Begin one, which aborts when this client is gone. Raises GuardFailed, Malformed."""
+        """Begin a transaction that aborts if this client dies. Raises GuardFailed, Malformed."""
         if isinstance(participants, str) or not isinstance(participants, Iterable):
             raise TypeError("participants is a list of names; a single one is [name]")
         ttl = ttl_of(ttl)
@@ -120,21 +122,21 @@ class Deal:
                 lease.let_go(key)
 
     async def vote(self, participants: Iterable[str], vote: str) -> None:
-        """Give participants' votes. Raises TransactionDecided, VoteConflict, UnknownParticipant."""
+        """Record votes. Raises TransactionDecided, VoteConflict, UnknownParticipant."""
         votes = {arguments.name("participant", each): vote for each in participants}
         await self._decided("votes", {"votes": votes})
 
     async def commit(self) -> None:
-        """Decide commit. Raises TransactionDecided: it is aborted; VotesMissing."""
+        """Commit. Raises VotesMissing, or TransactionDecided if the transaction is aborted."""
         await self._decided("commit", None)
 
     async def rollback(self) -> None:
-        """Decide abort. Raises TransactionDecided: it is committed."""
+        """Abort. Raises TransactionDecided if the transaction is committed."""
         self._rolled_back = True
         await self._decided("rollback", None)
 
     async def acknowledge(self, participant: str) -> None:
-        """The participant has carried the decision out."""
+        """Report that a participant has applied the decision."""
         await self._decided("acks", {"participant": arguments.name("participant", participant)})
 
     async def _decided(self, verb: str, body: dict[str, Any] | None) -> None:
@@ -153,15 +155,15 @@ class Deal:
     async def _commit_at_last(self) -> None:
         try:
             await self.commit()
-        except VotesMissing:  # nobody will give them now
+        except VotesMissing:  # the block has ended, so no more votes will come
             with suppress(RaftcoordError):
                 await self.rollback()
             raise
 
     async def finish(self, error: BaseException | None) -> None:
-        """What the end of a block decides, whose own error is worth more than any of this.
+        """Commit at the end of a block, or roll back if it raised `error`, which is never masked.
 
-        Raises as `commit`, also where it was aborted before, but not by `rollback`.
+        Raises as `commit`, also if the transaction was aborted earlier other than by `rollback`.
         """
         try:
             if self.decision is None and error is None:
@@ -179,15 +181,7 @@ class Deal:
 
 
 async def transaction(caller: Caller, number: int, wait: Duration | None = 0.0) -> dict[str, Any]:
-    """Return a transaction: `{id, state, decision, reason?, participants, expires_in?}`.
-
-    Args:
-        wait: seconds to wait for its decision; None waits forever.
-
-    Raises:
-        UnknownTransaction: never to be read as abort. Forgotten: a participant that has not
-            finished rolls back.
-    """
+    """Return the state of a transaction; see `Client.transaction_state`."""
     until = math.inf
     if wait is not None:
         until = now() + arguments.seconds("wait", wait, high=math.inf)

@@ -1,1 +1,5 @@
-"""Bridges to software that is there already. Each needs its own package, named in its extra."""
+"""Integrations with other software. Each needs the dependencies of its package extra.
+
+- `postgres`: atomic transactions across PostgreSQL databases.
+- `tooz`: a driver for OpenStack's coordination library.
+"""

@@ -1,8 +1,9 @@
-"""A driver for tooz, OpenStack's coordination library: `raftcoord://host:port,host:port`, or
-`raftcoord+https://` for nodes with TLS.
+"""Driver for tooz, OpenStack's coordination library.
 
-A group is a ring, and its members are those of the ring, with a session that lives as long as tooz
-says that they do: by their heartbeats. Locks are renewed in the background, heartbeats or not.
+    coordination.get_coordinator("raftcoord://a:8080,b:8080?timeout=20", b"worker-1")
+
+Use `raftcoord+https://` for TLS. A tooz group is stored as a ring, and tooz's heartbeats keep each
+member's session alive. Locks are renewed in the background regardless of heartbeats.
 
 Source: tooz.coordination.CoordinationDriver, tooz.locking.Lock.
 """
@@ -45,9 +46,9 @@ from raftcoord.errors import (
 )
 
 TIMEOUT: Final = 30.0
-"""Seconds without a heartbeat after which a member is gone, where `?timeout=` says nothing else."""
+"""Default of the `timeout` and `lock_timeout` options, in seconds."""
 FIRST_ANSWER: Final = 3.0
-"""Seconds in which some node must answer at the start."""
+"""Retry timeout while the coordinator starts or stops, in seconds."""
 PREFIX: Final = "tooz/"
 TLS_OPTIONS: Final = ("ca", "cert", "key")
 CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "patience")
@@ -55,14 +56,15 @@ T = TypeVar("T")
 
 
 class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
-    """See the module.
+    """A tooz coordinator backed by a raftcoord cluster.
 
-    Options, in the query of the URL or as arguments of `get_coordinator`:
-
-    timeout: seconds without a heartbeat after which a member is gone; 30 by default.
-    lock_timeout: seconds after which others get a lock if this process dies; 30 by default.
-    ca, cert, key, credential, patience: see `raftcoord.client.Client`. The first three imply TLS.
-    credential_file: a file that holds the credential, so that the URL has no secret.
+    Options, in the URL's query or as arguments of `get_coordinator`:
+        timeout: seconds without a heartbeat after which a member is removed. Defaults to 30.
+        lock_timeout: seconds after which a lock is released if this process dies. Defaults to 30.
+        retry_timeout: see `raftcoord.client.Client`. `patience` is an alias.
+        ca, cert, key: see `raftcoord.client.Client`. Each implies TLS.
+        credential: see `raftcoord.client.Client`.
+        credential_file: file that contains the credential, to keep the secret out of the URL.
     """
 
     CHARACTERISTICS = (
@@ -93,7 +95,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._away: set[bytes] = set()
         self._leading: dict[bytes, int] = {}
 
-    # What tooz calls to begin and to end.
+    # Lifecycle.
 
     def _start(self) -> None:
         self._in_order, self._joined, self._away = asyncio.Lock(), {}, set()
@@ -108,7 +110,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         exits.add(self)
 
     def _credential(self) -> dict[str, str]:
-        """Read the file at each start: credentials are replaced."""
+        """Read the credential file. This happens at each start, because credentials are rotated."""
         if self._credential_file is None:
             return {}
         try:
@@ -132,7 +134,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             await self._ask("DELETE", f"/v1/sessions/{self._session}", patience=FIRST_ANSWER)
 
     def stop(self) -> None:
-        """See tooz. The end of its session takes this member out of all groups at once."""
+        """Stop the coordinator. Closing its session removes the member from all groups at once."""
         self._joined_groups: set[bytes] = set()
         super().stop()
 
@@ -143,7 +145,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._leading.clear()
 
     def heartbeat(self) -> float:
-        """Stay a member, or become one again; seconds until the next one is needed."""
+        """Renew the session, rejoining groups if it expired. Return the seconds to the next
+        beat."""
         self._do(self._beat).get()
         return self._timeout * 2 / 3  # tooz waits half of it
 
@@ -153,17 +156,17 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         except (SessionGone, UnknownSession):
             await self._open()
             self._away = set(self._joined)
-        for group in list(self._away):  # also those for which the last beat found no time
+        for group in list(self._away):  # includes groups left over from the last heartbeat
             try:
                 await self._join(group, self._joined[group])
-            except ToozError:  # the group is gone, or somebody else has the name
+            except ToozError:  # the group is gone, or another client uses the member id
                 del self._joined[group]
             self._away.discard(group)
 
     # Groups.
 
     def create_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
-        """See tooz. Raises GroupAlreadyExist."""
+        """Create a group. Raises GroupAlreadyExist."""
 
         async def create() -> None:
             if not (await self._ask("PUT", _ring(group_id), {}, key=self._word()))["changed"]:
@@ -172,7 +175,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         return self._do(create)
 
     def get_groups(self) -> coordination.CoordAsyncResult[list[bytes]]:
-        """See tooz."""
+        """Return the ids of all groups."""
 
         async def get() -> list[bytes]:
             found: list[bytes] = []
@@ -187,7 +190,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         return self._do(get)
 
     def delete_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
-        """See tooz. Raises GroupNotCreated, GroupNotEmpty."""
+        """Delete an empty group. Raises GroupNotCreated, GroupNotEmpty."""
 
         async def delete() -> None:
             async def empty(ring: dict[str, Any]) -> None:
@@ -202,7 +205,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def join_group(
         self, group_id: bytes, capabilities: coordination.Capabilities | None = None
     ) -> coordination.CoordAsyncResult[None]:
-        """See tooz. Raises GroupNotCreated, MemberAlreadyExist."""
+        """Join a group. Raises GroupNotCreated, MemberAlreadyExist."""
         return self._do(lambda: self._join(group_id, capabilities))
 
     async def _join(self, group_id: bytes, capabilities: coordination.Capabilities | None) -> None:
@@ -218,7 +221,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def update_capabilities(
         self, group_id: bytes, capabilities: coordination.Capabilities
     ) -> coordination.CoordAsyncResult[None]:
-        """See tooz. Raises GroupNotCreated, MemberNotJoined."""
+        """Replace this member's capabilities. Raises GroupNotCreated, MemberNotJoined."""
 
         async def update() -> None:
             async def put(ring: dict[str, Any]) -> None:
@@ -239,7 +242,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         await self._ask("PUT", target, body, key=self._word(), version=version)
 
     def leave_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
-        """See tooz. Raises GroupNotCreated, MemberNotJoined."""
+        """Leave a group. Raises GroupNotCreated, MemberNotJoined."""
 
         async def leave() -> None:
             self._joined.pop(group_id, None)
@@ -255,7 +258,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         return self._do(leave)
 
     def get_members(self, group_id: bytes) -> coordination.CoordAsyncResult[set[bytes]]:
-        """See tooz. Raises GroupNotCreated."""
+        """Return the member ids of a group. Raises GroupNotCreated."""
 
         async def get() -> set[bytes]:
             return {unquote_to_bytes(name) for name in _members(await self._get(group_id))}
@@ -265,7 +268,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def get_members_with_capabilities(
         self, group_id: bytes
     ) -> coordination.CoordAsyncResult[dict[bytes, coordination.Capabilities | None]]:
-        """See tooz. Raises GroupNotCreated."""
+        """Return the capabilities of each member of a group. Raises GroupNotCreated."""
 
         async def get() -> dict[bytes, coordination.Capabilities | None]:
             found = _members(await self._get(group_id))
@@ -276,13 +279,13 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def get_member_capabilities(
         self, group_id: bytes, member_id: bytes
     ) -> coordination.CoordAsyncResult[coordination.Capabilities | None]:
-        """See tooz. Raises GroupNotCreated, MemberNotJoined."""
+        """Return a member's capabilities. Raises GroupNotCreated, MemberNotJoined."""
         return self._do(lambda: self._capabilities(group_id, member_id))
 
     def get_member_info(
         self, group_id: bytes, member_id: bytes
     ) -> coordination.CoordAsyncResult[dict[str, Any]]:
-        """See tooz: `{"capabilities": …}`. Raises GroupNotCreated, MemberNotJoined."""
+        """Return `{"capabilities": …}` of a member. Raises GroupNotCreated, MemberNotJoined."""
 
         async def get() -> dict[str, Any]:
             return {"capabilities": await self._capabilities(group_id, member_id)}
@@ -301,23 +304,23 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     # Leaders.
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """See tooz."""
+        """Run the group callbacks, then the leader elections."""
         told = super().run_watchers(timeout)
         self.run_elect_coordinator()
         return told
 
     def run_elect_coordinator(self) -> None:
-        """Lead the groups whose election is watched, where nobody else does."""
+        """Become leader of each watched group that has no leader."""
         for group_id, hooks in list(self._hooks_elected_leader.items()):
             if self._do(partial(self._campaign, group_id)).get():
                 hooks.run(coordination.LeaderElected(group_id, self._member_id))
 
     async def _campaign(self, group_id: bytes) -> bool:
-        """Whether it leads from now on, and did not before."""
+        """Try to become leader, and return whether a new term began."""
         body = {"owner": _name(self._member_id), "session": self._session, "wait": 0}
         try:
             answer = await self._ask("POST", f"{_election(group_id)}/campaign", body)
-        except AlreadyHeld as error:  # an answer may have been lost
+        except AlreadyHeld as error:  # an earlier response may have been lost
             token = error.fields["grant"]["token"]
         except LockHeld:
             return False
@@ -327,7 +330,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         return bool(before != token)
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        """See tooz."""
+        """Resign as leader. Return False if this member was not the leader."""
 
         async def resign() -> bool:
             token = self._leading.pop(group_id, 0)
@@ -343,7 +346,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def get_leader(  # type: ignore[override]  # tooz's own drivers say None as well
         self, group_id: bytes
     ) -> coordination.CoordAsyncResult[bytes | None]:
-        """See tooz; None where nobody leads."""
+        """Return the id of the group's leader, or None."""
 
         async def get() -> bytes | None:
             leader = (await self._ask("GET", _election(group_id)))["leader"]
@@ -354,12 +357,12 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     # Locks.
 
     def get_lock(self, name: bytes) -> RaftcoordLock:
-        """See tooz."""
+        """Return the lock with this name."""
         with _told():
             name = _binary("name", name)
         return RaftcoordLock(name, self._core, self._lock_timeout)
 
-    # How it asks.
+    # Requests.
 
     def _running(self) -> Client:
         if self._client is None:
@@ -368,11 +371,11 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     @property
     def _core(self) -> Core:
-        """The client's parts in the process that started the coordinator; no forked child's."""
+        """The client's core in the process that started the coordinator, even in a forked child."""
         return self._running()._made_with
 
     def _do(self, what: Callable[[], Coroutine[Any, Any, T]]) -> coordination.CoordinatorResult[T]:
-        """Do it in the client's thread, behind all that was asked for before."""
+        """Run an operation in the background thread, after all earlier operations."""
 
         async def done() -> T:
             async with self._in_order:
@@ -397,7 +400,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     async def _change(
         self, group_id: bytes, change: Callable[[dict[str, Any]], Coroutine[Any, Any, None]]
     ) -> None:
-        """Change the group as it is, and not as it was: again, where somebody else was first."""
+        """Read a group and apply a change to it, retrying after a concurrent modification."""
         while True:
             try:
                 await change(await self._get(group_id))
@@ -407,7 +410,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
 
 class RaftcoordLock(locking.Lock):
-    """A lock of tooz: whoever has the object may release it, in any thread."""
+    """A tooz lock. Any thread with a reference to the object can release it."""
 
     def __init__(self, name: bytes, core: Core, ttl: float) -> None:
         super().__init__(name)
@@ -418,13 +421,13 @@ class RaftcoordLock(locking.Lock):
 
     @property
     def acquired(self) -> bool:
-        """Whether this object has it, as far as is known here."""
+        """Whether this object holds the lock, according to its local lease."""
         return any(held.remaining() > 0 for held in self._held)
 
     def acquire(
         self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
     ) -> bool:
-        """See tooz."""
+        """Acquire the lock. Return False if it did not become free in time."""
         waits, seconds = utils.convert_blocking(blocking, timeout)
         wait = math.inf if waits else 0.0
         if waits and seconds is not None:
@@ -432,7 +435,7 @@ class RaftcoordLock(locking.Lock):
                 wait = arguments.seconds("timeout", seconds, high=math.inf)
         terms = Terms((self._path,), self._ttl, how={"mode": "shared"} if shared else {})
         locker = self._core.locker
-        # Each time another owner: whoever has it waits like anybody else, as tooz wants it.
+        # A new owner each time: tooz expects a second acquire by the holder to block.
         acquired = locker.acquire(terms, self._core.agents.word(), wait)
         with _told():
             try:
@@ -442,20 +445,20 @@ class RaftcoordLock(locking.Lock):
         return True
 
     def release(self) -> bool:
-        """See tooz; False also where it was lost."""
+        """Release the lock. Return False if it was not held or was lost."""
         if not self._held:
             return False
         with _told():
             return self._core.background.finish(self._core.locker.release(self._held.pop()))
 
     def break_(self) -> bool:
-        """See tooz."""
+        """Release the lock by force. Return whether it had a holder."""
         with _told():
             target = f"/v1/locks/{quote(self._path, safe='')}"
             return bool(self._core.ask("DELETE", target).value["tokens"])
 
     def is_still_owner(self) -> bool:
-        """See tooz; the cluster is asked."""
+        """Check with the cluster whether this object still holds the lock."""
         if not self.acquired:
             return False
         with _told():
@@ -466,7 +469,7 @@ class RaftcoordLock(locking.Lock):
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Errors as tooz has them."""
+    """Translate raftcoord errors to tooz errors."""
     try:
         yield
     except (ClusterError, Misused) as error:
@@ -483,12 +486,12 @@ def _ttl(option: str, given: dict[str, Any]) -> float:
 
 
 def _binary(what: str, value: Any) -> bytes:
-    """Return the bytes by which tooz names things; text is accepted too. Raises WrongType."""
+    """Return a tooz identifier as bytes; str is accepted too. Raises WrongType."""
     return value if isinstance(value, bytes) else arguments.name(what, value).encode()
 
 
 def _name(identifier: bytes) -> str:
-    """Of what tooz names by bytes."""
+    """Convert a tooz identifier to a raftcoord name."""
     return quote_from_bytes(identifier, safe="")
 
 
@@ -510,7 +513,7 @@ def _members(ring: dict[str, Any]) -> dict[str, dict[str, Any]]:
 
 
 def _packed(capabilities: coordination.Capabilities | None) -> dict[str, Any]:
-    """As JSON, where that keeps them as they are, so that people can read them."""
+    """Encode capabilities as member metadata: as readable JSON if that is lossless."""
     if capabilities is None:
         return {}
     try:

@@ -1,4 +1,4 @@
-"""Three small classes for people who want no more than that.
+"""A minimal API: one class each for hashing, locks and transactions.
 
     from raftcoord.simple import ConsistentHash, DistributedLock, DistributedTransaction
 
@@ -11,10 +11,11 @@
     if transaction.prepare():
         transaction.commit()
 
-The lock and the transaction speak the simple protocol: two URLs, `GET /lock` and
-`POST /transaction`. They are synchronous and need nothing but the standard library. What goes
-wrong is raised as an error of `raftcoord.errors`; an error's `blame` says whether the caller, the
-state, the cluster or an unknown outcome is behind it.
+The lock and the transaction use the simple protocol: `GET /lock` and `POST /transaction`. They
+block and need only the standard library. They raise errors from `raftcoord.errors`; an error's
+`blame` names the cause: the caller, the state, the cluster or an unknown outcome.
+
+Internally, `retries` has the retry rules, `backoff` their timing, and `server` the HTTP transport.
 """
 
 from raftcoord.simple.hashing import ConsistentHash

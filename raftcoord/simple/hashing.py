@@ -9,14 +9,15 @@ from raftcoord.hashring import HashRing
 
 
 class ConsistentHash:
-    """Says which node is responsible for a key: MD5, 128 points a node, the same answers as a
-    ring of the server with these members.
+    """A local consistent-hash ring, using MD5 and 128 points per node.
+
+    It maps keys in the same way as a ring on the server with the same members.
 
     Args:
-        nodes: their names, in any order.
+        nodes: node names, in any order.
 
     Raises:
-        Malformed: there are none, or one is no text.
+        Malformed: there are no nodes, or a name is not a string.
     """
 
     def __init__(self, nodes: Iterable[str]) -> None:
@@ -27,7 +28,7 @@ class ConsistentHash:
         self._ring = HashRing(dict.fromkeys(names, 1.0))
 
     def get(self, key: str) -> str:
-        """The node for a key. Raises Malformed where it is no text."""
+        """Return the node that owns the key. Raises Malformed if the key is not a string."""
         owner = self._ring.owner(arguments.name("key", key))
         assert owner is not None, "a ring with nodes has an owner for every key"
         return owner

@@ -1,4 +1,4 @@
-"""A lock by name."""
+"""`DistributedLock`, a named lock with a fixed expiry."""
 
 from datetime import timedelta
 from types import TracebackType
@@ -11,17 +11,21 @@ from raftcoord.simple.server import Server, duration, run
 
 
 class DistributedLock:
-    """A lock that one object of this class holds at a time, in all processes on all machines.
+    """A lock that only one instance holds at a time, across all processes and machines.
 
-    Each object is an identity of its own, so threads may share one only in the way they would
-    share a `threading.Lock`. A copy made by `fork` has the identity of its parent.
+    Each instance is a separate holder, so threads can share one only as they would share a
+    `threading.Lock`. A copy made by `fork` is the same holder as its parent.
+
+    Example:
+        with DistributedLock(key="nightly-report", expire=60):
+            write_report()
 
     Args:
-        url: the lock's URL at any node of the cluster.
-        timeout: seconds each request may take. A cluster that can be reached and cannot serve,
-            or cannot be reached, for longer than that is an error.
-        key: the lock's name; /v1/locks/{key} is the same lock.
-        expire: seconds the lock is held at most: whoever needs it longer loses it.
+        url: URL of `/lock` on any node.
+        timeout: seconds allowed for each request, and for retrying while the cluster is unreachable
+            or cannot serve requests.
+        key: name of the lock; `/v1/locks/{key}` is the same lock.
+        expire: seconds after which the lock is lost. It is not renewed.
     """
 
     def __init__(
@@ -37,21 +41,21 @@ class DistributedLock:
         self._retries = LockRetries(server, self.key, server.value(), server.timeout)
 
     def acquire(self) -> bool:
-        """Block until the lock is held, and return True.
+        """Block until the lock is acquired, and return True.
 
         Raises:
-            NotReady, NoLeader, Overloaded: for longer than `timeout` nobody could answer.
-            OutcomeUnknown: several requests went unanswered. Malformed: the key or a bound.
+            NotReady, NoLeader, Overloaded: the cluster was unavailable for longer than `timeout`.
+            OutcomeUnknown: several requests got no response.
+            Malformed: the key or a duration is invalid.
         """
         run(self._retries.acquire(duration("expire", self.expire)))
         return True
 
     def release(self) -> None:
-        """Give the lock back.
+        """Release the lock. If the cluster is unavailable, this fails like `acquire`.
 
         Raises:
-            NotHolder: this object does not hold it, or held it for longer than `expire`.
-            As `acquire` where nobody answers.
+            NotHolder: this instance does not hold the lock, or it has expired.
         """
         run(self._retries.release())
 
@@ -68,6 +72,6 @@ class DistributedLock:
         try:
             self.release()
         except NotHolder:
-            # Within an error of the block's own, that one is what the caller must see.
+            # Do not mask the block's own exception.
             if kind is None:
                 raise

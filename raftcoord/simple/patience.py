@@ -1,4 +1,4 @@
-"""Trying again: how long, and with what rests."""
+"""Delays between retries, and the time limit for retrying."""
 
 from typing import Any, Protocol
 
@@ -15,52 +15,52 @@ from raftcoord.errors import (
 FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 0.5
 SILENCES = 4
-"""Requests in a row that may go unanswered."""
+"""Consecutive requests that may time out."""
 PROXY = "proxy"
 """Reason of an OutcomeUnknown if a proxy responded in place of a node."""
 PASSING = (NoLeader, Overloaded, RateLimited, NotReady)
-"""What a cluster says while it elects a leader, restarts a node or has too much to do; nothing was
-executed."""
+"""Errors during a leader election, a restart or overload. The request was not executed."""
 
 
 class Peer(Protocol):
-    """Whom the retries ask, and how they wait: nothing else of the world is theirs to touch.
+    """All I/O, time and randomness that the retry logic uses.
 
-    One that blocks where it waits never suspends (`raftcoord.simple.server`).
+    A blocking implementation, such as `raftcoord.simple.server.Server`, never suspends.
     """
 
     async def ask(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
-        """The answer's fields.
+        """Send a request and return the fields of the response.
 
         Args:
-            conflict: the error of a 409 that does not name its own.
+            conflict: error to raise for a 409 without a problem type.
 
         Raises:
-            NotReady: nothing was executed. OutcomeUnknown: there was no answer. Else the error
-                that the answer names.
+            NotReady: nothing was executed.
+            OutcomeUnknown: no response arrived.
+            RaftcoordError: the node responded with this error.
         """
 
     async def rest(self, seconds: float) -> None:
-        """Do nothing for a while."""
+        """Wait for the given number of seconds."""
 
     def now(self) -> float:
-        """Seconds on a clock that only goes forward."""
+        """Return monotonic time in seconds."""
 
     def uniform(self, least: float, most: float) -> float:
-        """A number drawn between the two."""
+        """Return a random number between the bounds."""
 
     def value(self) -> str:
-        """A word that nobody has used before."""
+        """Return a new unique string."""
 
 
 class Patience:
-    """How long a cluster may be unable to answer before its error is raised.
+    """Time limit and backoff for a series of failed requests.
 
     Args:
-        seconds: the limit. It is `SILENCES` times as long if requests go unanswered, each for its
-            whole timeout, and if a node limits the rate: it is there, and says when to come back.
+        seconds: the limit. It is multiplied by `MAX_TIMEOUTS` for unanswered requests, which each
+            use their whole timeout, and for rate limits, since that node is reachable.
     """
 
     def __init__(self, peer: Peer, seconds: float) -> None:
@@ -70,7 +70,7 @@ class Patience:
         self._pause = FIRST_PAUSE
 
     async def bear(self, error: RaftcoordError) -> None:
-        """Rest a little, or raise the error where that went on for too long."""
+        """Sleep before the next attempt, or raise `error` if the time limit has passed."""
         now = self._peer.now()
         silent = isinstance(error, OutcomeUnknown) and error.fields.get("reason") != PROXY
         limit = self._seconds * (SILENCES if silent or isinstance(error, RateLimited) else 1)
@@ -79,18 +79,18 @@ class Patience:
         elif now - self._since > limit:
             raise error
         wanted = rest_wanted(error)
-        if wanted > self._pause:  # clients that were refused together retry apart
+        if wanted > self._pause:  # jitter spreads out clients that were rejected together
             await self._peer.rest(wanted * self._peer.uniform(1.0, 2.0))
         else:
             self._pause = await rest(self._peer, self._pause)
 
     def renew(self) -> None:
-        """There was an answer."""
+        """Restart the time limit and the backoff after a response."""
         self._since = None
         self._pause = FIRST_PAUSE
 
 
 async def rest(peer: Peer, pause: float) -> float:
-    """Rest for about `pause` seconds, each caller for another time; the next pause."""
+    """Sleep for about `pause` seconds, with jitter, and return the next pause."""
     await peer.rest(pause * peer.uniform(0.5, 1.0))
     return min(pause * 1.6, LONGEST_PAUSE)

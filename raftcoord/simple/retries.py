@@ -1,6 +1,6 @@
-"""What the classes ask of a cluster, and what they ask again when they hear nothing.
+"""Requests and retry rules of the simple protocol.
 
-Whom they ask is handed in, so the very same lines run over a socket and in a simulated world.
+The transport is injected, so the same code runs over a socket and in the simulation.
 """
 
 from contextlib import suppress
@@ -21,25 +21,29 @@ from raftcoord.simple.patience import FIRST_PAUSE, PASSING, PROXY, Patience, Pee
 REFUSED = (Unauthenticated, Forbidden)
 """Errors that a retry may get although the first request was executed: rights may have changed."""
 RESENT = 0.2
-"""Seconds that a request takes at least if a proxy sent it to a second node."""
+"""Minimum duration, in seconds, of a request that a proxy resent to a second node."""
 
 
 def _may_be_own(error: LockHeld, took: float) -> bool:
-    """Whether a refused acquire may hold the lock itself.
+    """Return whether a rejected acquire may itself hold the lock.
 
-    If a node does not respond, nginx and others send a GET to the next one, which finds the lock
-    taken by the first copy. Nodes keep to themselves which value holds a lock.
+    If a node does not respond, nginx and other proxies resend a GET to the next node, which finds
+    the lock held by the first copy. Nodes do not reveal which value holds a lock.
 
     Args:
-        took: seconds from the request to its refusal.
+        took: seconds from the request to its rejection.
     """
     ages = [holder.get("held_for", took) for holder in error.fields.get("holders", ())]
     return took >= RESENT and any(age < took for age in ages)
 
 
 class LockRetries:
-    """One lock. `value`: with which it is released before it was ever acquired. `timeout`: as for
-    `Patience`."""
+    """Acquire and release of one lock, with retries.
+
+    Args:
+        value: holder identity for a release before the first acquire.
+        timeout: see `RetryBudget`.
+    """
 
     def __init__(self, peer: Peer, key: str, value: str, timeout: float) -> None:
         self._peer = peer
@@ -48,19 +52,14 @@ class LockRetries:
         self._timeout = timeout
 
     async def acquire(self, expire: float) -> None:
-        """Ask until the lock is held for `expire` seconds.
-
-        Raises:
-            NotReady, NoLeader, Overloaded: for longer than `timeout` nobody could answer.
-            OutcomeUnknown: several requests went unanswered. Malformed: the key or a bound.
-        """
-        value = self._peer.value()  # of this call alone: threads may share the object
+        """Poll until the lock is acquired for `expire` seconds; see `DistributedLock.acquire`."""
+        value = self._peer.value()  # unique per call: threads may share the object
         try:
             await self._acquire(expire, value)
             self._value = value
         except (RaftcoordError, GeneratorExit):
             raise
-        except BaseException:  # from a signal handler, as Ctrl-C: a node may have executed it
+        except BaseException:  # e.g. Ctrl-C; a node may have executed the request
             with suppress(RaftcoordError):
                 await self._ask(0, value, NotHolder)
             raise
@@ -87,11 +86,7 @@ class LockRetries:
                 return
 
     async def release(self) -> None:
-        """Ask until it is given back.
-
-        Raises:
-            NotHolder: this identity does not hold it. As `acquire` where nobody answers.
-        """
+        """Release the lock; see `DistributedLock.release`."""
         patience = Patience(self._peer, self._timeout)
         unknown: OutcomeUnknown | None = None
         while True:
@@ -100,7 +95,7 @@ class LockRetries:
             except NotHolder:
                 if unknown is None:
                     raise
-                return  # the one that was not answered has released it
+                return  # the unanswered request released it
             except PASSING as error:
                 await patience.bear(unknown or error)
             except REFUSED as error:
@@ -133,7 +128,7 @@ class LockRetries:
 
 
 class TransactionRetries:
-    """One key. `timeout`: as for `Patience`."""
+    """Transactions under one key, with retries. For `timeout`, see `RetryBudget`."""
 
     def __init__(self, peer: Peer, key: str, timeout: float) -> None:
         self._peer = peer
@@ -141,14 +136,14 @@ class TransactionRetries:
         self._timeout = timeout
 
     async def prepare(self, expire: float) -> str | None:
-        """Open a transaction, to be aborted after `expire` seconds; the value that is prepared.
+        """Open a transaction that is aborted after `expire` seconds.
 
-        None while another one is open. Raises as `LockRetries.acquire`.
+        Returns the prepared value, or None if another transaction is open. Raises as
+        `LockRetries.acquire`.
         """
         patience = Patience(self._peer, self._timeout)
         while True:
-            # A value of its own for each try, so that what became of a lost one can be undone
-            # without touching another.
+            # Each attempt has its own value, so a lost one can be undone without affecting others.
             value = self._peer.value()
             try:
                 await self._ask(expire, value)
@@ -163,7 +158,7 @@ class TransactionRetries:
                 return None
             except GeneratorExit:
                 raise
-            except BaseException:  # from a signal handler, as Ctrl-C: a node may have executed it
+            except BaseException:  # e.g. Ctrl-C; a node may have executed the request
                 with suppress(RaftcoordError):
                     await self._ask(0, "0", value)
                 raise
@@ -171,15 +166,15 @@ class TransactionRetries:
                 return value
 
     async def commit(self, value: str) -> None:
-        """Ask for the decision until it is there. Raises TransactionDecided: it is aborted."""
+        """Commit. Raises TransactionDecided if the transaction is aborted."""
         await self._decide(value, None)
 
     async def rollback(self, value: str) -> None:
-        """Ask for the abort until it is there. Raises TransactionDecided: it is committed."""
+        """Abort. Raises TransactionDecided if the transaction is committed."""
         await self._decide("0", value)
 
     async def _decide(self, value: str, prepared: str | None) -> None:
-        """Asked again, it is answered again."""
+        """Send a decision until a node responds. The request is idempotent."""
         patience = Patience(self._peer, self._timeout)
         unknown: OutcomeUnknown | None = None
         while True:

@@ -1,4 +1,4 @@
-"""The other end of a URL of the simple protocol."""
+"""Blocking HTTP transport for the simple protocol."""
 
 import http.client
 import json
@@ -18,12 +18,12 @@ from raftcoord.errors import ERRORS, Malformed, NotReady, OutcomeUnknown, Raftco
 from raftcoord.simple.patience import PROXY
 
 LONGEST: Final = 86_400.0
-"""Seconds for which a lock is held, a prepare is open or a response is awaited at most."""
+"""Upper bound of `expire` and `timeout`, in seconds."""
 _T = TypeVar("_T")
 
 
 def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
-    """Run what asks a server to its end, in this thread: it blocks where it waits."""
+    """Run a coroutine that blocks instead of suspending, without an event loop."""
     try:
         coroutine.send(None)
     except StopIteration as ended:
@@ -37,16 +37,16 @@ def duration(option: str, value: float | timedelta) -> float:
 
 
 class Server:
-    """The server behind a URL (`patience.Peer`); one connection for each request.
+    """A `backoff.Transport` to one URL, with a new connection for each request.
 
-    An https server's certificate is to be signed by an authority in the file that RAFTCOORD_CA
-    names, or by one that this machine trusts.
+    For https, the server's certificate is verified against the file in RAFTCOORD_CA, or else
+    against the system's trust store.
 
     Args:
-        path: of the URL, if that has none.
+        path: default for a URL without a path.
 
     Raises:
-        Malformed: it is no URL of http or https, or the timeout is not a positive number.
+        Malformed: the URL is not http or https, or the timeout is not a positive number.
     """
 
     def __init__(self, url: str, timeout: float | timedelta, path: str) -> None:
@@ -69,22 +69,14 @@ class Server:
         self._args = url, self.timeout, path
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Be made anew in the process that unpickles it: a TLS context cannot be pickled."""
+        """Pickle only the constructor arguments: a TLS context cannot be pickled."""
         return Server, self._args
 
     async def ask(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
-        """Return the fields of a node's answer.
-
-        Args:
-            conflict: the error of a 409 that does not name its own.
-
-        Raises:
-            NotReady: no connection, so nothing was executed.
-            OutcomeUnknown: no node answered; the response may be a proxy's error page.
-            Else the error that the answer names.
-        """
+        """See `Transport`. A failed connect is NotReady, and a proxy's error page
+        OutcomeUnknown."""
         connection = self._connection(self._host, self._port, timeout=self.timeout)
         try:
             self._connect(connection)
@@ -108,19 +100,16 @@ class Server:
         return OutcomeUnknown(f"{text}; it may have been executed", reason=PROXY, **fields)
 
     async def rest(self, seconds: float) -> None:
-        """Sleep."""
         time.sleep(seconds)  # noqa: ASYNC251 - it blocks, as its callers do
 
     def now(self) -> float:
-        """Seconds of the monotonic clock."""
         return time.monotonic()
 
     def uniform(self, least: float, most: float) -> float:
-        """A number drawn between the two."""
         return random.uniform(least, most)
 
     def value(self) -> str:
-        """128 random bits, as hex."""
+        """Return 128 random bits as hex."""
         return secrets.token_hex(16)
 
     def _connect(self, connection: http.client.HTTPConnection) -> None:
@@ -158,10 +147,10 @@ def _trust() -> ssl.SSLContext:
 
 
 def _body_of_node(response: http.client.HTTPResponse, data: bytes) -> dict[str, Any] | None:
-    """Return the JSON object that a node answered, or None if a proxy made the response.
+    """Return the JSON body of a node's response, or None if the response came from a proxy.
 
-    Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, the fields
-    that each answer has are enough. A stub in a test may answer `{}`.
+    Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, the standard
+    fields identify the response. `{}` is accepted for test stubs.
     """
     try:
         body = json.loads(data)
@@ -177,7 +166,7 @@ def _body_of_node(response: http.client.HTTPResponse, data: bytes) -> dict[str, 
 
 
 def _error(status: int, body: dict[str, Any], conflict: type[RaftcoordError]) -> RaftcoordError:
-    """The error that an answer names (RFC 9457), or the one that its status stands for."""
+    """Return the error for a response, by its problem type (RFC 9457) or else by its status."""
     detail = str(body.get("detail") or f"the server answered {status}")
     known = ERRORS.get(str(body.get("type")))
     if known is None:

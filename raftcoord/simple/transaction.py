@@ -1,4 +1,4 @@
-"""A transaction by key."""
+"""`DistributedTransaction`, a two-phase commit under a key."""
 
 from datetime import timedelta
 
@@ -9,15 +9,15 @@ from raftcoord.simple.server import Server, duration, run
 
 
 class DistributedTransaction:
-    """A two-phase commit of one value: `prepare`, then `commit` or `rollback`.
+    """A two-phase commit of one value: call `prepare`, then `commit` or `rollback`.
 
-    An object is used by one thread at a time.
+    Only one thread at a time may use an instance.
 
     Args:
-        url: the transaction's URL at any node of the cluster.
-        key: what is prepared; one prepare at a time is open under it.
-        expire: seconds after which an undecided prepare is aborted.
-        timeout: as for `DistributedLock`.
+        url: URL of `/transaction` on any node.
+        key: name of the transaction. Only one transaction per key is open at a time.
+        expire: seconds after which an undecided transaction is aborted.
+        timeout: seconds allowed for each request, and for retrying; see `DistributedLock`.
     """
 
     def __init__(
@@ -34,11 +34,12 @@ class DistributedTransaction:
         self._value: str | None = None
 
     def prepare(self) -> bool:
-        """Open a transaction under the key; False while another one is open there.
+        """Open a transaction. Return False if another one is open under the key.
 
         Raises:
-            NotReady, NoLeader, Overloaded: for longer than `timeout` nobody could answer.
-            OutcomeUnknown: several requests went unanswered. Malformed: the key or a bound.
+            NotReady, NoLeader, Overloaded: the cluster was unavailable for longer than `timeout`.
+            OutcomeUnknown: several requests got no response.
+            Malformed: the key or a duration is invalid.
         """
         value = run(self._retries.prepare(duration("expire", self.expire)))
         if value is None:
@@ -47,20 +48,23 @@ class DistributedTransaction:
         return True
 
     def commit(self) -> None:
-        """Decide commit. Again, it does nothing.
+        """Commit. Repeating it does nothing. If the cluster is unavailable, it fails like
+        `prepare`.
 
         Raises:
-            NotPrepared: `prepare` did not succeed before. TransactionDecided: it is aborted: by
-                `rollback`, or because `expire` was over. As `prepare` where nobody answers.
+            NotPrepared: `prepare` has not succeeded.
+            TransactionDecided: the transaction was rolled back or has expired.
         """
         run(self._retries.commit(self._prepared()))
 
     def rollback(self) -> None:
-        """Decide abort. Again, or after `expire` was over, it does nothing.
+        """Abort. If the cluster is unavailable, this fails like `prepare`.
+
+        It does nothing if the transaction is already rolled back or has expired.
 
         Raises:
-            NotPrepared: `prepare` did not succeed before. TransactionDecided: it is committed.
-                As `prepare` where nobody answers.
+            NotPrepared: `prepare` has not succeeded.
+            TransactionDecided: the transaction is committed.
         """
         run(self._retries.rollback(self._prepared()))
 

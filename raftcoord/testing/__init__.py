@@ -1,7 +1,11 @@
-"""A cluster for your tests: in memory, with time and faults in your hands.
+"""An in-memory cluster for your tests, with controllable time and faults.
 
-The real state machine and the real front door run in the test's process; only disks, peers and the
-clock are not there. For pytest there are the fixtures `raftcoord_cluster` and `raftcoord_client`.
+The real state machine and HTTP server run in the test process, without disks, peers or a real
+clock. For pytest, use the fixtures `raftcoord_cluster` and `raftcoord_client`.
+
+- `cluster`: `MemoryCluster`.
+- `plugin`: the pytest fixtures.
+- `server`, `node`: the in-memory server and its stand-in for Raft.
 """
 
 from typing import TYPE_CHECKING
@@ -11,7 +15,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import the server when it is used: pytest imports this package in every run."""
+        """Import the server lazily, because pytest imports this package in every run."""
         if name != "MemoryCluster":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from raftcoord.testing.cluster import MemoryCluster

@@ -1,4 +1,4 @@
-"""`MemoryCluster`: what your tests can use instead of a cluster, and do to it what they like."""
+"""`MemoryCluster`, a stand-in for a real cluster in tests."""
 
 from __future__ import annotations
 
@@ -18,20 +18,22 @@ from raftcoord.testing.house import InMemory
 
 T = TypeVar("T")
 PATIENCE = 60.0
-"""Seconds in which whatever is done to it is done."""
+"""Seconds allowed for any operation on the cluster."""
 
 
 class MemoryCluster:
-    """The product's own state machine and front door in this process, without disks and peers.
+    """The real state machine and HTTP server in this process, without disks or peers.
 
-    Cluster time stands still until the test lets it pass, so a lease ends exactly when you say so.
+    Cluster time only moves when the test calls `advance`, so leases expire deterministically.
 
+    Example:
         with MemoryCluster() as cluster, cluster.client() as client:
             grant = client.lock("a", ttl=10).acquire()
             cluster.advance(11)
             assert grant.lost.is_set()
 
-    `address`: host:port of its door, for clients and for HTTP.
+    Attributes:
+        address: `host:port` of the HTTP server.
     """
 
     def __init__(self) -> None:
@@ -61,7 +63,11 @@ class MemoryCluster:
             self._house.gateway.abort()
 
     def do(self, what: Callable[[InMemory], T]) -> T:
-        """Do something in its thread, with its parts in hand."""
+        """Call a function in the server's thread and return its result.
+
+        Args:
+            what: called with the `InMemoryServer`.
+        """
 
         async def done() -> T:
             return what(self._house)
@@ -71,37 +77,40 @@ class MemoryCluster:
         return asyncio.run_coroutine_threadsafe(done(), self._loop).result(PATIENCE)
 
     def client(self, **options: Any) -> Client:
-        """A client of this cluster; see `Client`."""
+        """Return a `Client` of this cluster, created with the given options."""
         client = Client(self.address, **options)
         self._clients.add(client._core)
         return client
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """A client of this cluster; see `AsyncClient`."""
+        """Return an `AsyncClient` of this cluster, created with the given options."""
         client = AsyncClient(self.address, **options)
         self._clients.add(client._here.core)
         return client
 
     def _let_clients_look(self) -> None:
-        """Else they would notice with their next renewal, in real time."""
+        """Renew all leases now, so that clients notice losses without waiting in real time."""
         for core in list(self._clients):
             if core.background.is_begun:
                 core.background.begin(core.leases.look()).result(PATIENCE)
 
-    # What a test may do to it.
+    # Time and faults.
 
     def advance(self, seconds: float | timedelta) -> None:
-        """Let cluster time pass at once: leases, waits and transactions whose time is over end.
+        """Move cluster time forward, expiring leases, waits and transactions.
 
-        Nobody can renew anything meanwhile. Clients made by this cluster know what they lost when
-        this returns.
+        No client can renew during the jump. On return, the clients created by this cluster have
+        noticed their losses.
+
+        Args:
+            seconds: length of the jump, in seconds or as a timedelta.
         """
         milliseconds = round(arguments.seconds("seconds", seconds) * 1000)
         self.do(lambda house: house.node.advance(milliseconds))
         self._let_clients_look()
 
     def end_sessions(self) -> None:
-        """End all sessions, as if their clients had been cut off for long."""
+        """End all sessions, as if their clients had been disconnected for a long time."""
 
         def end(house: InMemory) -> None:
             for number in list(house.machine.sessions.table.rows):
@@ -112,7 +121,7 @@ class MemoryCluster:
         self._let_clients_look()
 
     def hang_up(self) -> None:
-        """Break all connections, as a node does that dies."""
+        """Abort all connections, as if the node had crashed."""
 
         def break_off(house: InMemory) -> None:
             for connection in list(house.manager.connections):
@@ -122,19 +131,23 @@ class MemoryCluster:
         self.do(break_off)
 
     def lose_answers(self, count: int = 1) -> None:
-        """Do the next writes and do not tell; who asked hears nothing until `hang_up`."""
+        """Execute the next writes without responding. Their clients wait until `hang_up`.
+
+        Args:
+            count: number of writes.
+        """
         self.do(lambda house: house.node.faults.extend(["silent"] * count))
 
     def stop_leading(self) -> None:
-        """Have no leader, until `lead_again`: nothing can be decided, and time stands still."""
+        """Simulate a cluster without a leader until `lead_again`. Nothing commits meanwhile."""
         self.do(lambda house: setattr(house.node, "has_leader", False))
 
     def lead_again(self) -> None:
-        """Have one."""
+        """Restore the leader after `stop_leading`."""
         self.do(lambda house: setattr(house.node, "has_leader", True))
 
     def close(self) -> None:
-        """Stop it."""
+        """Stop the server."""
         self._over.set()
         self._thread.join(PATIENCE)
 

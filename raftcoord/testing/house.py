@@ -1,4 +1,4 @@
-"""A machine, a node that needs no cluster, and the front door of the product before them."""
+"""The real state machine, gateway and HTTP server, wired to a `LocalNode`."""
 
 import itertools
 
@@ -11,12 +11,14 @@ from raftcoord.testing.node import LocalNode
 
 
 class InMemory:
-    """All of a server but its disk and its peers.
+    """A complete server except for its disk and its peers.
 
     Args:
-        **gateway: as of `Gateway`.
+        **gateway: options for `Gateway`.
 
-    `port`: where the door is; `manager`: the door, once it is open.
+    Attributes:
+        port: listening port, set by the code that binds the socket.
+        http_server: the HTTP server, after `open`.
     """
 
     def __init__(self, **gateway: int) -> None:
@@ -31,7 +33,7 @@ class InMemory:
     def open(
         self, *, simple_protocol: bool = True, connections: int = 1_000, hot: bool = True
     ) -> HttpServer:
-        """Open the door; there is no port yet. In a running event loop."""
+        """Create the HTTP server without binding a port. Requires a running event loop."""
         self.gateway.open(self.node, "n1", 1)
         incidents = itertools.count(1)
         door = build(

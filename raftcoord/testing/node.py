@@ -1,4 +1,4 @@
-"""A node without a cluster: it applies at once, and fails on demand."""
+"""Stand-in for a Raft node, which applies proposals at once and fails on demand."""
 
 import asyncio
 from collections import deque
@@ -11,15 +11,23 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.operations.leader_duties import advance_payload
 
 Fault = Literal["no-leader", "overloaded", "storage-full", "lost", "answer-lost", "silent"]
-"""What happens to a proposal: refused for one of three reasons; lost on the way (unknown, not
-executed); executed with its answer lost (unknown); executed, and nobody ever tells."""
+"""Fault injected into a proposal.
+
+- `no-leader`, `overloaded`, `storage-full`: rejected.
+- `lost`: not executed, and reported as unknown.
+- `answer-lost`: executed, and reported as unknown.
+- `silent`: executed, and never reported.
+"""
 
 
 class LocalNode:
-    """What the gateway needs of a node, and the levers.
+    """The node interface that the gateway uses, with controls for tests.
 
-    faults: what happens to the next proposals, one each. time: cluster time in ms. cluster: its
-    name. applied: the revision.
+    Attributes:
+        faults: one fault for each of the next proposals.
+        time: cluster time in milliseconds.
+        cluster: name of the cluster.
+        applied: current revision.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -39,8 +47,7 @@ class LocalNode:
 
     @property
     def before_turn(self) -> Callable[[], None]:
-        """Called at the start of each turn. Several gateways can share this node: each callback
-        that is set here is called."""
+        """Callback for the start of each turn. Assignments add up, so gateways can share a node."""
         return self._begin_turn
 
     @before_turn.setter
@@ -52,11 +59,11 @@ class LocalNode:
             callback()
 
     def wake(self) -> None:
-        """Have a turn before the loop goes back to sleep."""
+        """Schedule a turn before the event loop sleeps again."""
         asyncio.get_running_loop().call_soon(self._begin_turn)
 
     def after_turn(self, callback: Callable[[], None]) -> None:
-        """Call it soon."""
+        """Schedule the callback on the event loop."""
         asyncio.get_running_loop().call_soon(callback)
 
     @property
@@ -96,7 +103,7 @@ class LocalNode:
             self.append(payload, told)
 
     def append(self, payload: bytes, done: Done = lambda outcome: None) -> None:
-        """Apply an entry, as a committed one is."""
+        """Apply an entry as if it had been committed."""
         self.entries.append(payload)
         index = self.machine.applied + 1
         applied = self.machine.apply(index, self.term, self.time, payload)
@@ -105,17 +112,17 @@ class LocalNode:
         self.on_applied(self.applied, applied)
 
     def hold(self) -> None:
-        """Keep proposals back."""
+        """Queue new proposals instead of applying them."""
         self.held = []
 
     def let_go(self) -> None:
-        """Take what was kept back."""
+        """Process the proposals queued since `hold`, and stop queueing."""
         held, self.held = self.held or [], None
         for take in held:
             take()
 
     def advance(self, milliseconds: int) -> None:
-        """Let cluster time pass, and do what is due."""
+        """Move cluster time forward and fire the expired timers."""
         self.time += milliseconds
         due = self.machine.next_deadline()
         while due is not None and due <= self.time:

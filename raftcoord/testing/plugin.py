@@ -1,4 +1,4 @@
-"""Fixtures for pytest; they are there where raftcoord is installed."""
+"""Fixtures that pytest loads automatically when raftcoord is installed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def raftcoord_cluster() -> Iterator[MemoryCluster]:
-    """A cluster in memory, new for each test."""
+    """Provide a new `MemoryCluster` for each test."""
     from raftcoord.testing import MemoryCluster  # only tests that use it pay for it
 
     with MemoryCluster() as cluster:
@@ -23,6 +23,6 @@ def raftcoord_cluster() -> Iterator[MemoryCluster]:
 
 @pytest.fixture
 def raftcoord_client(raftcoord_cluster: MemoryCluster) -> Iterator[Client]:
-    """A client of that cluster."""
+    """Provide a `Client` of `raftcoord_cluster`."""
     with raftcoord_cluster.client() as client:
         yield client

@@ -1,4 +1,4 @@
-"""Most stories are told with both faces of the client."""
+"""Fixtures that run a scenario with both the blocking and the asyncio client."""
 
 from collections.abc import Iterator
 
@@ -9,13 +9,13 @@ from tests.client.site import Face, InLoop, InThread, Site, site
 
 @pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
 def face(request: pytest.FixtureRequest) -> Iterator[Face]:
-    """One of them, in front of a door of its own."""
+    """Provide a driver for each kind of client, with a new cluster."""
     with site() as here:
         yield request.param(here)
 
 
 @pytest.fixture
 def here() -> Iterator[Site]:
-    """A front door."""
+    """Provide an in-memory cluster."""
     with site() as opened:
         yield opened

@@ -17,24 +17,25 @@ from typing import Any, Final, Self
 PAGE: Final = b"<html><body>Something went wrong</body></html>"
 _HTML: Final = {"Content-Type": "text/html"}
 LOST: Final = ("error page", "login page", "redirect", "limited", "empty", "truncated", "reset")
-"""Faults after which the node has executed the request. `unsent` is one where it has not."""
+"""Faults after which the node has executed the request. After `unsent`, it has not."""
 Plan = Callable[[str, str], str | None]
-"""Method and path of a request → its fault, if it has one."""
+"""Returns the fault, if any, for a request's method and path."""
 
 
 class FaultyProxy:
-    """A proxy on a port of its own, in threads.
+    """A threaded proxy on a free port.
 
     Args:
         node: host:port that requests are forwarded to.
-        sockets: whether WebSockets get through: `declined`, `broken`, `open`.
+        sockets: treatment of WebSockets: `declined`, `broken` or `open`.
 
     Attributes:
-        plan: see `Plan`. requests: method and path of each one.
-        host: the Host header for the node; by default the node's address.
+        plan: see `Plan`.
+        requests: method and path of each request received.
+        host: Host header sent to the node. Defaults to the node's address.
         timeout: seconds after which a request without a response gets 504.
-        late: requests with the fault "late" reach the node once this is set, after an error page.
-        twice: so many of the next requests reach the node twice, and get the second answer.
+        late: a request with the fault "late" gets an error page, and is forwarded once this is set.
+        twice: number of upcoming requests to forward twice, returning the second response.
     """
 
     def __init__(self, node: str, sockets: str = "declined") -> None:
@@ -84,7 +85,7 @@ class FaultyProxy:
 
 class _Server(ThreadingHTTPServer):
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Print nothing where a client did not wait for its response."""
+        """Stay quiet if a client disconnected before its response."""
         if not isinstance(sys.exception(), OSError):
             super().handle_error(request, client_address)
 
@@ -97,7 +98,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Print nothing."""
 
     def do_GET(self) -> None:
-        """Forward a request, or do not."""
+        """Forward a request, injecting the planned fault."""
         proxy: FaultyProxy = self.server.proxy  # type: ignore[attr-defined]
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path = self.path.partition("?")[0]

@@ -1,7 +1,7 @@
-"""A front door in a thread of its own, and both faces of the client in front of it.
+"""An in-memory cluster, and drivers that run one scenario with both kinds of client.
 
-A story is written once, as a coroutine that takes a `Face`; it is told with `AsyncClient` in an
-event loop, and with `Client` in a thread, where it never suspends.
+A scenario is a coroutine function that takes a `Driver`. It runs with `AsyncClient` in an event
+loop, and with `Client` in a plain thread, in which it never suspends.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ T = TypeVar("T")
 
 
 class Site(MemoryCluster):
-    """A cluster in memory, and what stories look at."""
+    """A `MemoryCluster` with helpers that inspect the server's state."""
 
     def until(self, condition: Callable[[InMemory], bool]) -> None:
-        """Wait until it holds in the house."""
+        """Wait until the condition is true in the server's thread."""
         end = time.monotonic() + PATIENCE
         while not self.do(condition):
             assert time.monotonic() < end, "it never came"
             time.sleep(0.002)
 
     def holders(self, name: str) -> list[str]:
-        """Who has a lock."""
+        """Return the owners that hold a lock."""
         return self.do(lambda house: [one.owner for one in house.machine.locks.get(name).holders])
 
     def queue(self, name: str) -> int:
-        """How many wait for a lock."""
+        """Return the number of waiters for a lock."""
         return self.do(lambda house: house.machine.locks.get(name).queue)
 
 
@@ -46,12 +46,11 @@ site = Site
 
 
 async def _now(value: Any) -> Any:
-    """What a call of either face gives."""
     return await value if inspect.isawaitable(value) else value
 
 
 class Face(ABC):
-    """One way to use a client; `client` is of that kind."""
+    """Adapter that hides whether `client` is blocking or asynchronous."""
 
     client: Any
 
@@ -64,17 +63,17 @@ class Face(ABC):
             other._core.ask("PUT", target, {})
 
     def client_of_operator(self, method: str, target: str) -> None:
-        """Ask as somebody else."""
+        """Send a request from a separate client."""
         with Client(self.site.address) as other:
             other._core.ask(method, target)
 
     async def do(self, value: Any) -> Any:
-        """The result of a call."""
+        """Return the result of a client call, awaiting it if needed."""
         return await _now(value)
 
     @asynccontextmanager
     async def inside(self, manager: Any) -> AsyncIterator[Any]:
-        """A block of `with`, or of `async with`."""
+        """Enter a synchronous or asynchronous context manager."""
         if hasattr(manager, "__aenter__"):
             async with manager as entered:
                 yield entered
@@ -84,22 +83,22 @@ class Face(ABC):
 
     @abstractmethod
     def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
-        """Run a story from its begin to its end, with a client made with these options."""
+        """Run a scenario with a client created with these options."""
 
     @abstractmethod
     def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
-        """Run something as another agent; `joined` waits for it."""
+        """Start a scenario in another task or thread, and so as another owner."""
 
     @abstractmethod
     async def joined(self, other: Any) -> Any:
-        """Its result; raises what it raised."""
+        """Wait for a spawned scenario, and return its result or raise its exception."""
 
     @abstractmethod
     async def pause(self) -> None:
-        """Let others run for a moment."""
+        """Let other tasks or threads run briefly."""
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until it holds."""
+        """Wait until the condition is true."""
         end = time.monotonic() + PATIENCE
         while not condition():
             assert time.monotonic() < end, "it never came"
@@ -107,13 +106,13 @@ class Face(ABC):
 
 
 class InLoop(Face):
-    """`AsyncClient`."""
+    """Driver for `AsyncClient`."""
 
     client: AsyncClient
 
     def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
         async def told() -> None:
-            # Made by the site, so that it notices at once when time passes.
+            # A client created by the cluster notices `advance` at once.
             async with self.site.async_client(**options) as self.client:
                 async with asyncio.timeout(3 * PATIENCE):
                     await story(self)
@@ -131,7 +130,7 @@ class InLoop(Face):
 
 
 class InThread(Face):
-    """`Client`."""
+    """Driver for `Client`."""
 
     client: Client
 
@@ -172,7 +171,7 @@ class _Thread(threading.Thread):
 
 
 def _drive(coroutine: Any) -> Any:
-    """Run to its end what blocks and never suspends."""
+    """Run a coroutine that never suspends."""
     try:
         coroutine.send(None)
     except StopIteration as ended:

@@ -1,4 +1,4 @@
-"""Clients of a cluster that asks who they are."""
+"""Clients of a cluster that requires authentication."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def cluster() -> Iterator[MemoryCluster]:
 
 
 def begin(cluster: MemoryCluster) -> str:
-    """The admin's credential."""
+    """Enable access control and return the admin's credential."""
     with cluster.client() as client:
         found = client._core.ask("POST", "/v1/access:begin", {"identity": "root"}).value
         return str(found["credential"])
 
 
 def worker(cluster: MemoryCluster, credential: str) -> str:
-    """The credential of one who may do something under a/."""
+    """Create an identity with write access under a/, and return its credential."""
     with cluster.client(credential=credential) as root:
         rules = [{"verb": "write", "kind": "*", "prefix": "a/"}]
         root._core.ask("PUT", "/v1/roles/a", {"rules": rules})

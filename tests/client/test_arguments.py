@@ -1,4 +1,4 @@
-"""Durations and names of all kinds that programs pass, to every function that takes one."""
+"""Validation of durations, names and values in every function that takes them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ DURATIONS: dict[str, Call] = {
 
 
 async def use(face: Face, made: Any) -> None:
-    """Enter and leave what a call returned."""
+    """Enter and leave the result of a call, or await it."""
     if hasattr(made, "vote"):
         async with face.inside(made) as transaction:
             await face.do(transaction.rollback())
@@ -198,7 +198,7 @@ def test_how_a_client_connects(options: dict[str, Any], named: str) -> None:
 
 
 def test_options_that_are_equal_and_of_another_kind_are_read_anew(here: Site) -> None:
-    """What was read is kept for the next lock."""
+    """Parsed options are cached, and 1 == True."""
     with Client(here.address) as client:
         client.lock("a", wait=1)
         with pytest.raises(TypeError, match="wait is True"):

@@ -30,7 +30,7 @@ async def _one() -> int:
 def test_jobs_of_many_threads_wake_a_busy_loop_once(
     background: Background, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each wake-up is a system call, in which the thread loses the interpreter to others."""
+    """Each wake-up is a system call, during which the thread loses the GIL."""
     background.run(_one())
     loop = background._loop
     assert loop is not None
@@ -92,7 +92,7 @@ def test_a_job_that_comes_too_late_for_the_loop_is_refused(
 
 
 def test_the_end_of_the_loop_ends_work_that_begins_meanwhile(background: Background) -> None:
-    """A request that ends with its connection may go on in a new task."""
+    """A request that fails with its connection may continue in a new task."""
 
     async def follow() -> None:
         try:

@@ -1,4 +1,4 @@
-"""The clock that says how long something is held."""
+"""The clock that measures leases."""
 
 import runpy
 import time
@@ -9,7 +9,7 @@ from raftcoord.client import clock
 
 
 def test_it_goes_on_while_a_mac_sleeps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of the two that there are, `time.monotonic` stands still meanwhile."""
+    """On macOS, `time.monotonic` stops during sleep and CLOCK_MONOTONIC does not."""
     monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
     monkeypatch.setattr(time, "clock_gettime", {time.CLOCK_MONOTONIC: 7.0}.__getitem__)
     assert runpy.run_path(clock.__file__)["now"]() == 7.0

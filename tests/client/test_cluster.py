@@ -1,4 +1,4 @@
-"""The clients in front of three real nodes that are killed."""
+"""Client failover in a real three-node cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from tests.cluster.harness import LocalCluster, real_cluster, wait_for
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that are ready."""
     with real_cluster(tmp_path) as made:
         yield made
 

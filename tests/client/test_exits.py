@@ -26,7 +26,7 @@ grant = client.lock("a", ttl=60).acquire()
 print("held", flush=True)
 """
 AND_WAIT = "import time\nfor _ in range(1200): time.sleep(0.05)"
-"""Not one long wait: a signal that comes right before a system call is heard behind it."""
+"""Short sleeps: a signal that arrives just before a system call is handled only after it."""
 
 
 def holder(
@@ -35,8 +35,9 @@ def holder(
     """Start a process that holds lock `a`.
 
     Args:
-        then, before: Python code that it runs after and before it acquires the lock.
-        program: the interpreter, with a wrapper before it.
+        then: Python code to run after the acquire.
+        before: Python code to run before the acquire.
+        program: interpreter command, optionally with a wrapper.
     """
     return started(here, "\n".join((before, HOLD, then)), program)
 
@@ -101,7 +102,7 @@ def test_an_ignored_signal_does_not_release_locks(here: Site) -> None:
 
 
 def test_pid_1_of_a_container_ends_by_sigterm(here: Site) -> None:
-    """The kernel ignores signals without a handler there."""
+    """For PID 1, the kernel ignores signals without a handler."""
     unshare = ("unshare", "--pid", "--fork", "--kill-child")
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"]).returncode:
         pytest.skip("needs the right to make a PID namespace")
@@ -113,7 +114,7 @@ def test_pid_1_of_a_container_ends_by_sigterm(here: Site) -> None:
 
 
 def test_sigterm_releases_locks_of_a_client_that_a_thread_made(here: Site) -> None:
-    """Also if the main thread, which alone can handle signals, only waits for the others."""
+    """Only the main thread can install handlers, and here it is blocked in `join`."""
     program = """
 import signal, sys, threading, time
 from raftcoord.client import Client
@@ -246,7 +247,7 @@ def test_daemon_threads_keep_no_lock_and_write_no_traceback(here: Site) -> None:
 
 
 def test_no_thread_gets_a_lock_after_the_release(here: Site) -> None:
-    """Nobody would release it: the process is about to end."""
+    """The process is about to exit, so the lock would never be released."""
     client = Client(here.address)
     with suppress(LockLost), client.lock("a"):
         release = client._core.release_at_exit()
@@ -255,7 +256,7 @@ def test_no_thread_gets_a_lock_after_the_release(here: Site) -> None:
     with pytest.raises(Misused, match="closed"):
         client.lock("a").acquire()
     assert here.holders("a") == []
-    # A garbage collection does this in any thread, which must go on.
+    # Garbage collection can do this in any thread, so it must not block.
     dropping = threading.Thread(target=client._core.release_at_exit, daemon=True)
     dropping.start()
     dropping.join(PATIENCE)
@@ -279,7 +280,7 @@ signal.signal(signal.SIGTERM, stop)
 
 
 def test_a_signal_handler_may_interrupt_the_start_of_a_request(here: Site) -> None:
-    """The main thread then has the lock of the client's thread, which must go on without it."""
+    """The main thread then holds `Background._lock`, so the background thread must not need it."""
     with Client(here.address) as client, client._core.background._lock:
         client.lock("a").acquire()
         assert here.holders("a")

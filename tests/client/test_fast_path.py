@@ -1,4 +1,4 @@
-"""Acquire and release by a single request: what happens if it does not go as usual."""
+"""The single-request acquire and release, and their fallback to the slow path."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_usual_lock_takes_two_requests_and_no_task(
 
 
 def test_a_lock_leaves_no_garbage_for_the_collector(face: Face) -> None:
-    """It would run every few locks, and take long in programs with many objects."""
+    """Cycles would trigger a collection every few locks, which is slow with a large heap."""
 
     async def story(face: Face) -> None:
         async with face.inside(face.client.lock("a")):
@@ -90,7 +90,7 @@ def test_a_node_that_never_responds_is_waited_for_as_long_as_any_acquire(
             await face.do(face.client.lock("a", wait=0).acquire())
         applied = face.site.do(lambda house: house.node.applied)
         face.site.do(lambda house: house.node.let_go())
-        # The request gets the lock late, and it is given back.
+        # The delayed request gets the lock, and the sweeper releases it.
         await face.until(lambda: face.site.do(lambda house: house.node.applied) > applied + 1)
         await face.until(lambda: not face.site.holders("a"))
 
@@ -184,7 +184,7 @@ def test_a_job_that_was_never_sent_has_nothing_to_give_back(
 def test_a_response_without_a_grant_leaves_the_rest_to_the_slow_path(
     face: Face, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The lock is free again when the second request comes: the wait goes on, and gets it."""
+    """After a rejection on the fast path, `FastAcquire.finish` completes the acquire."""
     continued: list[object] = []
     finish = FastAcquire.finish
     monkeypatch.setattr(FastAcquire, "finish", lambda self: continued.append(1) or finish(self))

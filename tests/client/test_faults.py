@@ -1,4 +1,4 @@
-"""What callers, callbacks and the cluster do at bad moments, and what it may not cost."""
+"""Failures of callers, callbacks and the cluster at awkward moments."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_the_longest_hold_begins_with_the_grant_and_not_with_the_wait(face: Face
         first = await face.do(lock.acquire())
 
         async def second() -> float:
-            """When it is held for too long."""
+            """Return the time at which `max_hold` expires."""
             async with face.inside(lock) as grant:
                 return time.monotonic() + float(grant.remaining())
 
@@ -256,7 +256,7 @@ def test_a_release_that_failed_does_not_free_the_next_grant(face: Face) -> None:
         face.site.do(lambda house: house.node.faults.clear())
         again = await face.do(lock.acquire())
         assert again.token > first.token
-        async with face.inside(face.client.lock("b")):  # time for whatever goes on
+        async with face.inside(face.client.lock("b")):  # give the sweeper time to run
             assert face.site.holders("a") == [again.owner]
         assert await face.do(again.release())
 
@@ -290,7 +290,7 @@ def test_a_function_whose_body_would_run_without_the_lock_is_refused(face: Face)
 
 
 def test_a_session_that_ended_here_takes_its_request_along(face: Face) -> None:
-    """Cluster time stands still without a leader, and a client's lease does not."""
+    """Cluster time stops without a leader, but the client's lease keeps running."""
 
     async def story(face: Face) -> None:
         async with face.inside(face.client.lock("warm", ttl=2)):

@@ -14,7 +14,7 @@ from tests.client.site import Site
 
 
 def in_child(story: Callable[[], None]) -> None:
-    """Run it in a forked process, and expect that it raises nothing."""
+    """Run a scenario in a forked process, and assert that it succeeds."""
     child = os.fork()
     if not child:
         status = 1
@@ -29,7 +29,7 @@ def in_child(story: Callable[[], None]) -> None:
 
 
 def test_a_forked_child_uses_its_parents_client(here: Site) -> None:
-    """As workers of gunicorn or uWSGI do if the program makes it when it is loaded."""
+    """Workers of gunicorn or uWSGI do this if the program creates its client at import."""
     client, ring = Client(here.address), Client(here.address).ring("ring")
     lock, election = client.lock("a"), client.election("a")
     ring.configure()

@@ -1,4 +1,4 @@
-"""Locks, as callers of either face have them."""
+"""Locks, with both kinds of client."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ def test_a_wait_is_called_off_by_somebody_else(face: Face) -> None:
             async def other() -> str:
                 with pytest.raises(WaitCancelled, match="the wait for a was called off"):
                     await face.do(wanted.acquire())
-                async with face.inside(face.client.lock("b")) as grant:  # it goes on as before
+                async with face.inside(face.client.lock("b")) as grant:  # the client still works
                     return str(grant.name)
 
             waiting = face.beside(other)

@@ -1,4 +1,4 @@
-"""Members of rings, and what they may serve, as callers of either face have them."""
+"""Ring members and their key ranges, with both kinds of client."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ KEYS = [f"user:{number}" for number in range(200)]
 
 
 def members(site: Site) -> set[str]:
-    """Who is on the ring."""
+    """Return the member ids of ring `r`."""
     return site.do(lambda house: {each.id for each in house.machine.rings.get("r", None).members})
 
 
 def served(member: Any) -> dict[str, int | None]:
-    """Key → token, of those that a member may serve."""
+    """Return the token of each key that the member may serve."""
     found = {key: member.range_of(key) for key in KEYS}
     return {key: each.token for key, each in found.items() if each is not None}
 
@@ -120,7 +120,7 @@ def test_nobody_serves_a_key_before_the_former_owner_has_stopped(face: Face) -> 
 def stopping(
     face: Face, has_stopped: threading.Event, revoked: list[Range]
 ) -> Callable[[tuple[Range, ...]], Awaitable[None] | None]:
-    """What a member does when it loses ranges: it stops when it is let."""
+    """Return an `on_revoked` callback that waits for `has_stopped`."""
 
     async def wait(ranges: tuple[Range, ...]) -> None:
         revoked.extend(ranges)
@@ -177,7 +177,7 @@ def test_updates_at_the_same_time_keep_each_others_fields(here: Site) -> None:
 
 def test_a_late_response_does_not_replace_a_newer_ring() -> None:
     class Slow:
-        """Answers the first request after the second one."""
+        """Connection that responds to the first request after the second."""
 
         def __init__(self) -> None:
             self.asked = 0

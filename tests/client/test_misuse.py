@@ -1,4 +1,4 @@
-"""What cannot be: each a clear error, and nothing that hangs."""
+"""Misuse of a client raises a clear error and never hangs."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_tls_on_one_side_only(here: Site) -> None:
             client.lock("a").acquire()
         assert refused.value.fields["reason"] == "tls"
     with socket.create_server(("127.0.0.1", 0)) as server:
-        # So does a server that wants a handshake, and gets a request.
+        # A TLS server also closes the connection when it gets a plain request.
         threading.Thread(target=_answer, args=(server, b""), daemon=True).start()
         with Client(f"127.0.0.1:{server.getsockname()[1]}", patience=1.0) as client:
             with pytest.raises(Unavailable, match="perhaps it wants https://"):
@@ -136,7 +136,7 @@ def test_a_blocking_wait_for_a_task_of_the_same_event_loop(here: Site) -> None:
 
 
 def test_a_blocking_wait_in_an_event_loop_for_another_thread(here: Site) -> None:
-    """As in a notebook, whose cells run in an event loop: such a wait ends."""
+    """Notebook cells run in an event loop, and such a wait must be allowed."""
 
     async def story(client: Client) -> None:
         client.lock("a", wait=PATIENCE).acquire().release()
@@ -152,7 +152,7 @@ def test_a_blocking_wait_in_an_event_loop_for_another_thread(here: Site) -> None
 
 
 def test_an_endless_wait_in_an_event_loop_outlasts_a_cluster_that_is_away() -> None:
-    with socket.socket() as reserved:  # it refuses connections: nobody listens
+    with socket.socket() as reserved:  # bound but not listening, so it refuses connections
         reserved.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{reserved.getsockname()[1]}"
         with Client(address, patience=0.1) as client:
@@ -169,7 +169,7 @@ def test_an_endless_wait_in_an_event_loop_outlasts_a_cluster_that_is_away() -> N
 
 
 def test_an_exception_of_a_signal_handler_ends_the_wait(here: Site) -> None:
-    """As a time limit of the program's own, or of Celery, does it."""
+    """Time limits, such as Celery's, work this way."""
 
     def late(number: int, frame: object) -> None:
         raise TimeoutError("the program's own limit")
@@ -192,7 +192,7 @@ def test_a_client_that_is_never_used_asks_nobody(here: Site) -> None:
 
 
 def test_what_was_acquired_in_a_task_that_ended(here: Site) -> None:
-    """`asyncio.wait_for` makes one, up to Python 3.11."""
+    """Up to Python 3.11, `asyncio.wait_for` runs the acquire in such a task."""
 
     async def story() -> None:
         async with AsyncClient(here.address) as client:

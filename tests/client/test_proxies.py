@@ -1,4 +1,4 @@
-"""Each operation of both clients behind a proxy that loses answers."""
+"""Each operation of both clients behind a proxy that loses responses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.client.test_words import following
 
 @pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
 def face(request: pytest.FixtureRequest) -> Iterator[Face]:
-    """A client behind a proxy without WebSockets; `proxy_of` returns the proxy."""
+    """Provide a driver behind a proxy without WebSockets; see `proxy_of`."""
     with site() as here, FaultyProxy(here.address) as proxy:
         here.address = proxy.address
         made = request.param(here)
@@ -27,17 +27,18 @@ def face(request: pytest.FixtureRequest) -> Iterator[Face]:
 
 
 def proxy_of(face: Face) -> FaultyProxy:
-    """The proxy before a face's node."""
+    """Return the proxy in front of the driver's cluster."""
     proxy: FaultyProxy = face.proxy  # type: ignore[attr-defined]
     return proxy
 
 
 class Operation(NamedTuple):
-    """Something that users do.
+    """A client operation under test.
 
     Args:
-        act: does it. is_done: whether the node has done it, exactly once.
-        prepare: makes what `act` needs, before anything fails.
+        act: performs the operation.
+        is_done: returns whether the node has executed it exactly once.
+        prepare: creates the argument of `act`, before any fault is injected.
     """
 
     act: Callable[[Face, Any], Awaitable[Any]]
@@ -62,12 +63,12 @@ def operation(
 
 
 def held(*names: str) -> Callable[[InMemory], bool]:
-    """Whether each of the locks has one holder."""
+    """Return a check that each lock has one holder."""
     return lambda house: all(len(house.machine.locks.get(name).holders) == 1 for name in names)
 
 
 def free(*names: str) -> Callable[[InMemory], bool]:
-    """Whether no client has any of the locks."""
+    """Return a check that none of the locks is held."""
     return lambda house: not any(house.machine.locks.get(name).holders for name in names)
 
 
@@ -100,7 +101,7 @@ async def voted(face: Face) -> Any:
 
 
 def state(wanted: str) -> Callable[[InMemory], bool]:
-    """Whether there is one transaction, in this state."""
+    """Return a check that there is exactly one transaction, in this state."""
 
     def look(house: InMemory) -> bool:
         transactions = house.machine.transactions
@@ -320,7 +321,7 @@ def test_rings_and_watches_work_whatever_a_proxy_does_to_websockets(
             assert await face.do(ring.get("any")) == "m1"
         for _ in range(2):
             await following(face, watch)
-            face.site.hang_up()  # it goes on where it was
+            face.site.hang_up()  # the watch resumes at its position
             await face.do(ring.configure(replicas=_ + 2))
         await face.do(watch.close())
 

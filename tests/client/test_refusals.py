@@ -1,4 +1,4 @@
-"""Refusals reach users with the node's reason: of connections, requests, renewals and watches."""
+"""Rejected connections, requests, renewals and watches report the node's reason."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_an_unknown_host_name_is_named_as_the_cause(face: Face, name: str, socke
 
 
 def limit(rate: int) -> Callable[[InMemory], None]:
-    """Let each caller send so many requests per second."""
+    """Return a function that limits each caller to `rate` requests per second."""
     quotas = Quotas(rate, rate, time.monotonic)
     return lambda house: object.__setattr__(house.front, "quotas", quotas)
 
@@ -64,7 +64,7 @@ def test_a_release_waits_for_a_rate_limit(here: Site) -> None:
 
 def test_a_rate_limit_is_the_error_if_the_time_is_over(here: Site) -> None:
     here.do(limit(1))
-    # The connection is the one request of this second.
+    # Connecting uses up this second's quota.
     with Client(here.address, patience=0.3) as client:
         with pytest.raises(RateLimited, match="more than 1 requests a second"):
             client.once("report", "monday")
@@ -122,7 +122,7 @@ def test_a_proxy_is_named_as_the_cause(
 
 
 def test_each_request_has_an_error_of_its_own() -> None:
-    """A shared one would keep the traceback, and so the memory, of each request in an outage."""
+    """A shared error would accumulate the traceback, and memory, of each request in an outage."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         with Client(f"127.0.0.1:{silent.getsockname()[1]}", patience=0.05) as client:
             errors = []

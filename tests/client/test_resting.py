@@ -1,4 +1,4 @@
-"""A client that was refused because there was too much to do comes again when it is told to."""
+"""Clients honour `retry_after` when a node is overloaded or limits their rate."""
 
 import asyncio
 from typing import Any
@@ -13,7 +13,7 @@ from raftcoord.simple.patience import Patience
 
 
 class Node:
-    """A connection (`Wire`) to a node that refuses some times."""
+    """A `NodeConnection` that rejects the first `times` requests."""
 
     url = "http://127.0.0.1:1"
     is_open = True
@@ -32,7 +32,7 @@ class Node:
 
 @pytest.fixture
 def naps(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Seconds that were slept, in no time."""
+    """Replace `asyncio.sleep`, and return the list of requested delays."""
     found: list[float] = []
 
     async def sleep(seconds: float) -> None:
@@ -76,7 +76,7 @@ def test_what_a_node_says_is_not_believed_blindly(said: Any, wanted: float) -> N
 
 def test_the_simple_classes_do_so_too() -> None:
     class Peer:
-        """Counts how long it rests."""
+        """Transport that adds up its sleeps."""
 
         def __init__(self) -> None:
             self.rested = 0.0

@@ -1,4 +1,4 @@
-"""A client whose cluster is given up for one that was made from its state."""
+"""Clients of a cluster that is replaced by a successor restored from its state."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.client.test_words import following
 def fork_cluster(
     house: InMemory, name: str, *, ancestor: str | None = None, backup: bytes | None = None
 ) -> None:
-    """Put another cluster in the place of this one, as a restore does."""
+    """Replace the cluster with a successor, as a restore does."""
     made = Successor()
     made.restore([packed(house)] if backup is None else [backup])
     house.machine.restore(made.fork_cluster(ancestor or house.node.cluster))
@@ -23,7 +23,7 @@ def fork_cluster(
 
 
 def packed(house: InMemory) -> bytes:
-    """A backup."""
+    """Return a backup of the server's state."""
     return b"".join(house.machine.pack())
 
 
@@ -50,7 +50,7 @@ def _members(house: InMemory) -> int:
 
 
 def test_it_stays_with_its_own_cluster_while_that_can_do_something(here: Site) -> None:
-    """Somebody has tried a backup on a machine that clients know, or was wrong about a majority."""
+    """An operator tested a backup at a known address, or wrongly assumed the majority was lost."""
     with site() as tried:
         tried.do(lambda house: fork_cluster(house, "test-2"))
         with Client(here.address, patience=10) as client:
@@ -109,7 +109,7 @@ def test_a_watch_is_told_what_there_is(face: Face) -> None:
 
 
 def test_a_watch_goes_on_in_a_cluster_that_has_its_ancestors_name(here: Site) -> None:
-    """One node alone may keep it."""
+    """A single-node cluster may keep its name."""
     here.do(lambda house: fork_cluster(house, "test"))
     with here.client() as client:
         watch = client.watch("rings/").ready()

@@ -1,4 +1,4 @@
-"""Elections, slots, transactions, rings and watches, as callers of either face have them."""
+"""Elections, slots, transactions, rings and watches, with both kinds of client."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_one_leads_and_the_next_one_knows_how_far_the_work_had_come(face: Face) 
 
 
 def candidates(face: Face) -> int:
-    """How many wait to lead."""
+    """Return the number of waiting candidates."""
     return face.site.do(lambda house: house.machine.elections.get("jobs/nightly").queue)
 
 
@@ -67,13 +67,13 @@ def test_a_block_that_ends_commits_and_one_that_fails_rolls_back(face: Face) -> 
 
 
 async def fail_inside(face: Face, transaction: Any) -> None:
-    """A block that raises."""
+    """Raise inside the transaction's block."""
     async with face.inside(transaction):
         raise ZeroDivisionError
 
 
 async def leave(face: Face, transaction: Any) -> None:
-    """A block that does nothing."""
+    """Enter and leave the transaction's block."""
     async with face.inside(transaction):
         pass
 
@@ -179,7 +179,7 @@ def test_a_watch_goes_on_when_no_node_was_there_for_long(
 
 
 async def following(face: Face, watch: Any) -> Change:
-    """The next change."""
+    """Return the next change of a watch."""
     change = await watch.__anext__() if hasattr(watch, "__anext__") else next(watch)
     assert isinstance(change, Change)
     return change
@@ -213,7 +213,7 @@ def test_a_function_runs_with_a_lock_of_its_arguments(face: Face) -> None:
 
 
 def working(face: Face, ran: list[str]) -> Any:
-    """A function of the face's kind, which says what is locked while it runs."""
+    """Return a function for the driver's client that records the lock held while it runs."""
 
     def note(order: dict[str, int]) -> str:
         name = f"work/{order['id']}"
@@ -237,7 +237,7 @@ def test_work_begins_anew_with_the_next_term(face: Face) -> None:
         terms: list[Any] = []
 
         def begin(term: Any) -> bool:
-            """Whether this term lasts."""
+            """Expire the first term, and return whether this is the second."""
             terms.append(term)
             if len(terms) == 1:
                 face.site.advance(61)

@@ -1,4 +1,4 @@
-"""A program that uses tooz behind a proxy that loses the first answer to each request."""
+"""Program that uses tooz behind a proxy that loses the first response to each request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fixtures that users' tests have."""
+"""The fixtures of raftcoord's pytest plugin."""
 
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 

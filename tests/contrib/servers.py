@@ -30,12 +30,12 @@ def _found() -> Path | None:
 
 
 class Server:
-    """Server with the database `postgres`. most: its `max_prepared_transactions`."""
+    """A PostgreSQL server with the database `postgres`."""
 
     def __init__(self, *, most: int = 50) -> None:
         self._programs = debian.program(_found, "PostgreSQL", "postgresql")
         self._as = {"user": USER, "group": USER, "extra_groups": []} if not os.geteuid() else {}
-        # A short path: that of a Unix socket has at most 107 bytes.
+        # Keep it short: a Unix socket path is limited to 107 bytes.
         self.folder = Path(tempfile.mkdtemp(prefix="pg-"))
         if self._as:
             shutil.chown(self.folder, USER, USER)

@@ -130,7 +130,7 @@ assert [job.return_value() for job in jobs] == ["made", "made elsewhere", "made 
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """Virtual environment with the wheel and the frameworks."""
+    """Provide a virtual environment with the wheel and the frameworks."""
     made = Environment(tmp_path_factory.mktemp("frameworks"))
     made.pip("install", str(made.wheel), *PACKAGES)
     return made
@@ -155,7 +155,7 @@ def test_a_program_of_the_page(
 
 @pytest.fixture
 def shop() -> Iterator[Server]:
-    """A server with the database `shop`, which has 100 bolts."""
+    """Provide a server with the database `shop`, which has 100 bolts."""
     server = Server()
     with server.connect(autocommit=True) as connection:
         connection.execute("create database shop")

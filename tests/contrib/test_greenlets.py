@@ -1,4 +1,4 @@
-"""Programs in which gevent or eventlet have replaced threads, sockets and locks by their own."""
+"""Clients in programs that gevent or eventlet has monkey-patched."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ sleep(60)
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """With the wheel and both libraries."""
+    """Provide a virtual environment with the wheel, gevent and eventlet."""
     made = Environment(tmp_path_factory.mktemp("greenlets"))
     made.pip("install", str(made.wheel), *PATCH)
     return made

@@ -19,13 +19,13 @@ from tests.house.test_readme import examples, ready
 
 pytestmark = pytest.mark.slow
 TOOZ = ("tooz[etcd3gw,redis,memcached,ipc]==9.1.0", "testtools", "fixtures", "pytest")
-"""Its tests import its drivers, and so their packages."""
+"""The tests of tooz import its other drivers, so they need those extras."""
 PASSED = 97
 
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """With the wheel."""
+    """Provide a virtual environment with the wheel installed."""
     made = Environment(tmp_path_factory.mktemp("environment"))
     made.pip("install", str(made.wheel))
     return made
@@ -33,7 +33,6 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that are ready."""
     with real_cluster(tmp_path) as made:
         yield made
 

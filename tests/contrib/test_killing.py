@@ -23,7 +23,6 @@ ACCOUNTS, EACH = 50, 1_000
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Cluster of three nodes."""
     with real_cluster(tmp_path) as made:
         yield made
 

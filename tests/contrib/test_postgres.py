@@ -38,7 +38,7 @@ Connection = psycopg.Connection
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[tuple[Server, Server]]:
-    """Two servers with a table of accounts each."""
+    """Provide two servers, each with a table of accounts."""
     made = Server(), Server()
     for server in made:
         server.do("create table accounts (id int primary key, amount int check (amount >= 0))")
@@ -88,7 +88,7 @@ class Bank:
 
 @pytest.fixture
 def bank(servers: tuple[Server, Server], raftcoord_client: Client) -> Iterator[Bank]:
-    """New accounts and a new cluster."""
+    """Provide new accounts and a new cluster."""
     made = Bank(servers, raftcoord_client)
     yield made
     made.close()

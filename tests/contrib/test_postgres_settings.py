@@ -1,4 +1,4 @@
-"""Transactions on databases and connections with other than default settings."""
+"""Transactions on databases and connections with non-default settings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Connection = psycopg.Connection
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Server]:
-    """A server with the ordinary user `app`, who may also act as `worker`."""
+    """Provide a server with the unprivileged user `app`, a member of the role `worker`."""
     made = Server()
     made.do("create table notes (text text unique deferrable initially deferred)")
     made.do("create role app login")
@@ -45,7 +45,7 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture
 def app(server: Server) -> Iterator[Connection]:
-    """A connection of the ordinary user; the table of notes is empty."""
+    """Empty the table of notes, and provide a connection as `app`."""
     server.do("truncate notes")
     with psycopg.connect(server.dsn, user="app") as connection:
         yield connection
@@ -81,7 +81,7 @@ def left_prepared(client: Client, connection: Connection) -> Branch:
 def test_a_part_ends_whatever_role_its_block_took(
     server: Server, raftcoord_client: Client, app: Connection, statement: str
 ) -> None:
-    if "authorization" in statement:  # allowed to users who logged in as a superuser
+    if "authorization" in statement:  # requires a superuser login
         app = server.connect()
         app.execute("set session authorization app")
         app.commit()
@@ -113,7 +113,7 @@ def test_recovery_needs_the_role_that_prepared(
 def test_sql_ascii_databases_take_part_and_are_recovered(
     server: Server, raftcoord_client: Client
 ) -> None:
-    """psycopg returns bytes for their texts."""
+    """In such databases, psycopg returns text as bytes."""
     with server.connect(autocommit=True) as admin:
         admin.execute("create database ascii encoding 'SQL_ASCII' template template0 locale 'C'")
     with psycopg.connect(server.dsn, dbname="ascii") as connection:

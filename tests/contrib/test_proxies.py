@@ -71,7 +71,6 @@ class Proxy:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
     def close(self) -> None:
-        """End it."""
         self._process.terminate()
         self._process.wait()
         self._log.close()
@@ -81,7 +80,7 @@ class Proxy:
 def proxy(
     request: pytest.FixtureRequest, raftcoord_cluster: MemoryCluster, tmp_path: Path
 ) -> Iterator[Proxy]:
-    """A proxy in front of a node."""
+    """Provide a proxy in front of a node."""
     made = Proxy(request.param, tmp_path, raftcoord_cluster.address)
     yield made
     made.close()
@@ -149,7 +148,7 @@ def test_no_proxy_ends_the_longest_wait() -> None:
 
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])
 def test_a_request_is_sent_once(name: str, tmp_path: Path) -> None:
-    """Two nodes execute it and die before they respond."""
+    """Each of the two nodes receives requests and dies before it responds."""
     received = []
 
     class Dying(socketserver.BaseRequestHandler):

@@ -1,4 +1,4 @@
-"""The tooz driver, against a node with TLS that asks for credentials."""
+"""The tooz driver: URL options, TLS, credentials, forks and process exit."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ assert coordinator.get_members(b"g").get() == {b"worker-1"}
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """With the wheel and tooz."""
+    """Provide a virtual environment with the wheel and tooz."""
     made = Environment(tmp_path_factory.mktemp("tooz"))
     made.pip("install", f"{made.wheel}[tooz]")
     return made

@@ -2,7 +2,7 @@
 
     python -m tests.contrib.transfers NODES EAST_DSN WEST_DSN
 
-Says `begun` before each transfer and `done` behind it.
+Prints `begun` before each transfer and `done` after it.
 """
 
 from __future__ import annotations

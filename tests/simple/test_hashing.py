@@ -1,4 +1,4 @@
-"""ConsistentHash gives the answers of the server's ring."""
+"""ConsistentHash maps keys like the server's ring."""
 
 import subprocess
 import sys

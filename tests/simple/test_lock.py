@@ -1,4 +1,4 @@
-"""DistributedLock against the front door."""
+"""DistributedLock against an in-memory server."""
 
 import pickle
 import re
@@ -60,7 +60,7 @@ def test_two_objects_are_two_holders() -> None:
 
         waiter = threading.Thread(target=wait)
         waiter.start()
-        # It has been refused at least once before the lock becomes free.
+        # Wait until the waiter has been rejected at least once.
         until = time.monotonic() + 10
         while made.do(lambda house: house.node.barriers) < 2:
             assert time.monotonic() < until
@@ -101,7 +101,7 @@ def test_a_lock_that_ran_out_is_no_longer_held() -> None:
             one.release()
         with pytest.raises(NotHolder), lock(made, expire=5):
             made.do(lambda house: house.node.advance(5_000))
-        # The block's own error is the one that is seen.
+        # The block's own exception is not masked.
         with pytest.raises(KeyError):
             _lose_it_and_fail(made)
 
@@ -140,7 +140,7 @@ def test_after_an_acquire_without_an_answer_it_first_frees_what_it_may_have() ->
     assert one.acquire()
     one.release()
     expires = [re.findall(r"expire=(\w+)", request)[0] for request in server.requests]
-    # Taken (lost), freed (lost), freed, taken (somebody has it), taken; released (lost): gone.
+    # Acquire (lost), undo (lost), undo, acquire (held), acquire, release (lost), release (gone).
     assert expires == ["7", "0", "0", "7", "7", "0", "0"]
     assert len({value_of(request) for request in server.requests}) == 1
     server.close()

@@ -1,4 +1,4 @@
-"""The simple classes behind a proxy that loses answers."""
+"""The simple classes behind a proxy that loses responses."""
 
 from __future__ import annotations
 
@@ -14,14 +14,12 @@ from tests.simple.world import World, world
 
 @pytest.fixture
 def made() -> Iterator[World]:
-    """A node."""
     with world() as opened:
         yield opened
 
 
 @pytest.fixture
 def proxy(made: World) -> Iterator[FaultyProxy]:
-    """A proxy before it."""
     with FaultyProxy(f"127.0.0.1:{made.house.port}") as opened:
         yield opened
 
@@ -68,7 +66,7 @@ def test_nothing_that_may_be_done_is_reported_as_failed(proxy: FaultyProxy) -> N
 def test_a_get_that_a_proxy_sends_twice_takes_the_lock_once(
     made: World, proxy: FaultyProxy
 ) -> None:
-    """As nginx does where the first node does not respond."""
+    """nginx does this if the first node does not respond."""
     proxy.twice = 1
     with lock(proxy):
         assert holders(made) == 1

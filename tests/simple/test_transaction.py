@@ -1,4 +1,4 @@
-"""DistributedTransaction against the front door."""
+"""DistributedTransaction against an in-memory server."""
 
 import json
 
@@ -46,7 +46,7 @@ def test_one_is_prepared_at_a_time() -> None:
             two.rollback()
         one.commit()
         assert two.prepare()
-        # What is asked of the first is not done to the second.
+        # Requests for the first transaction do not affect the second.
         one.commit()
         with pytest.raises(TransactionDecided):
             one.rollback()

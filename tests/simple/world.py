@@ -1,4 +1,4 @@
-"""A front door in a thread of its own, for classes that block."""
+"""A stub HTTP server that responds according to a script."""
 
 import asyncio
 import socket
@@ -60,9 +60,10 @@ def world() -> Iterator[World]:
 
 
 class Silent:
-    """A server that does as told.
+    """A server that records requests and sends predefined responses.
 
-    answers: for each request its status, or None: the connection closes without an answer.
+    Args:
+        statuses: status for each request; None closes the connection without a response.
     """
 
     def __init__(self, answers: list[int | None]) -> None:

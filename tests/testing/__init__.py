@@ -1,1 +1,1 @@
-"""Tests of what others test with."""
+"""Tests of `raftcoord.testing`."""

@@ -1,4 +1,4 @@
-"""A cluster in memory, as a user's tests have it."""
+"""`MemoryCluster` and the pytest plugin, from a user's point of view."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The client for asyncio."""
+"""`AsyncClient` and the objects it returns. `sync` has their blocking counterparts."""

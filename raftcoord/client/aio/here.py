@@ -1,4 +1,4 @@
-"""A client in the event loop that uses it."""
+"""Binding of an `AsyncClient` to the event loop that uses it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftcoord.client.locking import Locker
 
 
 class Here:
-    """The connections of one event loop; sessions are kept alive in the client's background."""
+    """A client's connections in the user's event loop. The background thread renews sessions."""
 
     def __init__(self, core: Core) -> None:
         self._made_with = core
@@ -25,7 +25,7 @@ class Here:
 
     @property
     def core(self) -> Core:
-        """The client's parts in the running process."""
+        """The client's core in the current process."""
         return self._made_with.here()
 
     def enter(self) -> None:
@@ -41,7 +41,7 @@ class Here:
 
     @property
     def locker(self) -> Locker:
-        """What takes locks in this loop. Raises Misused in another one."""
+        """The locker of this event loop. Raises Misused in another loop."""
         self.enter()
         if self._locker is None:
             self._locker = self.core.locker_for(self.core.new_caller())
@@ -49,19 +49,18 @@ class Here:
 
     @property
     def caller(self) -> Caller:
-        """What asks the cluster in this loop."""
+        """The cluster connection of this event loop."""
         return self.locker.caller
 
     def soon(self, call: Callable[..., object], *args: Any) -> None:
-        """Call it in this loop, from any thread, if that runs still. A coroutine function is
-        awaited there."""
+        """Schedule a function or coroutine function from any thread, unless the loop is closed."""
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._call, call, *args)
 
     def run(self, call: Callable[..., object], *args: Any) -> Future[None]:
-        """Call it in this loop, from another thread, and await it where it is to be awaited.
+        """Run a function or coroutine function in the loop, and return a future for its completion.
 
-        Raises RuntimeError where the loop is over.
+        Call it from another thread. Raises RuntimeError if the loop is closed.
         """
         assert self._loop is not None
 
@@ -85,7 +84,7 @@ class Here:
             task.add_done_callback(self._telling.discard)
 
     async def close(self) -> None:
-        """Give back everything that is held, and end all connections."""
+        """Release everything the client holds, and close its connections."""
         if self._locker is not None:
             await self._locker.caller.close()
         await asyncio.get_running_loop().run_in_executor(None, self.core.close)

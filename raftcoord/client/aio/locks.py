@@ -1,4 +1,4 @@
-"""Locks for tasks."""
+"""Locks and grants of the asyncio client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,16 @@ OnLost = Callable[[Any], object] | None
 
 
 class AsyncGrant(Holding):
-    """A lock that is held. `lost` is set when it is not any more, before it was released."""
+    """An acquired lock, or several locks acquired together.
+
+    Send `token` with every write to the protected resource, and let the resource reject tokens
+    lower than the highest it has seen.
+
+    If the lock is lost inside `async with`, the block is cancelled and raises LockLost.
+
+    Attributes:
+        lost: event that is set if the lock is lost before it is released.
+    """
 
     def __init__(
         self, held: Held, key: object, names: tuple[str, ...], here: Here, on_lost: OnLost
@@ -41,12 +50,14 @@ class AsyncGrant(Holding):
         return None if self._on_lost is None else self._on_lost(self)
 
     async def extend(self) -> float:
-        """Renew it now, and not with the next renewal, before something that must not be disturbed.
+        """Renew the lease now, for example before a step that must not be interrupted.
 
         Returns:
-            Seconds for which it is surely held then: the TTL.
+            Seconds for which the lock is now guaranteed, about the TTL.
 
-        Raises LockLost, also where somebody took it away by force; Unavailable.
+        Raises:
+            LockLost: the lock has expired or was released by force.
+            Unavailable: the cluster cannot be reached.
         """
         self.ensure_held()
         core = self._here.core
@@ -56,8 +67,10 @@ class AsyncGrant(Holding):
         return self.remaining()
 
     async def release(self) -> bool:
-        """Give it back; False where it was lost or released before. Who is cancelled gives it back
-        first."""
+        """Release the lock. Return False if it was already lost or released.
+
+        If the calling task is cancelled, the release still completes first.
+        """
         if not self._ends():
             return False
         kept = await fast_path.release(self._locker, self._held, self._key)
@@ -66,9 +79,9 @@ class AsyncGrant(Holding):
         return kept
 
     async def __aenter__(self) -> Self:
-        """`async with await lock.acquire(wait=1):` releases it at the end of the block.
+        """Enter a block that releases the lock on exit: `async with await lock.acquire(wait=1):`.
 
-        Raises LockLost.
+        Raises LockLost if the lock is not held.
         """
         self.ensure_held()
         self._block = _Block()
@@ -78,11 +91,11 @@ class AsyncGrant(Holding):
         assert self._block is not None
         is_cancelled_by_loss = self._block.left() and isinstance(error, asyncio.CancelledError)
         if error is None and self._is_over:
-            return  # it was released inside
+            return  # released inside the block
         try:
             kept = await self.release()
         except RaftcoordError:
-            if error is None:  # the error of the block matters more
+            if error is None:  # do not mask the block's own exception
                 raise
             kept = False
         if is_cancelled_by_loss or (error is None and not kept):
@@ -93,7 +106,10 @@ G = TypeVar("G", bound=AsyncGrant)
 
 
 class AsyncTaking(Taken[G]):
-    """Something that one has at a time, by `async with` or by hand. Each task is another holder."""
+    """A lock or a leadership, acquired by `async with` or by `acquire`.
+
+    Each task is a separate holder, so tasks can share one object.
+    """
 
     def __init__(
         self,
@@ -112,16 +128,19 @@ class AsyncTaking(Taken[G]):
         return self._here.core.agents
 
     async def acquire(self, **how: Unpack[Waiting]) -> G:
-        """Hold it, or raise.
+        """Wait for the lock and return its grant.
 
         Args:
-            **how: `wait`, where it is another one than was said before.
+            wait: seconds to wait; None waits forever. Defaults to this object's `wait`.
+            blocking_timeout: alias of `wait`, as in redis-py.
 
         Raises:
-            LockTimeout: others have it; `fields` say who. AlreadyHeld: this task has it.
-            Deadlock: somebody in front waits for what this task has.
-            WaitCancelled: somebody called `cancel`.
-            Unavailable: nothing was done. OutcomeUnknown: nobody knows; what it got is given back.
+            LockTimeout: the lock is still held. `fields["holders"]` lists the holders.
+            AlreadyHeld: this task holds the lock, and it is not reentrant.
+            Deadlock: an owner ahead of this task is waiting for a lock that this task holds.
+            WaitCancelled: `cancel` was called.
+            Unavailable: the cluster cannot be reached; nothing was executed.
+            OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
         wait = waiting(how) if how else self._wish.wait
         key = object()
@@ -134,23 +153,21 @@ class AsyncTaking(Taken[G]):
         return grant
 
     async def try_lock(self) -> G | None:
-        """Hold it if it is free now; else None."""
+        """Acquire the lock without waiting. Return its grant, or None if it is not free."""
         try:
             return await self.acquire(wait=0)
         except LockTimeout:
             return None
 
     async def extend(self) -> float:
-        """Renew now what this task holds: see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
+        """Renew the current task's grant; see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
         return await self._own().extend()
 
     async def release(self) -> bool:
-        """Give back what this task holds.
+        """Release the current task's grant. Return False if the lock was already lost.
 
-        Returns:
-            False where it was lost before.
-
-        Raises NotHolder: this task did not take it.
+        Raises:
+            NotHolder: this task has not acquired the lock.
         """
         return await self._own().release()
 
@@ -165,25 +182,35 @@ class AsyncTaking(Taken[G]):
 
 
 class AsyncLock(AsyncTaking[AsyncGrant]):
-    """A lock, or several that are taken together."""
+    """A distributed lock, or several that are acquired together. Created by `AsyncClient.lock`.
+
+    Example:
+        lock = client.lock("orders/42")
+        if grant := await lock.try_lock():
+            async with grant:
+                await ship(token=grant.token)
+    """
 
     def __init__(self, here: Here, wish: Wish) -> None:
         super().__init__(here, wish, AsyncGrant)
 
     async def contenders(self) -> dict[str, Any]:
-        """Who has it, and how many wait: `{name, holders: [{owner, token, meta, held_for, …}],
-        queue}`; of several locks, the first."""
+        """Return the holders and the number of waiters of the (first) lock.
+
+        Returns:
+            `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
+        """
         target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
         value: dict[str, Any] = (await self._here.caller.ask("GET", target)).value
         return value
 
     async def locked(self) -> bool:
-        """Whether anybody has it."""
+        """Return whether any client holds the lock."""
         return bool((await self.contenders())["holders"])
 
 
 class _Block:
-    """What the running task does from now on, cancelled when that makes no sense any more."""
+    """Cancel scope of an `async with` block, which is cancelled when its lock is lost."""
 
     def __init__(self) -> None:
         task = asyncio.current_task()
@@ -193,13 +220,13 @@ class _Block:
         self._cancelled = self._over = False
 
     def cancel(self) -> None:
-        """End it."""
+        """Cancel the task unless it has left the block."""
         if not self._over:
             self._cancelled = self._task.cancel("the lock is lost")
 
     def left(self) -> bool:
-        """It is over. Returns whether it was cancelled for the loss, and for nothing else."""
-        if self._over:  # a block inside this one has ended for the same grant
+        """Leave the block. Return whether the lost lock was the only reason for a cancellation."""
+        if self._over:  # a nested block of the same grant has already ended
             return False
         self._over = True
         if not self._cancelled or asyncio.current_task() is not self._task:

@@ -1,4 +1,4 @@
-"""Rings for tasks."""
+"""Rings and ring members of the asyncio client."""
 
 from __future__ import annotations
 
@@ -22,9 +22,12 @@ from raftcoord.client.rings import Followed, Image
 
 
 class AsyncMember(Handle):
-    """A member of a ring: `async with ring.join("cache-1") as member:`, or `await` it and `leave`.
+    """A member of a ring, created by `AsyncRing.join`.
 
-    `lost` is set when it is none any more, before it left.
+    Use it with `async with`, or `await` it to join and call `leave` later.
+
+    Attributes:
+        lost: event that is set if the member is removed or replaced before it leaves.
     """
 
     def __init__(self, here: Here, followed: Followed, name: str, how: MemberOptions) -> None:
@@ -68,16 +71,20 @@ class AsyncMember(Handle):
         return self._joined().__await__()
 
     def range_of(self, key: str) -> Range | None:
-        """The range of a key that this member may serve now, with its token; None for others."""
+        """Return the key's range, with its token, or None if this member may not serve the key
+        now."""
         return None if self._membership is None else self._membership.range_of(key)
 
     async def update(self, **fields: Unpack[MemberFields]) -> None:
-        """Change the member's weight, state, zone, address or meta; None removes a field.
+        """Change fields of the member. A value of None removes the field.
+
+        Args:
+            **fields: `weight`, `state`, `zone`, `address` or `meta`; see `MemberOptions`.
 
         Raises:
-            Malformed: a field has a wrong value.
-            SessionGone: the member's session has just ended. It joins again by itself: retry.
-            UnknownMember: it has left the ring.
+            Malformed: a value is invalid.
+            SessionGone: the member's session has just ended. It rejoins automatically, so retry.
+            UnknownMember: the member has left the ring.
         """
         check_options(fields, MemberFields)
         if self._membership is None:
@@ -87,7 +94,7 @@ class AsyncMember(Handle):
         await asyncio.wrap_future(updating)
 
     async def leave(self) -> None:
-        """Stop serving, and be no member any more."""
+        """Stop serving all ranges and leave the ring."""
         if self._membership is not None:
             leaving = self._here.core.background.begin(self._membership.leave())
             await asyncio.shield(asyncio.wrap_future(leaving))
@@ -100,7 +107,13 @@ class AsyncMember(Handle):
 
 
 class AsyncRing(Handle):
-    """A ring, looked up in this process."""
+    """A consistent-hash ring. Lookups use a local copy that is updated in the background.
+
+    Example:
+        ring = client.ring("cache")
+        async with ring.join("cache-1", address="10.0.0.1:6379"):
+            member = await ring.get("user:42")
+    """
 
     def __init__(self, here: Here, followed: Followed) -> None:
         self._here = here
@@ -108,7 +121,7 @@ class AsyncRing(Handle):
 
     @property
     def _followed(self) -> Followed:
-        self._known = self._here.core.ring(self._known.name)  # another one in a forked child
+        self._known = self._here.core.ring(self._known.name)  # a forked child has its own cache
         return self._known
 
     def _label(self) -> str:
@@ -126,41 +139,59 @@ class AsyncRing(Handle):
         return image
 
     async def get(self, key: str) -> str | None:
-        """The member that a key belongs to; None in a ring without members."""
+        """Return the member that owns the key, or None if the ring is empty."""
         return (await self._image()).owner(key)
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, str | None]:
-        """Key → its member."""
+        """Return a mapping from each key to the member that owns it."""
         return (await self._image()).owners(keys)
 
     async def replicas(self, key: str, count: int | None = None) -> list[str]:
-        """The first members from the key on, of different zones first."""
+        """Return the key's owner and the members that follow it, preferring different zones.
+
+        Args:
+            key: key to look up.
+            count: number of members. Defaults to the ring's `replicas` setting.
+        """
         return (await self._image()).first(key, count)
 
     async def members(self) -> dict[str, dict[str, Any]]:
-        """id → weight, state, and what was said of it: zone, address, meta, session."""
+        """Return the members by id, with weight, state and, if set, zone, address, meta,
+        session."""
         return dict((await self._image()).members)
 
     async def configure(self, **how: Unpack[RingOptions]) -> int:
-        """Create the ring, or change its settings. An option that is not given has its default.
+        """Create the ring or replace its settings, and return its version.
 
-        Returns the ring's version. Raises Malformed, RingInUse.
+        Args:
+            **options: see `RingOptions`. Omitted options are reset to their defaults.
+
+        Raises Malformed, RingInUse.
         """
         self._here.enter()
         configuring = self._here.core.background.begin(self._followed.configure(how))
         return await asyncio.wrap_future(configuring)
 
     def join(self, member: str, **how: Unpack[MemberOptions]) -> AsyncMember:
-        """Be a member of it, renewed in the background; see `MemberOptions`."""
+        """Join the ring. The membership is renewed in the background.
+
+        Args:
+            member: id of the new member.
+            **options: see `MemberOptions`.
+        """
         return AsyncMember(self._here, self._followed, member, how)
 
     async def watch(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> None:
-        """Call this in the event loop with the members whenever there is another version."""
+        """Register a callback for new versions of the ring.
+
+        Args:
+            on_change: called with the result of `members()`, in the event loop.
+        """
         check_callback("on_change", on_change, awaited=True)
         self._here.enter()
         image = await self._image()
         self._followed.tell(lambda: self._here.soon(self._tell, on_change))
-        if self._followed.image is not image:  # it came between these lines
+        if self._followed.image is not image:  # the ring changed before the listener was added
             self._here.soon(self._tell, on_change)
 
     def _tell(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> object:

@@ -22,15 +22,27 @@ T = TypeVar("T")
 
 
 class AsyncTerm(AsyncGrant):
-    """The time in which this task leads."""
+    """A period of leadership: the grant of an election."""
 
     async def proclaim(self, value: Any) -> None:
-        """Set the election's value: any JSON value of 4 KiB. Raises NotHolder."""
+        """Publish a value as the leader.
+
+        Args:
+            value: any JSON value of up to 4 KiB.
+
+        Raises:
+            NotHolder: the term has ended.
+        """
         await words.proclaim(self._locker.caller, self, value)
 
 
 class AsyncElection(Handle):
-    """One leads, others wait."""
+    """A leader election: one candidate leads while the others wait.
+
+    Example:
+        async with client.election("scheduler").lead() as term:
+            await term.proclaim({"address": "10.0.0.1:80"})
+    """
 
     def __init__(self, here: Here, name: str) -> None:
         self._here = here
@@ -40,13 +52,21 @@ class AsyncElection(Handle):
         return self._name
 
     def lead(self, **how: Unpack[LeadOptions]) -> AsyncTaking[AsyncTerm]:
-        """`async with election.lead() as term:` runs the block while this task leads."""
+        """Return a context manager that waits for leadership and resigns on exit.
+
+        Args:
+            **options: see `LeadOptions`.
+        """
         return AsyncTaking(self._here, of_election(self._name, how), AsyncTerm)
 
     async def run(self, work: Callable[[AsyncTerm], Awaitable[T]], **how: Unpack[LeadOptions]) -> T:
-        """Do the work while this task leads, and return what it returns.
+        """Run a function as the leader and return its result.
 
-        Where the leadership is lost, the work is cancelled, and begins anew with the next term.
+        If leadership is lost, the function is cancelled and called again in the next term.
+
+        Args:
+            work: called with the `AsyncTerm`.
+            **options: see `LeadOptions`.
         """
         check_callback("work", work, awaited=True)
         while True:
@@ -61,23 +81,31 @@ class AsyncElection(Handle):
                     raise
 
     async def state(self) -> dict[str, Any]:
-        """`{name, leader, last, value, value_token, value_ago, queue}`; leader is None while nobody
-        leads."""
+        """Return `{name, leader, last, value, value_token, value_ago, queue}`.
+
+        `leader` is None while the election has no leader.
+        """
         return await words.election(self._here.caller, self._name)
 
     def watch(self) -> AsyncWatch:
-        """Every new leader, value, and that nobody leads, in order."""
+        """Return a watch that reports each new leader, new value and vacancy, in order."""
         return AsyncWatch(Watching(self._here.caller, f"elections/{self._name}", None))
 
 
 class AsyncWatch(Handle):
-    """`async for change in watch:`; it ends with `close`, or the loop."""
+    """Asynchronous iterator over changes in the cluster. It ends when `close` is called or the
+    event loop ends.
+
+    Example:
+        async for change in client.watch("locks/"):
+            print(change.kind, change.path)
+    """
 
     def __init__(self, watching: Watching) -> None:
         self._watching = watching
 
     async def ready(self) -> Self:
-        """Return when it hears what happens from now on."""
+        """Wait until the watch is established, so that no later change is missed. Return self."""
         await self._watching.ready()
         return self
 
@@ -91,13 +119,18 @@ class AsyncWatch(Handle):
         return change
 
     async def close(self) -> None:
-        """Hear no more."""
+        """Stop watching and end the iteration."""
         await self._watching.close()
 
 
 class AsyncTransaction(Handle):
-    """`async with client.transaction([...]) as transaction:` commits at the end of the block, and
-    rolls back where that raised."""
+    """A two-phase commit. It commits when its block ends, or rolls back if the block raises.
+
+    Example:
+        async with client.transaction(["orders", "stock"]) as transaction:
+            await prepare_both(transaction.id)
+            await transaction.vote("orders", "stock")
+    """
 
     def __init__(self, begin: Callable[[Locker], Awaitable[words.Deal]], here: Here) -> None:
         self._here = here
@@ -106,7 +139,7 @@ class AsyncTransaction(Handle):
 
     @property
     def deal(self) -> words.Deal:
-        """The transaction in the cluster. Raises Misused before the block begins."""
+        """The running transaction. Raises Misused before the block is entered."""
         if self._deal is None:
             text = "a transaction begins with `async with client.transaction(...) as name:`"
             raise Misused(text, reason="not-begun")
@@ -114,28 +147,46 @@ class AsyncTransaction(Handle):
 
     @property
     def id(self) -> int:
-        """Its number in the cluster."""
+        """The id that the cluster assigned to the transaction."""
         return self.deal.id
 
     @property
     def decision(self) -> str | None:
-        """commit or abort; None as long as none is known here."""
+        """`"commit"`, `"abort"`, or None while this client knows of no decision."""
         return self.deal.decision
 
     async def vote(self, *participants: str, vote: str = "commit") -> None:
-        """Give the vote of participants. Raises TransactionDecided, VoteConflict."""
+        """Record a vote for one or more participants.
+
+        Args:
+            *participants: names of the participants.
+            vote: `"commit"` or `"abort"`.
+
+        Raises:
+            TransactionDecided: the transaction is already decided.
+            VoteConflict: a participant has already voted differently.
+        """
         await self.deal.vote(participants, vote)
 
     async def commit(self) -> None:
-        """Decide now. Raises TransactionDecided: it is aborted; VotesMissing."""
+        """Commit without waiting for the end of the block.
+
+        Raises:
+            TransactionDecided: the transaction is aborted.
+            VotesMissing: a participant has not voted.
+        """
         await self.deal.commit()
 
     async def rollback(self) -> None:
-        """Decide now. Raises TransactionDecided: it is committed."""
+        """Abort the transaction. Raises TransactionDecided if it is already committed."""
         await self.deal.rollback()
 
     async def acknowledge(self, participant: str) -> None:
-        """Tell that a participant has carried the decision out. Raises TransactionOpen."""
+        """Report that a participant has applied the decision.
+
+        Raises:
+            TransactionOpen: there is no decision yet.
+        """
         await self.deal.acknowledge(participant)
 
     async def __aenter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""The client for threads: the words of `aio`, which block.
+"""`Client` and the objects it returns: the blocking counterparts of `aio`.
 
-The work is done in the client's background thread, by the same lines.
+Each call runs the shared asynchronous implementation in the client's background thread.
 """

@@ -1,4 +1,4 @@
-"""`Client`: what threads ask of the cluster."""
+"""`Client`, the entry point for blocking code."""
 
 from __future__ import annotations
 
@@ -24,23 +24,29 @@ T = TypeVar("T")
 
 
 class Client(Forkable, Handle):
-    """A client of the cluster, for any number of threads.
+    """Blocking client of a raftcoord cluster. Any number of threads can share it.
 
+    Example:
         with Client("a:8080,b:8080,c:8080") as client:
             with client.lock("orders/42") as grant:
                 ship(token=grant.token)
 
     Args:
-        addresses: of nodes: `host:port`, several with commas between, or a list; one is enough to
-            find the leader. Without them, those in RAFTCOORD_NODES, or this machine's port 8080.
-        patience: seconds for which the cluster may be unable to answer before `Unavailable`.
-        ca: for https:// addresses, a PEM file with the authorities that sign the nodes'
-            certificates. Without it, the one in RAFTCOORD_CA, or those that this machine trusts.
-        credential: shows who this is, where the cluster asks; else that in RAFTCOORD_CREDENTIAL.
-        cert, key: show the same over https://, PEM files; else those in RAFTCOORD_CERT and
-            RAFTCOORD_KEY. A credential goes before them.
+        addresses: `host:port` of one or more nodes, comma-separated or as a list. One node is
+            enough to find the leader. Defaults to RAFTCOORD_NODES, then to `127.0.0.1:8080`.
+        retry_timeout: seconds to keep retrying while the cluster cannot serve a request, before
+            raising `Unavailable`. Defaults to 10.
+        patience: alias of `retry_timeout`. Pass at most one of the two.
+        ca: PEM file with the certificate authorities to trust for https:// addresses. Defaults to
+            RAFTCOORD_CA, then to the system's trust store.
+        credential: bearer credential, if the cluster requires authentication. Takes precedence over
+            a client certificate. Defaults to RAFTCOORD_CREDENTIAL.
+        cert: PEM file with a client certificate for https://. Defaults to RAFTCOORD_CERT.
+        key: PEM file with the certificate's private key, unless `cert` contains it. If `cert` is
+            not given, RAFTCOORD_KEY is used.
 
-    Raises Malformed.
+    Raises:
+        Malformed: an argument is invalid, or a PEM file cannot be used.
     """
 
     def __init__(
@@ -59,13 +65,21 @@ class Client(Forkable, Handle):
         return ", ".join(self._core.urls)
 
     def lock(self, *names: str, **how: Unpack[LockOptions]) -> Lock:
-        """A lock, or several that are taken together or not at all.
+        """Return a lock object. No request is sent until it is acquired.
+
+        Example:
+            with client.lock("orders/42", ttl=10, wait=5) as grant:
+                ship(token=grant.token)
 
         Args:
-            **how: `ttl`, the lease, 15 s; `wait`, 30 s, None for ever; `meta`, `mode`, `limit` and
-                more: `help(raftcoord.client.LockOptions)`.
+            *names: name of the lock, or up to 64 names that are acquired together or not at all.
+            ttl: seconds after which the lock is released if this process dies. Defaults to 15.
+            wait: seconds to wait for the lock; None waits forever. Defaults to 30.
+            **options: `meta`, `mode`, `limit` and more; see `raftcoord.client.LockOptions`.
 
-        Raises Malformed; TypeError for `timeout=`, which means two things.
+        Raises:
+            Malformed: a name or an option is invalid.
+            TypeError: an option is unknown. `timeout=` is ambiguous: use `ttl=` or `wait=`.
         """
         return Lock(self._core, of_lock(names, how))
 
@@ -86,18 +100,23 @@ class Client(Forkable, Handle):
     def synchronized(
         self, name: str, *, if_locked: IfLocked = "wait", **how: Unpack[LockOptions]
     ) -> Any:
-        """`@client.synchronized("{f_name}-{user.id}")`: the function runs with this lock held.
+        """Return a decorator that runs a function while holding a lock.
+
+        Example:
+            @client.synchronized("{f_name}-{user.id}")
+            def charge(user): ...
 
         Args:
-            name: with the function's arguments in braces, and its name as `f_name`.
-            if_locked: what happens if others hold it: `wait`; `skip` the call, which returns None;
-                or `raise` LockTimeout. The latter two do so at once, or after `wait` if given.
-            **how: see `LockOptions`.
+            name: format string for the lock's name. It can refer to the function's arguments, and
+                to the function's name as `f_name`.
+            if_locked: action if the lock is held: `"wait"` for it, `"skip"` the call and return
+                None, or `"raise"` LockTimeout. The last two act at once, or after `wait` if given.
+            **options: see `LockOptions`.
         """
         check_decorator(name, if_locked)
         if if_locked != "wait" and not how.keys() & Waiting.__annotations__:
             how["wait"] = 0
-        of_lock((name,), how)  # a wrong option is an error here, not with the first call
+        of_lock((name,), how)  # Reject invalid options now rather than at the first call.
 
         def wrap(function: Callable[P, T], name_of: Callable[..., str]) -> Callable[P, T | None]:
             @functools.wraps(function)
@@ -116,7 +135,7 @@ class Client(Forkable, Handle):
         return functools.partial(decorate, name, wrap=wrap, awaited=False)
 
     def election(self, name: str) -> Election:
-        """One leads, others wait."""
+        """Return the leader election with this name; see `Election`."""
         return Election(self._core, name)
 
     def once(
@@ -127,13 +146,19 @@ class Client(Forkable, Handle):
         retention: Duration = 86_400.0,
         meta: dict[str, Any] | None = None,
     ) -> bool:
-        """Whether this call, of all in the cluster, is the one that got the slot.
+        """Claim a slot. Return True for one call in the whole cluster, and False for all others.
 
-        Nobody gets it again, also where this process dies at what it is for.
+        The slot stays claimed even if this process dies before it finishes the work.
+
+        Example:
+            if client.once("report", slot="2026-01-31"):
+                send_report()
 
         Args:
-            slot: the day, the hour, whatever the work is done for once.
-            retention: seconds for which that is remembered.
+            name: name of the job.
+            slot: unit for which the job runs at most once, such as a day or an hour.
+            retention: seconds for which the cluster remembers the claim.
+            meta: JSON object stored with the claim.
         """
         claim = words.once(self._core.locker, name, slot, retention, meta)
         return self._core.background.run(claim)
@@ -147,12 +172,16 @@ class Client(Forkable, Handle):
         ttl: Duration = TTL,
         **fields: Unpack[TransactionFields],
     ) -> Transaction:
-        """A two-phase commit; see `Transaction`.
+        """Return a two-phase commit that begins when its block is entered; see `Transaction`.
 
         Args:
-            timeout: seconds after which it aborts where nothing is decided.
-            guards: what the commit rests on: a grant, or several; or the API's guards.
-            ttl: seconds after which it aborts when this process is gone.
+            participants: names of the participants that must vote.
+            timeout: seconds after which an undecided transaction is aborted.
+            guards: conditions that must hold at commit: one or more grants, or guard objects of the
+                HTTP API.
+            ttl: seconds after which the transaction is aborted if this process dies.
+            **fields: `decide`, `votes`, `retention`, `callbacks`, `meta` and `key`, as in the HTTP
+                API.
         """
 
         async def begin() -> words.Deal:
@@ -162,19 +191,33 @@ class Client(Forkable, Handle):
         return Transaction(self._core, begin)
 
     def transaction_state(self, number: int, *, wait: Duration | None = 0.0) -> dict[str, Any]:
-        """What became of a transaction; see `words.transaction`."""
+        """Return a transaction as `{id, state, decision, reason?, participants, expires_in?}`.
+
+        Args:
+            number: id of the transaction.
+            wait: seconds to wait for the decision; None waits forever.
+
+        Raises:
+            UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
+            Forgotten: the record was deleted. A participant that has not finished rolls back.
+        """
         return self._core.background.run(words.transaction(self._core.caller, number, wait))
 
     def ring(self, name: str) -> Ring:
-        """A ring of members, followed as it changes."""
+        """Return the consistent-hash ring with this name; see `Ring`."""
         return Ring(self._core, self._core.ring(arguments.name("name", name)))
 
     def watch(self, prefix: str = "", *, since: int | None = None) -> Watch:
-        """What happens under a path, from behind a revision or from now on."""
+        """Return an iterator over the changes under a path; see `Watch`.
+
+        Args:
+            prefix: start of the paths to watch, such as `"locks/orders/"`. Empty for all paths.
+            since: deliver the changes after this revision. None starts from now.
+        """
         return Watch(self._core, prefix, since)
 
     def close(self) -> None:
-        """Give back everything that is held, and end all connections."""
+        """Release everything the client holds, and close its connections."""
         self._core.close()
 
     def __enter__(self) -> Self:

@@ -13,7 +13,7 @@ from raftcoord.client.tracing import passed_on
 
 
 class AcquireJob(Job[Held]):
-    """An acquire. Args as of `Locker.acquire`; waits: of the lock object, which may cancel it."""
+    """A blocking acquire, which `waits` can interrupt. See `Locker.acquire` for the arguments."""
 
     def __init__(
         self, locker: Locker, terms: Terms, owner: str, wait: float, key: object, waits: Waits
@@ -69,7 +69,7 @@ class AcquireJob(Job[Held]):
 
 
 class ReleaseJob(Job[bool]):
-    """A release, which goes on if its thread is interrupted. Args as of `Locker.release`."""
+    """A blocking `Locker.release`, which continues if its thread is interrupted."""
 
     def __init__(self, locker: Locker, held: Held, key: object) -> None:
         super().__init__()
@@ -89,4 +89,4 @@ class ReleaseJob(Job[bool]):
             self.run(self._fast.finish())
 
     def cancel(self) -> None:
-        """Do nothing: the lock is to be released all the same."""
+        """Do nothing: the lock must still be released."""

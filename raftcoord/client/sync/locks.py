@@ -1,4 +1,4 @@
-"""Locks for threads."""
+"""Locks and grants of the blocking client."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ OnLost = Callable[[Any], object] | None
 
 
 class Grant(Holding):
-    """A lock that is held."""
+    """An acquired lock, or several locks acquired together.
+
+    Send `token` with every write to the protected resource, and let the resource reject tokens
+    lower than the highest it has seen.
+    """
 
     def __init__(
         self, held: Held, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
@@ -38,8 +42,8 @@ class Grant(Holding):
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the lock is not held any more, before it was released."""
-        # Made when it is asked for: most programs never do, and an event is a third of a grant.
+        """Event that is set if the lock is lost before it is released."""
+        # Created on demand: most programs never use it, and it is a third of the cost of a grant.
         with self._lock:
             event = self._lost = self._lost or threading.Event()
         if self._is_lost:
@@ -47,27 +51,30 @@ class Grant(Holding):
         return event
 
     def _set_lost(self) -> None:
-        self._is_lost = True  # before the look: whoever makes the event meanwhile sees it
+        # Set first, so that a thread that creates the event concurrently sees the flag.
+        self._is_lost = True
         if self._lost is not None:
             self._lost.set()
 
     def _lose(self, _: str) -> None:
         self._set_lost()
         if self._on_lost is not None:
-            # Whoever is told may take his time: leases are renewed in the present thread.
+            # The current thread renews leases, so a slow callback must not block it.
             thread = threading.Thread(
                 target=self._on_lost, args=(self,), name="raftcoord-lost", daemon=True
             )
-            with suppress(RuntimeError):  # the interpreter ends
+            with suppress(RuntimeError):  # the interpreter is shutting down
                 thread.start()
 
     def extend(self) -> float:
-        """Renew it now, and not with the next renewal, before something that must not be disturbed.
+        """Renew the lease now, for example before a step that must not be interrupted.
 
         Returns:
-            Seconds for which it is surely held then: the TTL.
+            Seconds for which the lock is now guaranteed, about the TTL.
 
-        Raises LockLost, also where somebody took it away by force; Unavailable.
+        Raises:
+            LockLost: the lock has expired or was released by force.
+            Unavailable: the cluster cannot be reached.
         """
         self.ensure_held()
         self._core.background.run(self._core.leases.renew(self._held.lease))
@@ -76,7 +83,7 @@ class Grant(Holding):
         return self.remaining()
 
     def release(self) -> bool:
-        """Give it back; False where it was lost or released before."""
+        """Release the lock. Return False if it was already lost or released."""
         if not self._ends():
             return False
         background, locker = self._core.background, self._core.locker
@@ -85,7 +92,7 @@ class Grant(Holding):
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler, perhaps before the request was sent
-            with suppress(Misused):  # the handler closed the client, and so released all
+            with suppress(Misused):  # the handler closed the client, which releases all locks
                 background.begin(locker.release(self._held, self._key))
             raise
         if not kept:
@@ -93,17 +100,20 @@ class Grant(Holding):
         return kept
 
     def __enter__(self) -> Self:
-        """`with lock.acquire(wait=1):` releases it at the end of the block. Raises LockLost."""
+        """Enter a block that releases the lock on exit: `with lock.acquire(wait=1):`.
+
+        Raises LockLost if the lock is not held.
+        """
         self.ensure_held()
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         if self._is_over:
-            return  # it was released inside
+            return  # released inside the block
         try:
             kept = self.release()
         except RaftcoordError:
-            if error is None:  # the error of the block matters more
+            if error is None:  # do not mask the block's own exception
                 raise
             return
         if not kept and error is None:
@@ -114,7 +124,10 @@ G = TypeVar("G", bound=Grant)
 
 
 class Taking(Forkable, Taken[G]):
-    """Something that one has at a time, by `with` or by hand. Each thread is another holder."""
+    """A lock or a leadership, acquired by `with` or by `acquire`.
+
+    Each thread is a separate holder, so threads can share one object.
+    """
 
     def __init__(
         self,
@@ -133,16 +146,19 @@ class Taking(Forkable, Taken[G]):
         return self._core.agents
 
     def acquire(self, **how: Unpack[Waiting]) -> G:
-        """Hold it, or raise.
+        """Wait for the lock and return its grant.
 
         Args:
-            **how: `wait`, where it is another one than was said before.
+            wait: seconds to wait; None waits forever. Defaults to this object's `wait`.
+            blocking_timeout: alias of `wait`, as in redis-py.
 
         Raises:
-            LockTimeout: others have it; `fields` say who. AlreadyHeld: this thread has it.
-            Deadlock: somebody in front waits for what this thread has.
-            WaitCancelled: somebody called `cancel`.
-            Unavailable: nothing was done. OutcomeUnknown: nobody knows; what it got is given back.
+            LockTimeout: the lock is still held. `fields["holders"]` lists the holders.
+            AlreadyHeld: this thread holds the lock, and it is not reentrant.
+            Deadlock: an owner ahead of this thread is waiting for a lock that this thread holds.
+            WaitCancelled: `cancel` was called.
+            Unavailable: the cluster cannot be reached; nothing was executed.
+            OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
         wait = waiting(how) if how else self._wish.wait
         if wait and is_in_event_loop():
@@ -151,7 +167,7 @@ class Taking(Forkable, Taken[G]):
             except LockTimeout as refusal:
                 refuse_endless_wait(refusal)
             except RateLimited:
-                pass  # the wait below includes such pauses
+                pass  # the acquire below waits out rate limits
             except Unavailable:
                 if wait != math.inf:
                     raise
@@ -165,29 +181,27 @@ class Taking(Forkable, Taken[G]):
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler
-            with suppress(Misused):  # the handler closed the client, and so released all
+            with suppress(Misused):  # the handler closed the client, which releases all locks
                 core.background.begin(core.locker.drop(terms, owner, key))
             raise
         return grant
 
     def try_lock(self) -> G | None:
-        """Hold it if it is free now; else None."""
+        """Acquire the lock without waiting. Return its grant, or None if it is not free."""
         try:
             return self.acquire(wait=0)
         except LockTimeout:
             return None
 
     def extend(self) -> float:
-        """Renew now what this thread holds: see `Grant.extend`. Raises NotHolder, LockLost."""
+        """Renew the current thread's grant; see `Grant.extend`. Raises NotHolder, LockLost."""
         return self._own().extend()
 
     def release(self) -> bool:
-        """Give back what this thread holds.
+        """Release the current thread's grant. Return False if the lock was already lost.
 
-        Returns:
-            False where it was lost before.
-
-        Raises NotHolder: this thread did not take it.
+        Raises:
+            NotHolder: this thread has not acquired the lock.
         """
         return self._own().release()
 
@@ -205,18 +219,28 @@ class Taking(Forkable, Taken[G]):
 
 
 class Lock(Taking[Grant]):
-    """A lock, or several that are taken together."""
+    """A distributed lock, or several that are acquired together. Created by `Client.lock`.
+
+    Example:
+        lock = client.lock("orders/42")
+        if grant := lock.try_lock():
+            with grant:
+                ship(token=grant.token)
+    """
 
     def __init__(self, core: Core, wish: Wish) -> None:
         super().__init__(core, wish, Grant)
 
     def contenders(self) -> dict[str, Any]:
-        """Who has it, and how many wait: `{name, holders: [{owner, token, meta, held_for, …}],
-        queue}`; of several locks, the first."""
+        """Return the holders and the number of waiters of the (first) lock.
+
+        Returns:
+            `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
+        """
         target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
         value: dict[str, Any] = self._core.ask("GET", target).value
         return value
 
     def locked(self) -> bool:
-        """Whether anybody has it."""
+        """Return whether any client holds the lock."""
         return bool(self.contenders()["holders"])

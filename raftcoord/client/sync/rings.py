@@ -1,4 +1,4 @@
-"""Rings for threads."""
+"""Rings and ring members of the blocking client."""
 
 from __future__ import annotations
 
@@ -26,9 +26,12 @@ _log = logging.getLogger("raftcoord.client")
 
 
 class Member(Handle):
-    """A member of a ring, for as long as its block runs, or until `leave`.
+    """A member of a ring, created by `Ring.join`.
 
-    `lost` is set when it is none any more, before it left.
+    It stays in the ring until its `with` block ends or `leave` is called.
+
+    Attributes:
+        lost: event that is set if the member is removed or replaced before it leaves.
     """
 
     def __init__(self, core: Core, followed: Followed, name: str, how: MemberOptions) -> None:
@@ -53,22 +56,26 @@ class Member(Handle):
             threading.Thread(target=self._on_lost, name="raftcoord-lost", daemon=True).start()
 
     def range_of(self, key: str) -> Range | None:
-        """The range of a key that this member may serve now, with its token; None for others."""
+        """Return the key's range, with its token, or None if this member may not serve the key
+        now."""
         return self._membership.range_of(key)
 
     def update(self, **fields: Unpack[MemberFields]) -> None:
-        """Change the member's weight, state, zone, address or meta; None removes a field.
+        """Change fields of the member. A value of None removes the field.
+
+        Args:
+            **fields: `weight`, `state`, `zone`, `address` or `meta`; see `MemberOptions`.
 
         Raises:
-            Malformed: a field has a wrong value.
-            SessionGone: the member's session has just ended. It joins again by itself: retry.
-            UnknownMember: it has left the ring.
+            Malformed: a value is invalid.
+            SessionGone: the member's session has just ended. It rejoins automatically, so retry.
+            UnknownMember: the member has left the ring.
         """
         check_options(fields, MemberFields)
         self._core.background.run(self._membership.update(fields))
 
     def leave(self) -> None:
-        """Stop serving, and be no member any more."""
+        """Stop serving all ranges and leave the ring."""
         self._core.background.finish(self._membership.leave())
 
     def __enter__(self) -> Self:
@@ -80,7 +87,7 @@ class Member(Handle):
 
 def _told(call: Callable[[Ranges], object] | None) -> Told:
     async def tell(ranges: Ranges) -> None:
-        if call is not None:  # in a thread of its own: leases are renewed in this one
+        if call is not None:  # run it in another thread: this one renews leases
             loop = asyncio.get_running_loop()
             finished(call, await loop.run_in_executor(None, call, ranges))
 
@@ -88,7 +95,13 @@ def _told(call: Callable[[Ranges], object] | None) -> Told:
 
 
 class Ring(Forkable, Handle):
-    """A ring, looked up in this process."""
+    """A consistent-hash ring. Lookups use a local copy that is updated in the background.
+
+    Example:
+        ring = client.ring("cache")
+        with ring.join("cache-1", address="10.0.0.1:6379"):
+            member = ring.get("user:42")
+    """
 
     def __init__(self, core: Core, followed: Followed) -> None:
         self._core = core
@@ -96,7 +109,7 @@ class Ring(Forkable, Handle):
 
     @property
     def _followed(self) -> Followed:
-        self._known = self._core.ring(self._known.name)  # another one in a forked child
+        self._known = self._core.ring(self._known.name)  # a forked child has its own cache
         return self._known
 
     def _label(self) -> str:
@@ -113,35 +126,53 @@ class Ring(Forkable, Handle):
         return image
 
     def get(self, key: str) -> str | None:
-        """The member that a key belongs to; None in a ring without members."""
+        """Return the member that owns the key, or None if the ring is empty."""
         return self._image().owner(key)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, str | None]:
-        """Key → its member."""
+        """Return a mapping from each key to the member that owns it."""
         return self._image().owners(keys)
 
     def replicas(self, key: str, count: int | None = None) -> list[str]:
-        """The first members from the key on, of different zones first."""
+        """Return the key's owner and the members that follow it, preferring different zones.
+
+        Args:
+            key: key to look up.
+            count: number of members. Defaults to the ring's `replicas` setting.
+        """
         return self._image().first(key, count)
 
     def members(self) -> dict[str, dict[str, Any]]:
-        """id → weight, state, and what was said of it: zone, address, meta, session."""
+        """Return the members by id, with weight, state and, if set, zone, address, meta,
+        session."""
         return dict(self._image().members)
 
     def configure(self, **how: Unpack[RingOptions]) -> int:
-        """Create the ring, or change its settings. An option that is not given has its default.
+        """Create the ring or replace its settings, and return its version.
 
-        Returns the ring's version. Raises Malformed, RingInUse.
+        Args:
+            **options: see `RingOptions`. Omitted options are reset to their defaults.
+
+        Raises Malformed, RingInUse.
         """
         return self._core.background.run(self._followed.configure(how))
 
     def join(self, member: str, **how: Unpack[MemberOptions]) -> Member:
-        """Be a member of it, renewed in the background; see `MemberOptions`."""
+        """Join the ring. The membership is renewed in the background.
+
+        Args:
+            member: id of the new member.
+            **options: see `MemberOptions`.
+        """
         return Member(self._core, self._followed, member, how)
 
     def watch(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> None:
-        """Call this with the members whenever there is another version, in a thread of its own. Who
-        takes long may miss some, and gets the newest."""
+        """Register a callback for new versions of the ring.
+
+        Args:
+            on_change: called with the result of `members()`, in a dedicated thread. A slow callback
+                may skip versions, but always gets the latest.
+        """
         check_callback("on_change", on_change, awaited=False)
         image, news = self._image(), threading.Event()
 
@@ -158,5 +189,5 @@ class Ring(Forkable, Handle):
 
         threading.Thread(target=tell, name="raftcoord-ring", daemon=True).start()
         self._followed.tell(news.set)
-        if self._followed.image is not image:  # it came between these lines
+        if self._followed.image is not image:  # the ring changed before the listener was added
             news.set()

@@ -21,15 +21,27 @@ T = TypeVar("T")
 
 
 class Term(Grant):
-    """The time in which this thread leads."""
+    """A period of leadership: the grant of an election."""
 
     def proclaim(self, value: Any) -> None:
-        """Set the election's value: any JSON value of 4 KiB. Raises NotHolder."""
+        """Publish a value as the leader.
+
+        Args:
+            value: any JSON value of up to 4 KiB.
+
+        Raises:
+            NotHolder: the term has ended.
+        """
         self._core.background.run(words.proclaim(self._core.caller, self, value))
 
 
 class Election(Forkable, Handle):
-    """One leads, others wait."""
+    """A leader election: one candidate leads while the others wait.
+
+    Example:
+        with client.election("scheduler").lead() as term:
+            term.proclaim({"address": "10.0.0.1:80"})
+    """
 
     def __init__(self, core: Core, name: str) -> None:
         self._core = core
@@ -39,14 +51,22 @@ class Election(Forkable, Handle):
         return self._name
 
     def lead(self, **how: Unpack[LeadOptions]) -> Taking[Term]:
-        """`with election.lead() as term:` runs the block while this thread leads."""
+        """Return a context manager that waits for leadership and resigns on exit.
+
+        Args:
+            **options: see `LeadOptions`.
+        """
         return Taking(self._core, of_election(self._name, how), Term)
 
     def run(self, work: Callable[[Term], T], **how: Unpack[LeadOptions]) -> T:
-        """Do the work while this thread leads, and return what it returns.
+        """Run a function as the leader and return its result.
 
-        Where the leadership is lost, `term.lost` says so to the work; once that has ended, it
-        begins anew with the next term.
+        If leadership is lost, `term.lost` is set. Once the function has ended, it is called again
+        in the next term.
+
+        Args:
+            work: called with the `Term`.
+            **options: see `LeadOptions`.
         """
         check_callback("work", work, awaited=False)
         while True:
@@ -59,17 +79,24 @@ class Election(Forkable, Handle):
                     raise
 
     def state(self) -> dict[str, Any]:
-        """`{name, leader, last, value, value_token, value_ago, queue}`; leader is None while nobody
-        leads."""
+        """Return `{name, leader, last, value, value_token, value_ago, queue}`.
+
+        `leader` is None while the election has no leader.
+        """
         return self._core.background.run(words.election(self._core.caller, self._name))
 
     def watch(self) -> Watch:
-        """Every new leader, value, and that nobody leads, in order."""
+        """Return a watch that reports each new leader, new value and vacancy, in order."""
         return Watch(self._core, f"elections/{self._name}", None)
 
 
 class Watch(Handle):
-    """`for change in watch:`; it ends with `close`."""
+    """Iterator over changes in the cluster. It ends when `close` is called.
+
+    Example:
+        for change in client.watch("locks/"):
+            print(change.kind, change.path)
+    """
 
     def __init__(self, core: Core, prefix: str, since: int | None) -> None:
         self._core = core
@@ -80,7 +107,7 @@ class Watch(Handle):
         self._watching = core.background.run(made())
 
     def ready(self) -> Self:
-        """Return when it hears what happens from now on."""
+        """Wait until the watch is established, so that no later change is missed. Return self."""
         self._core.background.run(self._watching.ready())
         return self
 
@@ -94,13 +121,18 @@ class Watch(Handle):
         return change
 
     def close(self) -> None:
-        """Hear no more."""
+        """Stop watching and end the iteration."""
         self._core.background.run(self._watching.close())
 
 
 class Transaction(Handle):
-    """`with client.transaction([...]) as transaction:` commits at the end of the block, and rolls
-    back where that raised."""
+    """A two-phase commit. It commits when its block ends, or rolls back if the block raises.
+
+    Example:
+        with client.transaction(["orders", "stock"]) as transaction:
+            prepare_both(transaction.id)
+            transaction.vote("orders", "stock")
+    """
 
     def __init__(self, core: Core, begin: Callable[[], Coroutine[Any, Any, words.Deal]]) -> None:
         self._core = core
@@ -109,7 +141,7 @@ class Transaction(Handle):
 
     @property
     def deal(self) -> words.Deal:
-        """The transaction in the cluster. Raises Misused before the block begins."""
+        """The running transaction. Raises Misused before the block is entered."""
         if self._deal is None:
             text = "the transaction begins with `with client.transaction(...) as transaction:`"
             raise Misused(text, reason="not-begun")
@@ -117,28 +149,46 @@ class Transaction(Handle):
 
     @property
     def id(self) -> int:
-        """Its number in the cluster."""
+        """The id that the cluster assigned to the transaction."""
         return self.deal.id
 
     @property
     def decision(self) -> str | None:
-        """commit or abort; None as long as none is known here."""
+        """`"commit"`, `"abort"`, or None while this client knows of no decision."""
         return self.deal.decision
 
     def vote(self, *participants: str, vote: str = "commit") -> None:
-        """Give the vote of participants. Raises TransactionDecided, VoteConflict."""
+        """Record a vote for one or more participants.
+
+        Args:
+            *participants: names of the participants.
+            vote: `"commit"` or `"abort"`.
+
+        Raises:
+            TransactionDecided: the transaction is already decided.
+            VoteConflict: a participant has already voted differently.
+        """
         self._core.background.run(self.deal.vote(participants, vote))
 
     def commit(self) -> None:
-        """Decide now. Raises TransactionDecided: it is aborted; VotesMissing."""
+        """Commit without waiting for the end of the block.
+
+        Raises:
+            TransactionDecided: the transaction is aborted.
+            VotesMissing: a participant has not voted.
+        """
         self._core.background.run(self.deal.commit())
 
     def rollback(self) -> None:
-        """Decide now. Raises TransactionDecided: it is committed."""
+        """Abort the transaction. Raises TransactionDecided if it is already committed."""
         self._core.background.run(self.deal.rollback())
 
     def acknowledge(self, participant: str) -> None:
-        """Tell that a participant has carried the decision out. Raises TransactionOpen."""
+        """Report that a participant has applied the decision.
+
+        Raises:
+            TransactionOpen: there is no decision yet.
+        """
         self._core.background.run(self.deal.acknowledge(participant))
 
     def __enter__(self) -> Self:

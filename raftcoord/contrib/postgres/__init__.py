@@ -5,7 +5,12 @@
         stock.execute("update stock set left = left - 1")
 
 Each database prepares its part (`PREPARE TRANSACTION`), the cluster decides, and each database
-commits or rolls back. A client that dies in between leaves prepared parts: `recover` finishes them.
+commits or rolls back. If a client dies in between, `recover` finishes the prepared parts.
+
+- `transactions`, `recovery`: the public functions.
+- `branches`: one database's part of a transaction.
+- `databases`: connection checks and the schema.
+- `identity`: the cluster id in the names of prepared parts.
 """
 
 from raftcoord.contrib.postgres.branches import Damaged

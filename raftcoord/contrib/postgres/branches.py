@@ -29,9 +29,9 @@ log = logging.getLogger("raftcoord.postgres")
 
 
 def gid_of(prefix: str, number: int, participant: str) -> str:
-    """Return the name of a part in `pg_prepared_xacts`; prefix: see `identity`.
+    """Return the name of a part in `pg_prepared_xacts`. `prefix` comes from `prefix_of`.
 
-    Raises Malformed if it is longer than PostgreSQL accepts.
+    Raises Malformed if the name is longer than PostgreSQL accepts.
     """
     gid = f"{prefix}{number}:{participant}"
     if len(gid.encode()) > LONGEST_GID:
@@ -74,11 +74,10 @@ class Branch:
             raise Misused(read_only(name), reason="read-only")
 
     def prepare(self) -> None:
-        """Prepare the transaction: from then on the database can commit it and roll it back.
+        """Prepare the transaction, after which the database can still commit or roll back.
 
         Raises:
-            psycopg.Error: the database cannot, or an earlier statement failed and its error was
-                caught.
+            psycopg.Error: PREPARE failed, or an earlier statement failed and its error was caught.
             Misused: SQL in the block ended the transaction.
             TransactionDecided: the database rolled back without an error.
         """
@@ -147,10 +146,10 @@ class Branch:
 
 
 class Damaged(Exception):
-    """A part of a committed transaction is neither prepared nor committed: the databases disagree.
+    """Raised when a part of a committed transaction is neither prepared nor committed.
 
-    An operator rolled it back by hand, or its database failed over to a standby that had not
-    received it, which synchronous replication prevents.
+    The databases are inconsistent. An operator rolled the part back manually, or its database
+    failed over to a standby that had not received it, which synchronous replication prevents.
     """
 
 

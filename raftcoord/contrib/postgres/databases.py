@@ -45,7 +45,7 @@ class _Text(TextLoader):
 
 
 def driver_of(connection: Any) -> Connection:
-    """Return the psycopg connection behind one of SQLAlchemy or Django, or the argument itself."""
+    """Return the psycopg connection inside a SQLAlchemy or Django connection, or the argument."""
     if isinstance(connection, psycopg.Connection):
         return connection
     inner = getattr(connection, "connection", None)
@@ -116,9 +116,9 @@ def replicated(connection: Connection) -> Iterator[None]:
 
 
 def make_ready(connection: Connection) -> str:
-    """Check that the connection can take part, create the schema if needed, and name the database.
+    """Check the connection, create the schema if needed, and return the database's identifier.
 
-    Raises Misused, with what to change, if the database or the connection cannot take part.
+    Raises Misused, with advice, if the database or the connection cannot participate.
     """
     problem = _problem_of(connection)
     if problem is not None:

@@ -1,9 +1,9 @@
-"""Identity of the cluster that decides.
+"""Identity of the cluster that decides the transactions.
 
-A cluster's name is not enough: a new cluster of the same name counts transactions from 1 again,
-while databases still have prepared parts of the former one. So the cluster stores a random word
-as the only member of a ring. Backups contain it: a restored cluster finishes the parts of the
-former one.
+The cluster's name is not enough: a new cluster with the same name counts transactions from 1 again,
+while databases may still have prepared parts of the old one. So the cluster stores a random id as
+the only member of a ring. Backups contain it, so a restored cluster finishes the parts of its
+ancestor.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PREFIX: Final = "raftcoord:"
 RING: Final = "raftcoord/identity"
 _TARGET: Final = f"/v1/rings/{quote(RING, safe='')}"
 _known: WeakKeyDictionary[Client, tuple[str | None, str]] = WeakKeyDictionary()
-"""Client → the name of its cluster when the word was read, and the word."""
+"""Cached (cluster name, identity) for each client."""
 
 
 def prefix_of(client: Client) -> str:
@@ -47,7 +47,7 @@ def _word(client: Client) -> str:
         # The name tells operators which cluster a part in pg_prepared_xacts belongs to.
         name = ask("GET", "/v1/status").value["cluster"]
         word = f"{name}-{secrets.token_hex(6)}"
-        try:  # of several clients at once, one succeeds
+        try:  # only one of several concurrent clients succeeds
             ask("PUT", f"{_TARGET}/members/{word}", {}, version=ring["version"])
         except VersionConflict:
             continue

@@ -36,15 +36,27 @@ KEPT: Final = "3 days"
 
 
 class Part(NamedTuple):
-    """A part that recovery found.
+    """One database's part of a transaction, as found by `recover`.
 
-    Args:
-        outcome: `committed` or `rolled back`. `open` if the transaction is undecided and `busy` if
-            another session is finishing the part: the next recovery settles both. An operator has
-            to settle `forbidden`: another role prepared it; `unknown`: the cluster does not know
-            the transaction; `lost`: the cluster was restored from a backup without the decision;
-            `damaged`: it was to be committed, but was rolled back by hand or lost in a failover of
-            the database.
+    The outcome is one of:
+
+    - `committed`, `rolled back`: the part is finished.
+    - `open`: the transaction is undecided. A later recovery finishes the part.
+    - `busy`: another session is finishing the part. A later recovery checks it again.
+
+    These outcomes need an operator:
+
+    - `forbidden`: another role prepared the part.
+    - `unknown`: the cluster does not know the transaction.
+    - `lost`: the cluster was restored from a backup without the decision.
+    - `damaged`: the decision was commit, but the part was rolled back manually or lost in a
+      database failover.
+
+    Attributes:
+        gid: name of the part in `pg_prepared_xacts`.
+        transaction: id of the transaction.
+        participant: name of the participant.
+        outcome: see above.
     """
 
     gid: str
@@ -59,16 +71,19 @@ class Part(NamedTuple):
 
 
 def recover(client: Client, connection: Any) -> list[Part]:
-    """Finish all parts of decided transactions in the connection's database.
+    """Finish all parts of decided transactions in one database, and return the parts found.
 
-    It considers only parts that this cluster's clients prepared. Run it regularly; several
-    processes may do so at once.
+    Only parts prepared by this cluster's clients are considered. Run it regularly; several
+    processes may do so concurrently.
+
+    Example:
+        stuck = [part for part in recover(client, connection) if part.needs_help]
 
     Args:
-        connection: as for `transaction`, of a role that may finish the parts: the role that
-            prepared them, or a superuser.
+        client: client of the cluster that decides.
+        connection: as for `transaction`. Its role must have prepared the parts or be a superuser.
 
-    Raises as `Client.transaction_state`; psycopg.Error; Misused.
+    Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
     connection = driver_of(connection)
     place, prefix = make_ready(connection), prefix_of(client)
@@ -125,11 +140,11 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
 def _look_back(
     client: Client, connection: Connection, place: str, prefix: str, theirs: int
 ) -> list[Part]:
-    """Acknowledge parts that committed without an acknowledgement, find parts that were to commit
-    and are gone, and delete markers that are not needed any more.
+    """Send missing acknowledgements, delete old markers, and return committed parts that are gone.
 
-    theirs: highest transaction id of the former clusters. A part that was acknowledged to
-        one of them may have no marker any more.
+    Args:
+        last_inherited: highest transaction id of the ancestor clusters. The marker of a part that
+            was acknowledged to one of them may have been deleted.
     """
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
     waiting: dict[str, tuple[int, str, bool]] = {}
@@ -160,9 +175,10 @@ def _look_back(
 
 
 def _await_standbys(connection: Connection) -> None:
-    """Return when synchronous standbys have all commits that are visible now.
+    """Wait until the synchronous standbys have all commits that are visible now.
 
-    A commit is visible before that if its wait was cancelled. Raises NotReplicated if this one is.
+    A commit is visible earlier if its wait was cancelled. Raises NotReplicated if this wait is
+    cancelled too.
     """
     with replicated(connection):
         run_alone(connection, "select pg_logical_emit_message(true, 'raftcoord', '')")

@@ -28,10 +28,12 @@ TIMEOUT: Final = 30.0
 
 
 class Begun:
-    """A transaction across databases.
+    """A transaction across databases, as yielded by `transaction`.
 
-    `id`: its number in the cluster. `left`: participants that could not commit at once after the
-    decision. `recover` commits them; until then, reads there return the old rows.
+    Attributes:
+        id: id assigned by the cluster.
+        left: participants that could not commit right after the decision. `recover` commits them;
+            until then, reads in those databases return the old rows.
     """
 
     def __init__(self) -> None:
@@ -51,16 +53,19 @@ def transaction(
     """Commit the block's changes in all databases, or in none.
 
     Args:
-        databases: participant → an idle connection of psycopg, SQLAlchemy or Django.
-        timeout, guards, ttl: see `Client.transaction`.
+        client: client of the cluster that decides.
+        databases: an idle psycopg, SQLAlchemy or Django connection for each participant name.
+        timeout: seconds after which an undecided transaction is aborted.
+        guards: conditions that must hold at commit; see `Client.transaction`.
+        ttl: seconds after which the transaction is aborted if this process dies.
 
     Raises:
-        Misused: a database or connection cannot take part; the error says what to change.
-        TransactionDecided: all was rolled back: a guard did not hold, or the timeout passed.
-        OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep
-            their row locks until `recover` finishes them.
-        psycopg.Error: a database failed; all was rolled back.
-        Damaged: a part that was to be committed is gone.
+        Misused: a database or connection cannot participate; the message says what to change.
+        TransactionDecided: a guard failed or the timeout expired. Everything was rolled back.
+        OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep their
+            row locks until `recover` finishes them.
+        psycopg.Error: a database failed. Everything was rolled back.
+        Damaged: a part that should have been committed is gone.
     """
     connections = {name: driver_of(each) for name, each in databases.items()}
     places = [make_ready(each) for each in connections.values()]
@@ -133,18 +138,26 @@ def acknowledge(client: Client, number: int, participant: str) -> None:
 def branch(
     client: Client, number: int, participant: str, connection: Any, *, wait: Duration = TIMEOUT
 ) -> Iterator[None]:
-    """Execute the block as one participant's part of a transaction that another process began.
+    """Run the block as one participant's part of a transaction that another process began.
 
-    At its end, the part is prepared and votes, waits for the decision and follows it. A second call
-    for the same part is rejected, so its work is never done twice.
+    When the block ends, this prepares the part, votes, waits for the decision and applies it. A
+    second call for the same part is rejected, so the work is never done twice.
+
+    Example:
+        with branch(client, transaction_id, "orders-db", connection):
+            connection.execute("insert into orders values (42)")
 
     Args:
+        client: client of the cluster that decides.
         number: id of the transaction.
+        participant: name of this participant.
+        connection: an idle psycopg, SQLAlchemy or Django connection.
         wait: seconds to wait for the decision; after that, the part is left to `recover`.
 
     Raises:
-        TransactionDecided: it was aborted, or decided before.
-        UnknownParticipant, VoteConflict: the transaction has no such part, or the part has voted.
+        TransactionDecided: the transaction was aborted, or already decided.
+        UnknownParticipant: the transaction has no such participant.
+        VoteConflict: the participant has already voted.
         OutcomeUnknown: as for `transaction`, or there was no decision in time.
         psycopg.Error: the database failed, and the transaction aborts.
     """
