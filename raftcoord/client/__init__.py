@@ -21,12 +21,12 @@ The implementation, from top to bottom:
 
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
-from raftcoord.client.asking import LeadOptions, LockOptions, MemberOptions, RingOptions
 from raftcoord.client.errors import LockLost, LockTimeout, Misused, Unavailable
-from raftcoord.client.membership import Range
+from raftcoord.client.options import LeadOptions, LockOptions, MemberOptions, RingOptions
+from raftcoord.client.rings.membership import Range
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.locks import Grant, Lock
-from raftcoord.client.watching import Change
+from raftcoord.client.watches import Change
 from raftcoord.errors import (
     AlreadyHeld,
     Deadlock,

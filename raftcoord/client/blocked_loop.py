@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 
-from raftcoord.client import exits
 from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout, Misused
+from raftcoord.client.runtime import exits
 
 
 def is_in_event_loop() -> bool:

@@ -14,17 +14,17 @@ from typing import Any, Final
 from weakref import finalize
 
 from raftcoord.arguments import seconds
-from raftcoord.client import exits
-from raftcoord.client.addresses import CREDENTIAL, DEFAULT, NODES, checked, urls_of
-from raftcoord.client.agents import Agents, where
-from raftcoord.client.background import Background
-from raftcoord.client.book import Book
-from raftcoord.client.caller import Caller
 from raftcoord.client.leases import Leases
-from raftcoord.client.locking import Locker
-from raftcoord.client.rings import Followed
-from raftcoord.client.stream import Answer
-from raftcoord.client.sweeping import Sweeper
+from raftcoord.client.locks.locker import Locker
+from raftcoord.client.locks.owners import Agents, where
+from raftcoord.client.locks.registry import Book
+from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.rings.cache import Followed
+from raftcoord.client.runtime import exits
+from raftcoord.client.runtime.background import Background
+from raftcoord.client.transport.addresses import CREDENTIAL, DEFAULT, NODES, checked, urls_of
+from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.stream import Answer
 from raftcoord.client.trust import Trust
 from raftcoord.errors import RaftcoordError
 

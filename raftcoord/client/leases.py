@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
-from raftcoord.client.caller import Caller
-from raftcoord.client.clock import now
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.cluster import Caller
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
 
 RENEWALS: Final = 3

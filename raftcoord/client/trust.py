@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from raftcoord.client.addresses import CA, CERT, KEY, File, check_path, trust
+from raftcoord.client.transport.addresses import CA, CERT, KEY, File, check_path, trust
 from raftcoord.errors import Malformed
 
 Tls = Callable[[], ssl.SSLContext | None]

@@ -25,11 +25,12 @@ from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 from tooz import ToozError, coordination, locking, utils
 
 from raftcoord import arguments
-from raftcoord.client import Client, LockTimeout, Misused, exits
-from raftcoord.client.asking import LONGEST_TTL, SHORTEST_TTL
-from raftcoord.client.book import Held
+from raftcoord.client import Client, LockTimeout, Misused
 from raftcoord.client.core import Core
-from raftcoord.client.locking import Terms
+from raftcoord.client.locks.locker import Terms
+from raftcoord.client.locks.registry import Held
+from raftcoord.client.options import LONGEST_TTL, SHORTEST_TTL
+from raftcoord.client.runtime import exits
 from raftcoord.errors import (
     AlreadyHeld,
     ClusterError,

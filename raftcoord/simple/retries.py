@@ -16,7 +16,7 @@ from raftcoord.errors import (
     RaftcoordError,
     Unauthenticated,
 )
-from raftcoord.simple.patience import FIRST_PAUSE, PASSING, PROXY, Patience, Peer, rest
+from raftcoord.simple.backoff import FIRST_PAUSE, PASSING, PROXY, Patience, Peer, rest
 
 REFUSED = (Unauthenticated, Forbidden)
 """Errors that a retry may get although the first request was executed: rights may have changed."""

@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 
 from raftcoord import arguments
 from raftcoord.errors import ERRORS, Malformed, NotReady, OutcomeUnknown, RaftcoordError
-from raftcoord.simple.patience import PROXY
+from raftcoord.simple.backoff import PROXY
 
 LONGEST: Final = 86_400.0
 """Upper bound of `expire` and `timeout`, in seconds."""

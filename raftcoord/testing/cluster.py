@@ -14,7 +14,7 @@ from raftcoord.client import AsyncClient, Client
 from raftcoord.client.core import Core
 from raftcoord.commands import CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemory
 
 T = TypeVar("T")
 PATIENCE = 60.0

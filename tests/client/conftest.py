@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.client.site import Face, InLoop, InThread, Site, site
+from tests.client.harness import Face, InLoop, InThread, Site, site
 
 
 @pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])

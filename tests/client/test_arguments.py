@@ -15,7 +15,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, LockTimeout, Misused
 from raftcoord.errors import Malformed
-from tests.client.site import Face, Site
+from tests.client.harness import Face, Site
 
 Call = Callable[[Any, Any], Any]
 

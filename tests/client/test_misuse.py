@@ -13,7 +13,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, Lock, Misused, Unavailable
 from raftcoord.errors import Malformed, WaitCancelled
-from tests.client.site import PATIENCE, Face, Site
+from tests.client.harness import PATIENCE, Face, Site
 
 
 @pytest.mark.parametrize(

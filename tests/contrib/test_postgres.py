@@ -29,7 +29,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.fork import Successor
 from raftcoord.testing import MemoryCluster
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemory
 from tests.contrib.servers import Server
 from tests.house.test_readme import examples
 

@@ -13,7 +13,7 @@ import pytest
 from raftcoord.errors import Malformed, NoLeader, NotHolder, NotReady, OutcomeUnknown
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from raftcoord.simple.server import Server
-from tests.simple.world import Silent, World, world
+from tests.simple.stub import Silent, World, world
 
 
 def lock(made: World, **fields: float) -> DistributedLock:

@@ -9,7 +9,7 @@ import pytest
 from raftcoord.errors import Forbidden, OutcomeUnknown
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from tests.client.proxy import LOST, FaultyProxy
-from tests.simple.world import World, world
+from tests.simple.stub import World, world
 
 
 @pytest.fixture

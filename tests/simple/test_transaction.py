@@ -6,7 +6,7 @@ import pytest
 
 from raftcoord.errors import NotPrepared, TransactionDecided
 from raftcoord.simple import DistributedTransaction
-from tests.simple.world import Silent, World, world
+from tests.simple.stub import Silent, World, world
 
 
 def transaction(made: World, **fields: float) -> DistributedTransaction:

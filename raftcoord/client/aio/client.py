@@ -9,18 +9,18 @@ from contextlib import AsyncExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client import words
-from raftcoord.client.aio.here import Here
+from raftcoord.client import transactions as words
+from raftcoord.client.aio.binding import Here
 from raftcoord.client.aio.locks import AsyncLock
 from raftcoord.client.aio.rings import AsyncRing
 from raftcoord.client.aio.words import AsyncElection, AsyncTransaction, AsyncWatch
-from raftcoord.client.asking import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
-from raftcoord.client.callables import IfLocked, check_decorator, decorate, finished
 from raftcoord.client.core import PATIENCE, Core
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.handles import Handle
-from raftcoord.client.locking import Locker
-from raftcoord.client.watching import Watching
+from raftcoord.client.locks.locker import Locker
+from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
+from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
+from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.watches import Watching
 
 P = ParamSpec("P")
 T = TypeVar("T")

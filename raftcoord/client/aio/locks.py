@@ -7,14 +7,14 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from raftcoord.client import fast_path
-from raftcoord.client.agents import Agents
-from raftcoord.client.aio.here import Here
-from raftcoord.client.asking import Waiting, Wish, waiting
-from raftcoord.client.book import Held
-from raftcoord.client.callables import check_callback
+from raftcoord.client.aio.binding import Here
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.grants import Holding, Taken
+from raftcoord.client.locks import fast_path
+from raftcoord.client.locks.grants import Holding, Taken
+from raftcoord.client.locks.owners import Agents
+from raftcoord.client.locks.registry import Held
+from raftcoord.client.options import Waiting, Wish, waiting
+from raftcoord.client.runtime.callables import check_callback
 from raftcoord.errors import RaftcoordError
 
 OnLost = Callable[[Any], object] | None

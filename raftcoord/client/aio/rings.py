@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Self, Unpack
 
-from raftcoord.client.aio.here import Here
-from raftcoord.client.asking import (
+from raftcoord.client.aio.binding import Here
+from raftcoord.client.errors import Misused
+from raftcoord.client.options import (
     MemberFields,
     MemberOptions,
     RingOptions,
     check_options,
     of_member,
 )
-from raftcoord.client.callables import check_callback
-from raftcoord.client.errors import Misused
-from raftcoord.client.handles import Handle
-from raftcoord.client.membership import Hooks, Membership, Range, Ranges, Told
-from raftcoord.client.rings import Followed, Image
+from raftcoord.client.rings.cache import Followed, Image
+from raftcoord.client.rings.membership import Hooks, Membership, Range, Ranges, Told
+from raftcoord.client.runtime.callables import check_callback
+from raftcoord.client.runtime.handles import Handle
 
 
 class AsyncMember(Handle):

@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Self, TypeVar, Unpack
 
 from raftcoord import arguments
-from raftcoord.client import words
-from raftcoord.client.aio.here import Here
+from raftcoord.client import transactions as words
+from raftcoord.client.aio.binding import Here
 from raftcoord.client.aio.locks import AsyncGrant, AsyncTaking
-from raftcoord.client.asking import LeadOptions, of_election
-from raftcoord.client.callables import check_callback, finished
 from raftcoord.client.errors import LockLost, Misused
-from raftcoord.client.handles import Handle
-from raftcoord.client.locking import Locker
-from raftcoord.client.watching import Change, Watching
+from raftcoord.client.locks.locker import Locker
+from raftcoord.client.options import LeadOptions, of_election
+from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.watches import Change, Watching
 
 T = TypeVar("T")
 

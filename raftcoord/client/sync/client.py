@@ -9,12 +9,12 @@ from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client import words
-from raftcoord.client.asking import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
-from raftcoord.client.callables import IfLocked, check_decorator, decorate, finished
+from raftcoord.client import transactions as words
 from raftcoord.client.core import PATIENCE, Core, Forkable
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.handles import Handle
+from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
+from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
+from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.locks import Lock
 from raftcoord.client.sync.rings import Ring
 from raftcoord.client.sync.words import Election, Transaction, Watch

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from raftcoord.client.background import Job
-from raftcoord.client.book import Held
-from raftcoord.client.calling_off import Waits, called_off
-from raftcoord.client.fast_path import FastAcquire, FastRelease
-from raftcoord.client.locking import Locker, Terms
+from raftcoord.client.locks.fast_path import FastAcquire, FastRelease
+from raftcoord.client.locks.locker import Locker, Terms
+from raftcoord.client.locks.registry import Held
+from raftcoord.client.locks.waits import Waits, called_off
+from raftcoord.client.runtime.background import Job
 from raftcoord.client.tracing import passed_on
 
 

@@ -9,14 +9,14 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from raftcoord.client.agents import Agents
-from raftcoord.client.asking import Waiting, Wish, waiting
 from raftcoord.client.blocked_loop import is_in_event_loop, refuse_endless_wait
-from raftcoord.client.book import Held
-from raftcoord.client.callables import check_callback
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout, Misused, Unavailable
-from raftcoord.client.grants import Holding, Taken
+from raftcoord.client.locks.grants import Holding, Taken
+from raftcoord.client.locks.owners import Agents
+from raftcoord.client.locks.registry import Held
+from raftcoord.client.options import Waiting, Wish, waiting
+from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
 from raftcoord.errors import RaftcoordError, RateLimited
 

@@ -8,19 +8,19 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any, Self, Unpack
 
-from raftcoord.client.asking import (
+from raftcoord.client.core import Core, Forkable
+from raftcoord.client.errors import Misused
+from raftcoord.client.options import (
     MemberFields,
     MemberOptions,
     RingOptions,
     check_options,
     of_member,
 )
-from raftcoord.client.callables import check_callback, finished
-from raftcoord.client.core import Core, Forkable
-from raftcoord.client.errors import Misused
-from raftcoord.client.handles import Handle
-from raftcoord.client.membership import Hooks, Membership, Range, Ranges, Told
-from raftcoord.client.rings import Followed, Image
+from raftcoord.client.rings.cache import Followed, Image
+from raftcoord.client.rings.membership import Hooks, Membership, Range, Ranges, Told
+from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.runtime.handles import Handle
 
 _log = logging.getLogger("raftcoord.client")
 

@@ -7,14 +7,14 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Self, TypeVar, Unpack
 
 from raftcoord import arguments
-from raftcoord.client import words
-from raftcoord.client.asking import LeadOptions, of_election
-from raftcoord.client.callables import check_callback, finished
+from raftcoord.client import transactions as words
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockLost, Misused
-from raftcoord.client.handles import Handle
+from raftcoord.client.options import LeadOptions, of_election
+from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.locks import Grant, Taking
-from raftcoord.client.watching import Change, Watching
+from raftcoord.client.watches import Change, Watching
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")

@@ -10,9 +10,9 @@ import psycopg
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused
-from raftcoord.client.asking import TTL, Duration
+from raftcoord.client.options import TTL, Duration
 from raftcoord.client.sync.words import Transaction
-from raftcoord.client.words import Guard
+from raftcoord.client.transactions import Guard
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready
 from raftcoord.contrib.postgres.identity import prefix_of

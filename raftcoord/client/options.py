@@ -1,0 +1,268 @@
+"""Option types of the public API, and their validation before any request is sent."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from functools import lru_cache
+from typing import Any, Final, Literal, NamedTuple, TypedDict
+
+import msgspec
+
+from raftcoord import arguments
+from raftcoord.client.locks.locker import Terms
+from raftcoord.errors import Malformed
+
+TTL: Final = 15.0
+WAIT: Final = 30.0
+SHORTEST_TTL, LONGEST_TTL = 2.0, 86_400.0
+Duration = float | timedelta
+"""Seconds, or a timedelta."""
+_encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
+_DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
+
+
+class Waiting(TypedDict, total=False):
+    """Options that limit the wait for a lock.
+
+    Attributes:
+        wait: seconds to wait; None waits forever.
+        blocking_timeout: alias of `wait`, as in redis-py.
+    """
+
+    wait: Duration | None
+    blocking_timeout: Duration | None
+
+
+class LockOptions(Waiting, total=False):
+    """Options of `Client.lock` and `Client.synchronized`. Durations can also be timedeltas.
+
+    Example:
+        client.lock("config", mode="shared")  # a read lock
+        client.lock("gpus", limit=8, permits=2)  # a semaphore
+
+    Attributes:
+        wait: seconds to wait for the lock; None waits forever. Defaults to 30.
+        blocking_timeout: alias of `wait`, as in redis-py.
+        ttl: seconds after which the lock is released if this process dies, from 2 to 86,400.
+            Defaults to 15. A background thread renews the lease, however busy the holder is.
+        mode: `"exclusive"` (default), or `"shared"` to allow other shared holders.
+        permits: number of semaphore permits to acquire. Defaults to 1.
+        limit: total number of permits, which makes the lock a semaphore.
+        reentrant: whether the holder may acquire the lock again. Each acquire needs a release.
+        delay: seconds for which the lock stays unavailable after its holder is lost.
+        hold_at_least: seconds for which no other owner gets the lock, even if it is released.
+        max_hold: seconds after which the lock expires regardless of renewals.
+        meta: JSON object that other clients see with the holder.
+        on_lost: called with the grant if the lock is lost. `AsyncClient` calls it in the event
+            loop, `Client` in a new thread.
+    """
+
+    ttl: Duration
+    mode: Literal["exclusive", "shared"]
+    permits: int
+    limit: int
+    reentrant: bool
+    delay: Duration
+    hold_at_least: Duration
+    max_hold: Duration
+    meta: dict[str, Any]
+    on_lost: Callable[[Any], object]
+
+
+class LeadOptions(Waiting, total=False):
+    """Options of `Election.lead` and `Election.run`.
+
+    Attributes:
+        wait: seconds to wait for leadership. Defaults to None, which waits forever.
+        ttl: seconds after which the term ends if this process dies. Defaults to 15.
+        value: JSON value to publish on becoming leader.
+        meta: JSON object that other clients see with the leader.
+        on_lost: called with the term if leadership is lost; see `LockOptions`.
+    """
+
+    ttl: Duration
+    value: Any
+    meta: dict[str, Any]
+    on_lost: Callable[[Any], object]
+
+
+class TransactionFields(TypedDict, total=False):
+    """Optional fields of a transaction; see docs/api.md, "Transactions"."""
+
+    decide: Literal["on_request", "auto"]
+    votes: Mapping[str, str]
+    retention: Duration
+    callbacks: Mapping[str, str]
+    meta: dict[str, Any]
+    key: str
+
+
+class RingOptions(TypedDict, total=False):
+    """Options of `Ring.configure`; see docs/api.md, "Rings".
+
+    Attributes:
+        hash: `"md5"`, `"xxh64"` or `"ketama"`.
+        virtual_nodes: points on the ring for a member of weight 1.
+        replicas: default number of members that `Ring.replicas` returns.
+        handoff: whether a key's new owner waits until the previous owner has stopped serving it.
+    """
+
+    hash: Literal["md5", "xxh64", "ketama"]
+    virtual_nodes: int
+    replicas: int
+    handoff: bool
+
+
+class MemberFields(TypedDict, total=False):
+    """Fields that `Member.update` can change; see `MemberOptions`."""
+
+    weight: float
+    state: Literal["active", "draining"]
+    zone: str
+    address: str
+    meta: dict[str, Any]
+
+
+class MemberOptions(MemberFields, total=False):
+    """Options of `Ring.join`.
+
+    Attributes:
+        weight: relative share of the keys, from 0.01 to 100. Defaults to 1.
+        state: `"active"`, or `"draining"` to stay in the ring without getting keys.
+        zone: failure domain. Replicas are chosen from different zones first.
+        address: address that other clients see with the member.
+        meta: JSON object that other clients see with the member.
+        ttl: seconds after which the member is removed if this process dies. Defaults to 15.
+        on_assigned: called with the ranges that the member may serve from now on.
+        on_revoked: called with the ranges that the member has lost. With `handoff`, no other member
+            serves them until the callback has returned.
+        on_lost: called if the member was removed by force, or another client joined under its name.
+            After an expired session the member rejoins automatically instead.
+    """
+
+    ttl: Duration
+    on_assigned: Callable[[Any], object]
+    on_revoked: Callable[[Any], object]
+    on_lost: Callable[[], object]
+
+
+class Wish(NamedTuple):
+    """Validated options of a lock or an election. `wait` is in seconds."""
+
+    terms: Terms
+    wait: float
+    on_lost: Callable[[Any], object] | None
+
+
+def of_lock(names: tuple[Any, ...], options: Mapping[str, Any]) -> Wish:
+    """Validate the arguments of `Client.lock`. Raises Malformed, TypeError."""
+    if not names:
+        raise Malformed("there is no name of a lock", field="name", allowed="one, or up to 64")
+    if isinstance(names[0], list | tuple | set | frozenset):
+        text = "the names of several locks are separate arguments: lock(*names)"
+        raise arguments.WrongType(text, field="name", allowed="a str each")
+    wish = _wish("locks", names, options, LockOptions, WAIT)
+    if wish.terms.reentrant and len(names) > 1:
+        text = "several locks at once cannot be taken once more"
+        raise Malformed(text, field="reentrant", allowed="False")
+    return wish
+
+
+def of_election(name: str, options: Mapping[str, Any]) -> Wish:
+    """Validate the arguments of `Election.lead`. Raises Malformed, TypeError."""
+    return _wish("elections", (name,), options, LeadOptions, None)
+
+
+def _wish(
+    kind: str, names: tuple[str, ...], options: Mapping[str, Any], known: type, wait: float | None
+) -> Wish:
+    names = tuple([arguments.name("name", name) for name in names])
+    simple = dict(options)
+    on_lost = simple.pop("on_lost", None)  # the cache must not keep the callback alive
+    read = None
+    with suppress(TypeError):
+        read = _read_again(known, wait, **simple)
+    ttl, seconds, reentrant, how = read or _read(known, wait, **simple)
+    return Wish(Terms(names, ttl, kind, how, reentrant), seconds, on_lost)
+
+
+def _read(
+    known: type, wait: float | None, /, **options: Any
+) -> tuple[float, float, bool, dict[str, Any]]:
+    """Return the TTL, the seconds to wait, `reentrant`, and the other request fields.
+
+    Args:
+        known: TypedDict that lists the allowed options.
+        wait: default of the `wait` option.
+    """
+    check_options(options, known)
+    how = {key: value for key, value in options.items() if value is not None}
+    for word in Waiting.__annotations__:
+        how.pop(word, None)
+    said = {word: options[word] for word in Waiting.__annotations__ if word in options}
+    seconds = waiting({"wait": wait, **said})
+    ttl = ttl_of(how.pop("ttl", TTL))
+    for option in _DURATIONS:
+        if option in how:
+            how[option] = arguments.seconds(option, how[option])
+    reentrant = how.pop("reentrant", False)
+    if not isinstance(reentrant, int):  # "false" would be true
+        text = f"reentrant is {arguments.shown(reentrant)}; allowed: True, False"
+        raise arguments.WrongType(text, field="reentrant", allowed="True, False")
+    check_fields(how)
+    return ttl, seconds, bool(reentrant), how
+
+
+_read_again: Final = lru_cache(256, typed=True)(_read)
+"""Most programs use only a few distinct sets of options."""
+
+
+def of_member(options: Mapping[str, Any]) -> tuple[float, dict[str, Any], dict[str, Any]]:
+    """Return the TTL, the API's fields and the callbacks. Raises Malformed, TypeError."""
+    check_options(options, MemberOptions)
+    fields = {key: value for key, value in options.items() if value is not None}
+    hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
+    ttl = ttl_of(fields.pop("ttl", TTL))
+    check_fields(fields)
+    return ttl, fields, hooks
+
+
+def ttl_of(value: Duration) -> float:
+    """Return a session's TTL in seconds. Raises Malformed."""
+    return arguments.seconds("ttl", value, low=SHORTEST_TTL, high=LONGEST_TTL)
+
+
+def check_fields(fields: Mapping[str, Any]) -> None:
+    """Raise WrongType for a field with a value that JSON cannot hold."""
+    for field, value in fields.items():
+        try:
+            _encode(value)
+        except (TypeError, OverflowError, UnicodeEncodeError, RecursionError) as error:
+            text = f"{field} cannot be sent as JSON: {error}"
+            raise arguments.WrongType(text, field=field, allowed="a JSON value") from error
+
+
+def check_options(options: Mapping[str, Any], known: type) -> None:
+    """Raise TypeError for an option that `known`, a TypedDict, does not have."""
+    if "timeout" in options:
+        raise TypeError(
+            "timeout= means the lease to some and the wait to others:"
+            " say ttl= for the one, wait= for the other"
+        )
+    if "blocking" in options:
+        raise TypeError("there is no blocking=: call try_lock(), or pass wait=0")
+    for word in options:
+        if word not in known.__annotations__:
+            raise TypeError(f"there is no {word}=; there are {', '.join(known.__annotations__)}")
+
+
+def waiting(options: Mapping[str, Any]) -> float:
+    """Return how long to wait, in seconds; infinity means forever. Raises Malformed, TypeError."""
+    check_options(options, Waiting)
+    for option in ("blocking_timeout", "wait"):
+        if options.get(option) is not None:
+            return arguments.seconds(option, options[option], high=math.inf)
+    return math.inf

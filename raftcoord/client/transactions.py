@@ -1,0 +1,220 @@
+"""Two-phase commit, shared by the blocking and asyncio clients."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+from urllib.parse import quote
+
+from raftcoord import arguments
+from raftcoord.client.leases import Lease, unheard
+from raftcoord.client.locks.grants import Holding
+from raftcoord.client.locks.locker import Locker
+from raftcoord.client.locks.release import path_of
+from raftcoord.client.options import Duration, check_fields, ttl_of
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.cluster import Caller
+from raftcoord.errors import (
+    Malformed,
+    RaftcoordError,
+    SessionGone,
+    SlotTaken,
+    TransactionDecided,
+    VotesMissing,
+)
+
+Guard = Holding | Mapping[str, Any]
+"""A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
+LONGEST_POLL: Final = 60.0
+"""Seconds that one request waits for a decision."""
+
+
+async def proclaim(caller: Caller, term: Holding, value: Any) -> None:
+    """Set an election's value, as its leader. Raises NotHolder, SessionGone."""
+    check_fields({"value": value})
+    held = term._held
+    body = {"owner": held.owner, "token": term.token, "session": held.lease.id, "value": value}
+    await caller.ask("POST", path_of("elections", term.name, "proclaim"), body)
+
+
+async def election(caller: Caller, name: str) -> dict[str, Any]:
+    """Return `{name, leader, last, value, value_token, value_ago, queue}` of an election."""
+    answer = await caller.ask("GET", f"/v1/elections/{quote(name, safe='')}")
+    value: dict[str, Any] = answer.value
+    return value
+
+
+async def once(
+    locker: Locker, name: str, slot: str, retention: Duration, meta: dict[str, Any] | None
+) -> bool:
+    """Return whether this call got the slot. Raises Malformed."""
+    name, slot = arguments.name("name", name), arguments.name("slot", slot)
+    # Each call uses a new owner, because the cluster treats a repeated owner as a retry.
+    owner = locker.agents.word()
+    body: dict[str, Any] = {"owner": owner, "retention": arguments.seconds("retention", retention)}
+    if meta is not None:
+        body["meta"] = meta
+        check_fields(body)
+    target = f"/v1/once/{quote(name, safe='')}/{quote(slot, safe='')}"
+    try:
+        await locker.caller.ask("POST", target, body)
+    except SlotTaken:
+        return False
+    return True
+
+
+class Deal:
+    """A transaction that has begun in the cluster.
+
+    Attributes:
+        id: id assigned by the cluster.
+        decision: `commit`, `abort`, or None while this client knows of no decision.
+    """
+
+    def __init__(self, caller: Caller, lease: Lease, value: Mapping[str, Any]) -> None:
+        self.id: int = value["id"]
+        self.decision: str | None = None
+        self._caller = caller
+        self._lease = lease
+        self._reason: str | None = None
+        self._rolled_back = False
+        self._learn(value)
+
+    @classmethod
+    async def begin(
+        cls,
+        locker: Locker,
+        participants: Iterable[str],
+        timeout: Duration,
+        ttl: Duration,
+        guards: Iterable[Guard] | Guard,
+        fields: Mapping[str, Any],
+    ) -> Deal:
+        """Begin a transaction that aborts if this client dies. Raises GuardFailed, Malformed."""
+        if isinstance(participants, str) or not isinstance(participants, Iterable):
+            raise TypeError("participants is a list of names; a single one is [name]")
+        ttl = ttl_of(ttl)
+        body = {
+            "participants": [arguments.name("participants", each) for each in participants],
+            "timeout": arguments.seconds("timeout", timeout),
+            "guards": _all_guards(guards),
+            **{key: value for key, value in fields.items() if value is not None},
+        }
+        if "retention" in body:
+            body["retention"] = arguments.seconds("retention", body["retention"])
+        check_fields(body)
+        while True:
+            key = locker.agents.word()
+            lease = await locker.leases.get(ttl, key)
+            body["session"] = lease.id
+            try:
+                answer = await locker.caller.ask("POST", "/v1/transactions", body, key=key)
+            except SessionGone:
+                lease.end("the cluster ended its session")
+            else:
+                deal = cls(locker.caller, lease, answer.value)
+                if deal.decision is None:
+                    lease.become(key, deal, unheard)
+                return deal
+            finally:
+                lease.let_go(key)
+
+    async def vote(self, participants: Iterable[str], vote: str) -> None:
+        """Record votes. Raises TransactionDecided, VoteConflict, UnknownParticipant."""
+        votes = {arguments.name("participant", each): vote for each in participants}
+        await self._decided("votes", {"votes": votes})
+
+    async def commit(self) -> None:
+        """Commit. Raises VotesMissing, or TransactionDecided if the transaction is aborted."""
+        await self._decided("commit", None)
+
+    async def rollback(self) -> None:
+        """Abort. Raises TransactionDecided if the transaction is committed."""
+        self._rolled_back = True
+        await self._decided("rollback", None)
+
+    async def acknowledge(self, participant: str) -> None:
+        """Report that a participant has applied the decision."""
+        await self._decided("acks", {"participant": arguments.name("participant", participant)})
+
+    async def _decided(self, verb: str, body: dict[str, Any] | None) -> None:
+        try:
+            answer = await self._caller.ask("POST", f"/v1/transactions/{self.id}/{verb}", body)
+        except TransactionDecided as error:
+            self._learn(error.fields)
+            raise
+        self._learn(answer.value)
+
+    def _learn(self, value: Mapping[str, Any]) -> None:
+        self.decision, self._reason = value.get("decision"), value.get("reason")
+        if self.decision is not None:
+            self._lease.let_go(self)
+
+    async def _commit_at_last(self) -> None:
+        try:
+            await self.commit()
+        except VotesMissing:  # the block has ended, so no more votes will come
+            with suppress(RaftcoordError):
+                await self.rollback()
+            raise
+
+    async def finish(self, error: BaseException | None) -> None:
+        """Commit at the end of a block, or roll back if it raised `error`, which is never masked.
+
+        Raises as `commit`, also if the transaction was aborted earlier other than by `rollback`.
+        """
+        try:
+            if self.decision is None and error is None:
+                await self._commit_at_last()
+            elif self.decision is None:
+                with suppress(RaftcoordError):
+                    await self.rollback()
+            elif self.decision == "abort" and error is None and not self._rolled_back:
+                text = f"transaction {self.id} was aborted: {self._reason}"
+                raise TransactionDecided(
+                    text, id=self.id, state="aborted", decision="abort", reason=self._reason
+                )
+        finally:
+            self._lease.let_go(self)
+
+
+async def transaction(caller: Caller, number: int, wait: Duration | None = 0.0) -> dict[str, Any]:
+    """Return the state of a transaction; see `Client.transaction_state`."""
+    until = math.inf
+    if wait is not None:
+        until = now() + arguments.seconds("wait", wait, high=math.inf)
+    while True:
+        left = min(max(until - now(), 0.0), LONGEST_POLL)
+        query = f"?wait={left:.3f}" if left else ""
+        answer = await caller.ask("GET", f"/v1/transactions/{number}{query}", wait=left)
+        value: dict[str, Any] = answer.value
+        if value["decision"] is not None or now() >= until:
+            return value
+
+
+def _all_guards(guards: Iterable[Guard] | Guard | None) -> list[dict[str, Any]]:
+    if guards is None:
+        return []
+    if isinstance(guards, Holding | Mapping):
+        guards = [guards]
+    if not isinstance(guards, Iterable):
+        raise _no_guard(guards)
+    return [one for guard in guards for one in _guards(guard)]
+
+
+def _no_guard(guard: object) -> arguments.WrongType:
+    text = f"a guard is a grant, which `with lock as grant` gives, not {type(guard).__name__}"
+    return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
+
+
+def _guards(guard: Guard) -> list[dict[str, Any]]:
+    if isinstance(guard, Mapping):
+        return [dict(guard)]
+    if not isinstance(guard, Holding):
+        raise _no_guard(guard)
+    if guard._held.kind != "locks":
+        text = f"the leadership of {guard.name} is no guard: hold a lock besides, or name a session"
+        raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
+    return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

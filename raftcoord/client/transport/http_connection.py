@@ -1,0 +1,231 @@
+"""Requests over plain HTTP, for networks with proxies that block WebSockets.
+
+A proxy also sends responses of its own: an error page when a node is too slow, a login page, a
+redirect. They do not show whether a node executed the request. `parse_node_response` distinguishes
+them from a node's responses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Mapping
+from email.utils import parsedate_to_datetime
+from time import time
+from typing import Any, Final
+
+import aiohttp
+import msgspec
+from yarl import URL
+
+from raftcoord.client.transport.stream import HEADERS, MORE, Answer, ConnectionOver, Told
+from raftcoord.errors import LONGEST_REST
+
+ANSWERED: Final = 10.0
+"""Seconds allowed for a response, in addition to the request's `wait`."""
+SILENT: Final = 25.0
+"""Seconds without data after which a watch is considered dead; nodes send some every 15 s."""
+_REVISION: Final = "Raftcoord-Revision"
+_PROBLEM: Final = "application/problem+json"
+_MSGPACK: Final = "application/msgpack"
+_EVENTS: Final = "text/event-stream"
+
+_encode = msgspec.msgpack.Encoder().encode
+_from_json = msgspec.json.Decoder().decode
+_DECODERS: Final = {
+    _MSGPACK: msgspec.msgpack.Decoder().decode,
+    "application/json": _from_json,
+    _PROBLEM: _from_json,
+}
+
+
+class NotFromNode(ConnectionOver):
+    """Raised for a response that did not come from a node. The request's outcome is unknown.
+
+    Args:
+        retry_after: the proxy's Retry-After in seconds, or 0.
+        is_temporary: whether the proxy may forward later requests, for example once its node is up
+            again. If False, there is probably no node behind this address.
+    """
+
+    def __init__(self, why: str, *, rest: float, may_pass: bool) -> None:
+        super().__init__(why, sent=True, rest=rest)
+        self.may_pass = may_pass
+
+
+class UpgradeRefused(Exception):
+    """Raised when the response to a WebSocket handshake is not 101.
+
+    Attributes:
+        response: the node's response, or None if a proxy rejected the handshake.
+    """
+
+    def __init__(self, answer: Answer | None) -> None:
+        super().__init__("no WebSocket")
+        self.answer = answer
+
+
+async def check_upgrade(response: aiohttp.ClientResponse) -> None:
+    """Raise UpgradeRefused with the node's reason, which aiohttp's own error does not contain."""
+    if response.status != 101:
+        data = await response.read()
+        raise UpgradeRefused(node_answer(response.status, response.headers, data))
+
+
+def node_answer(status: int, headers: Mapping[str, str], data: bytes) -> Answer | None:
+    """Return a node's response, or None if it came from a proxy.
+
+    Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, a success is
+    recognized by its MessagePack body. A node's errors are problems (RFC 9457) with a slug as their
+    type; other servers use a URI.
+    """
+    media = _media(headers)
+    decode = _DECODERS.get(media)
+    if decode is None:
+        return None
+    try:
+        value = decode(data)
+    except ValueError:
+        return None
+    revision = headers.get(_REVISION, "")
+    if not isinstance(value, dict):
+        return None
+    if status < 300:
+        marked = revision.isdecimal() or media == _MSGPACK
+        known = marked and media != _PROBLEM
+    else:
+        slug = value.get("type")
+        known = isinstance(slug, str) and ":" not in slug and value.get("status") == status
+    return Answer(status, int(revision) if revision.isdecimal() else 0, value) if known else None
+
+
+def _media(headers: Mapping[str, str]) -> str:
+    return headers.get("Content-Type", "").partition(";")[0].strip().lower()
+
+
+def not_from_node(status: int, headers: Mapping[str, str]) -> NotFromNode:
+    """Return the error for a response that a proxy made."""
+    location, media = headers.get("Location"), _media(headers)
+    why = f"HTTP {status} ({media or 'no content'}) came from a proxy, not from a raftcoord node"
+    if 300 <= status < 400 and location:
+        why = f"it redirects to {location[:200]}; use the address of a node"
+    may_pass = status >= 500 or status in (408, 425, 429) or _REVISION in headers
+    return NotFromNode(why, rest=_retry_after(headers), may_pass=may_pass)
+
+
+def _retry_after(headers: Mapping[str, str]) -> float:
+    """Return the seconds of Retry-After (RFC 9110 §10.2.3), which may be a date."""
+    text = headers.get("Retry-After", "").strip()
+    try:
+        seconds = (
+            float(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time()
+        )
+    except ValueError:
+        return 0.0
+    return min(max(seconds, 0.0), LONGEST_REST)
+
+
+class HttpConnection:
+    """A `NodeConnection` over plain HTTP.
+
+    Attributes:
+        is_fallback: whether the WebSocket failed without being declined, so it may work later.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        http: aiohttp.ClientSession,
+        tls: ssl.SSLContext | bool = True,
+        *,
+        is_fallback: bool = False,
+    ) -> None:
+        self.url = url
+        self.is_open = True
+        self.is_fallback = is_fallback
+        self.load = 0
+        self._http = http
+        self._tls = tls
+
+    async def ask(
+        self,
+        method: str,
+        target: str,
+        body: Any = None,
+        headers: dict[str, str] | None = None,
+        *,
+        wait: float = 0.0,
+        more: Told | None = None,
+    ) -> Answer:
+        """See `NodeConnection`. Cancelling closes the socket, which withdraws the request."""
+        said = {**HEADERS, "Accept": _MSGPACK if more is None else _EVENTS, **(headers or {})}
+        data = None
+        if body is not None:
+            said["Content-Type"] = _MSGPACK
+            data = _encode(body)
+        # The target is already encoded, and %2F must not be decoded.
+        url = URL(self.url + target, encoded=True)
+        limit = aiohttp.ClientTimeout(total=wait + ANSWERED)
+        if more is not None:
+            limit = aiohttp.ClientTimeout(total=None, sock_read=SILENT)
+        self.load += 1
+        try:
+            async with self._http.request(
+                method,
+                url,
+                data=data,
+                headers=said,
+                timeout=limit,
+                ssl=self._tls,
+                allow_redirects=False,  # a redirected POST would become a GET
+                raise_for_status=False,
+            ) as response:
+                if more is not None and _media(response.headers) == _EVENTS:
+                    return await _follow(response, more)
+                found = await response.read()
+        except aiohttp.ClientConnectorError as error:
+            self.is_open = False
+            raise ConnectionOver(str(error), sent=False) from error
+        except TimeoutError as error:
+            self.is_open = False
+            raise ConnectionOver(f"no response within {wait + ANSWERED:g} s", sent=True) from error
+        except (aiohttp.ClientError, OSError) as error:
+            self.is_open = False
+            raise ConnectionOver(str(error) or type(error).__name__, sent=True) from error
+        finally:
+            self.load -= 1
+        answer = node_answer(response.status, response.headers, found)
+        if answer is None:
+            failure = not_from_node(response.status, response.headers)
+            self.is_open = failure.rest > 0  # reconnecting would cost another request
+            raise failure
+        return answer
+
+    async def close(self) -> None:
+        self.is_open = False
+
+
+async def _follow(response: aiohttp.ClientResponse, told: Told) -> Answer:
+    """Pass on each server-sent event (WHATWG HTML §9.2), and return the final response."""
+    chunks, rest = response.content.iter_any(), b""
+    try:
+        async with asyncio.timeout(ANSWERED):  # a node sends the first message at once
+            rest = await anext(chunks, b"")
+    except TimeoutError:
+        text = f"no message within {ANSWERED:g} s; a proxy may buffer the response"
+        raise ConnectionOver(text, sent=True) from None
+    while True:
+        *messages, rest = rest.split(b"\n\n")
+        for message in messages:
+            lines = [line.partition(b": ") for line in message.split(b"\n")]
+            fields = {name: value for name, _, value in lines}
+            data: Any = _from_json(fields[b"data"]) if b"data" in fields else None
+            kind = fields.get(b"event", b"").decode()
+            if kind == "end":
+                return Answer(data["status"], 0, data)
+            place = fields.get(b"id", b"").decode()
+            told(Answer(MORE, 0, {"event": kind, "id": place, "data": data}))
+        chunk = await anext(chunks, b"")
+        if not chunk:
+            raise ConnectionOver("the watch ended without a reason", sent=True)
+        rest += chunk

@@ -1,0 +1,179 @@
+"""An in-memory cluster, and drivers that run one scenario with both kinds of client.
+
+A scenario is a coroutine function that takes a `Driver`. It runs with `AsyncClient` in an event
+loop, and with `Client` in a plain thread, in which it never suspends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+from raftcoord.client import AsyncClient, Client
+from raftcoord.testing import MemoryCluster
+from raftcoord.testing.server import InMemory
+from tests.server.house import PATIENCE
+
+T = TypeVar("T")
+
+
+class Site(MemoryCluster):
+    """A `MemoryCluster` with helpers that inspect the server's state."""
+
+    def until(self, condition: Callable[[InMemory], bool]) -> None:
+        """Wait until the condition is true in the server's thread."""
+        end = time.monotonic() + PATIENCE
+        while not self.do(condition):
+            assert time.monotonic() < end, "it never came"
+            time.sleep(0.002)
+
+    def holders(self, name: str) -> list[str]:
+        """Return the owners that hold a lock."""
+        return self.do(lambda house: [one.owner for one in house.machine.locks.get(name).holders])
+
+    def queue(self, name: str) -> int:
+        """Return the number of waiters for a lock."""
+        return self.do(lambda house: house.machine.locks.get(name).queue)
+
+
+site = Site
+
+
+async def _now(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+class Face(ABC):
+    """Adapter that hides whether `client` is blocking or asynchronous."""
+
+    client: Any
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+
+    def put(self, target: str) -> None:
+        """Send a PUT without fields."""
+        with Client(self.site.address) as other:
+            other._core.ask("PUT", target, {})
+
+    def client_of_operator(self, method: str, target: str) -> None:
+        """Send a request from a separate client."""
+        with Client(self.site.address) as other:
+            other._core.ask(method, target)
+
+    async def do(self, value: Any) -> Any:
+        """Return the result of a client call, awaiting it if needed."""
+        return await _now(value)
+
+    @asynccontextmanager
+    async def inside(self, manager: Any) -> AsyncIterator[Any]:
+        """Enter a synchronous or asynchronous context manager."""
+        if hasattr(manager, "__aenter__"):
+            async with manager as entered:
+                yield entered
+        else:
+            with manager as entered:
+                yield entered
+
+    @abstractmethod
+    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
+        """Run a scenario with a client created with these options."""
+
+    @abstractmethod
+    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
+        """Start a scenario in another task or thread, and so as another owner."""
+
+    @abstractmethod
+    async def joined(self, other: Any) -> Any:
+        """Wait for a spawned scenario, and return its result or raise its exception."""
+
+    @abstractmethod
+    async def pause(self) -> None:
+        """Let other tasks or threads run briefly."""
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until the condition is true."""
+        end = time.monotonic() + PATIENCE
+        while not condition():
+            assert time.monotonic() < end, "it never came"
+            await self.pause()
+
+
+class InLoop(Face):
+    """Driver for `AsyncClient`."""
+
+    client: AsyncClient
+
+    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
+        async def told() -> None:
+            # A client created by the cluster notices `advance` at once.
+            async with self.site.async_client(**options) as self.client:
+                async with asyncio.timeout(3 * PATIENCE):
+                    await story(self)
+
+        asyncio.run(told())
+
+    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
+        return asyncio.ensure_future(story())
+
+    async def joined(self, other: Any) -> Any:
+        return await other
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0.002)
+
+
+class InThread(Face):
+    """Driver for `Client`."""
+
+    client: Client
+
+    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
+        with self.site.client(**options) as self.client:
+            _drive(story(self))
+
+    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
+        return _Thread(story)
+
+    async def joined(self, other: Any) -> Any:
+        return other.result()
+
+    async def pause(self) -> None:
+        time.sleep(0.002)
+
+
+class _Thread(threading.Thread):
+    def __init__(self, story: Callable[[], Awaitable[Any]]) -> None:
+        super().__init__(daemon=True)
+        self._story = story
+        self._value: Any = None
+        self._error: BaseException | None = None
+        self.start()
+
+    def run(self) -> None:
+        try:
+            self._value = _drive(self._story())
+        except BaseException as error:  # noqa: BLE001
+            self._error = error
+
+    def result(self) -> Any:
+        self.join(PATIENCE)
+        assert not self.is_alive(), "it never ended"
+        if self._error is not None:
+            raise self._error
+        return self._value
+
+
+def _drive(coroutine: Any) -> Any:
+    """Run a coroutine that never suspends."""
+    try:
+        coroutine.send(None)
+    except StopIteration as ended:
+        return ended.value
+    raise AssertionError("a face that blocks never suspends")

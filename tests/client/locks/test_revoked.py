@@ -1,0 +1,38 @@
+"""Clients notice with the next renewal that an operator revoked a grant."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftcoord.client import LockLost
+from tests.client.harness import Face
+from tests.server.house import raise_level
+
+TTL = 2.0
+
+
+WAYS: dict[str, tuple[Any, str]] = {
+    "exclusive": (lambda client: client.lock("a", ttl=TTL), "locks/a"),
+    "several": (lambda client: client.lock("b", "a", ttl=TTL), "locks/a"),
+    "shared": (lambda client: client.lock("a", ttl=TTL, mode="shared"), "locks/a"),
+    "semaphore": (lambda client: client.lock("a", ttl=TTL, limit=3), "locks/a"),
+    "leader": (lambda client: client.election("a").lead(ttl=TTL), "elections/a"),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("upgraded", [True, False], ids=["level 2", "level 1"])
+def test_the_holder_learns_that_its_grant_was_revoked(face: Face, way: str, upgraded: bool) -> None:
+    async def story(face: Face) -> None:
+        if upgraded:
+            face.site.do(raise_level)
+        take, path = WAYS[way]
+        async with face.inside(take(face.client)) as grant:
+            face.client_of_operator("DELETE", f"/v1/{path}")
+            await face.until(grant.lost.is_set)
+
+    how = "the leader was deposed" if way == "leader" else "it was released by force"
+    with pytest.raises(LockLost, match=how):
+        face.tell(story)

@@ -1,0 +1,111 @@
+"""The thread of a client's event loop, and how other threads pass work to it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftcoord.client.errors import Misused
+from raftcoord.client.runtime.background import WAKE_AGAIN, Background
+
+LONGEST = 10.0
+
+
+@pytest.fixture
+def background() -> Iterator[Background]:
+    made = Background()
+    yield made
+    made.stop()
+
+
+async def _one() -> int:
+    return 1
+
+
+def test_jobs_of_many_threads_wake_a_busy_loop_once(
+    background: Background, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each wake-up is a system call, during which the thread loses the GIL."""
+    background.run(_one())
+    loop = background._loop
+    assert loop is not None
+    woken: list[Any] = []
+    wake = loop.call_soon_threadsafe
+
+    async def block() -> None:
+        blocked.set()
+        go_on.wait(LONGEST)
+
+    blocked, go_on = threading.Event(), threading.Event()
+    busy = background.begin(block())
+    assert blocked.wait(LONGEST)
+    monkeypatch.setattr("raftcoord.client.runtime.background.WAKE_AGAIN", LONGEST)
+    monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a: woken.append(a) or wake(*a))
+    threads = [threading.Thread(target=background.run, args=(_one(),)) for _ in range(20)]
+    for thread in threads:
+        thread.start()
+    while len(background._jobs) < len(threads):
+        time.sleep(0.001)
+    go_on.set()
+    for thread in threads:
+        thread.join(LONGEST)
+        assert not thread.is_alive()
+    busy.result(LONGEST)
+    assert len(woken) == 1
+
+
+def test_an_interrupted_wake_up_is_made_good_by_the_next_job(
+    background: Background, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    background.run(_one())
+    loop = background._loop
+    assert loop is not None
+
+    def interrupted(*_: Any) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "call_soon_threadsafe", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            background.begin(_one())
+    time.sleep(2 * WAKE_AGAIN)
+    assert background.begin(_one()).result(LONGEST) == 1
+
+
+def test_a_job_that_comes_too_late_for_the_loop_is_refused(
+    background: Background, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another thread may close the client after this one has found it open."""
+    background.run(_one())
+    thread = background._thread
+    assert thread is not None
+    background.stop()
+    thread.join(LONGEST)
+    monkeypatch.setattr(background, "_closed", False)
+    with pytest.raises(Misused, match="closed meanwhile"):
+        background.run(_one())
+
+
+def test_the_end_of_the_loop_ends_work_that_begins_meanwhile(background: Background) -> None:
+    """A request that fails with its connection may continue in a new task."""
+
+    async def follow() -> None:
+        try:
+            await asyncio.sleep(LONGEST)
+        finally:
+            later.append(asyncio.get_running_loop().create_task(asyncio.sleep(LONGEST)))
+
+    later: list[asyncio.Task[None]] = []
+    done = background.begin(follow())
+    background.run(_one())
+    background.stop()
+    with pytest.raises(Misused, match="closed meanwhile"):
+        done.result(LONGEST)
+    assert background._thread is not None
+    background._thread.join(LONGEST)
+    assert later[0].cancelled()

@@ -1,0 +1,85 @@
+"""Clients in a child process that `os.fork` made."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import traceback
+from collections.abc import Callable
+
+import pytest
+
+from raftcoord.client import AlreadyHeld, AsyncClient, Client, LockTimeout, Misused
+from tests.client.harness import Site
+
+
+def in_child(story: Callable[[], None]) -> None:
+    """Run a scenario in a forked process, and assert that it succeeds."""
+    child = os.fork()
+    if not child:
+        status = 1
+        try:
+            story()
+            status = 0
+        except BaseException:  # noqa: BLE001  # the child must not go on as a second test run
+            traceback.print_exc()
+        finally:
+            os._exit(status)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def test_a_forked_child_uses_its_parents_client(here: Site) -> None:
+    """Workers of gunicorn or uWSGI do this if the program creates its client at import."""
+    client, ring = Client(here.address), Client(here.address).ring("ring")
+    lock, election = client.lock("a"), client.election("a")
+    ring.configure()
+    with ring.join("m1"):
+        assert ring.get("key") == "m1"
+
+    def story() -> None:
+        with lock as grant, election.lead():
+            assert grant.owner != owner
+            assert [each["owner"] for each in lock.contenders()["holders"]] == [grant.owner]
+            with pytest.raises(AlreadyHeld):
+                client.lock("a").acquire()
+        assert ring.get("key") is None, "the child must not trust what the parent knew"
+        assert not client.once("report", "today")
+
+    assert client.once("report", "today")
+    with lock as grant:
+        owner = grant.owner
+    in_child(story)
+    with lock:
+        in_child(client.close)
+        assert lock.owned()
+    client.close()
+
+
+def test_a_forked_child_cannot_use_what_its_parent_holds(here: Site) -> None:
+    with Client(here.address) as client, client.lock("a") as grant:
+        transaction = client.transaction(["db"]).__enter__()
+
+        def story() -> None:
+            assert grant.remaining() == 0
+            for use in (grant.release, transaction.commit):
+                with pytest.raises(Misused, match="parent of this forked process") as refused:
+                    use()
+                assert refused.value.fields["reason"] == "forked"
+            with pytest.raises(LockTimeout):
+                client.lock("a", wait=0).acquire()
+
+        in_child(story)
+        grant.ensure_held()
+        assert here.holders("a") == [grant.owner]
+        transaction.rollback()
+
+
+def test_an_async_client_made_before_a_fork(here: Site) -> None:
+    client = AsyncClient(here.address)
+
+    async def use() -> None:
+        async with client, client.lock("a", wait=0):
+            pass
+
+    in_child(lambda: asyncio.run(use()))
+    asyncio.run(use())
