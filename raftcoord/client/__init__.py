@@ -20,12 +20,20 @@ The implementation, from top to bottom:
 """
 
 from raftcoord.client.aio.client import AsyncClient
+from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
 from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
+from raftcoord.client.aio.rings import AsyncMember, AsyncRing
+from raftcoord.client.aio.transactions import AsyncTransaction
+from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import LockLost, LockTimeout, Misused, Unavailable
 from raftcoord.client.options import LeadOptions, LockOptions, MemberOptions, RingOptions
 from raftcoord.client.rings.membership import Range
 from raftcoord.client.sync.client import Client
+from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.locks import Grant, Lock
+from raftcoord.client.sync.rings import Member, Ring
+from raftcoord.client.sync.transactions import Transaction
+from raftcoord.client.sync.watches import Watch
 from raftcoord.client.watches import Change
 from raftcoord.errors import (
     AlreadyHeld,
@@ -43,11 +51,18 @@ from raftcoord.errors import (
 __all__ = [
     "AlreadyHeld",
     "AsyncClient",
+    "AsyncElection",
     "AsyncGrant",
     "AsyncLock",
+    "AsyncMember",
+    "AsyncRing",
+    "AsyncTerm",
+    "AsyncTransaction",
+    "AsyncWatch",
     "Change",
     "Client",
     "Deadlock",
+    "Election",
     "Grant",
     "GuardFailed",
     "LeadOptions",
@@ -57,14 +72,19 @@ __all__ = [
     "LockOptions",
     "LockTimeout",
     "Malformed",
+    "Member",
     "MemberOptions",
     "Misused",
     "NotHolder",
     "OutcomeUnknown",
     "RaftcoordError",
     "Range",
+    "Ring",
     "RingOptions",
+    "Term",
+    "Transaction",
     "TransactionDecided",
     "Unavailable",
     "WaitCancelled",
+    "Watch",
 ]

@@ -22,10 +22,9 @@ from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.rings.cache import Followed
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.background import Background
-from raftcoord.client.transport.addresses import CREDENTIAL, DEFAULT, NODES, checked, urls_of
+from raftcoord.client.transport.addresses import CREDENTIAL, DEFAULT, NODES, Trust, checked, urls_of
 from raftcoord.client.transport.cluster import Caller
 from raftcoord.client.transport.stream import Answer
-from raftcoord.client.trust import Trust
 from raftcoord.errors import RaftcoordError
 
 PATIENCE: Final = 10.0

@@ -12,11 +12,12 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict
 import msgspec
 
 from raftcoord import arguments
-from raftcoord.client.locks.locker import Terms
 from raftcoord.errors import Malformed
 
 TTL: Final = 15.0
 WAIT: Final = 30.0
+LONGEST_WAIT: Final = 3_600.0
+"""Seconds that one request may wait. Longer waits take several requests."""
 SHORTEST_TTL, LONGEST_TTL = 2.0, 86_400.0
 Duration = float | timedelta
 """Seconds, or a timedelta."""
@@ -147,6 +148,44 @@ class MemberOptions(MemberFields, total=False):
     on_assigned: Callable[[Any], object]
     on_revoked: Callable[[Any], object]
     on_lost: Callable[[], object]
+
+
+class Terms(msgspec.Struct, frozen=True):
+    """Description of the locks to acquire; see `LockOptions`.
+
+    Args:
+        kind: `locks` or `elections`.
+        fields: further fields of the acquire request.
+    """
+
+    names: tuple[str, ...]
+    ttl: float
+    kind: str = "locks"
+    how: Mapping[str, Any] = {}
+    reentrant: bool = False
+
+    @property
+    def paths(self) -> list[str]:
+        """The registry path of each name."""
+        return [f"{self.kind}/{name}" for name in self.names]
+
+    @property
+    def is_simple(self) -> bool:
+        """Whether this is a single lock without `max_hold`, as the fast path requires."""
+        return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.how
+
+    @property
+    def way(self) -> tuple[Any, ...]:
+        """Mode, permits and limit, which must match in a reentrant acquire."""
+        how = self.how
+        return how.get("mode", "exclusive"), how.get("permits"), how.get("limit")
+
+    def request(self, session: int, owner: str, wait: float) -> dict[str, Any]:
+        """Return the body of an acquire request that waits for up to `wait` seconds."""
+        body = {**self.how, "session": session, "owner": owner}
+        if wait:
+            body["wait"] = min(max(round(wait, 3), 0.0), LONGEST_WAIT)
+        return body
 
 
 class Wish(NamedTuple):

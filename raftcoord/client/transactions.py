@@ -6,13 +6,11 @@ import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
-from urllib.parse import quote
 
 from raftcoord import arguments
 from raftcoord.client.leases import Lease, unheard
 from raftcoord.client.locks.grants import Holding
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.locks.release import path_of
 from raftcoord.client.options import Duration, check_fields, ttl_of
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import Caller
@@ -20,7 +18,6 @@ from raftcoord.errors import (
     Malformed,
     RaftcoordError,
     SessionGone,
-    SlotTaken,
     TransactionDecided,
     VotesMissing,
 )
@@ -29,40 +26,6 @@ Guard = Holding | Mapping[str, Any]
 """A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
 LONGEST_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
-
-
-async def proclaim(caller: Caller, term: Holding, value: Any) -> None:
-    """Set an election's value, as its leader. Raises NotHolder, SessionGone."""
-    check_fields({"value": value})
-    held = term._held
-    body = {"owner": held.owner, "token": term.token, "session": held.lease.id, "value": value}
-    await caller.ask("POST", path_of("elections", term.name, "proclaim"), body)
-
-
-async def election(caller: Caller, name: str) -> dict[str, Any]:
-    """Return `{name, leader, last, value, value_token, value_ago, queue}` of an election."""
-    answer = await caller.ask("GET", f"/v1/elections/{quote(name, safe='')}")
-    value: dict[str, Any] = answer.value
-    return value
-
-
-async def once(
-    locker: Locker, name: str, slot: str, retention: Duration, meta: dict[str, Any] | None
-) -> bool:
-    """Return whether this call got the slot. Raises Malformed."""
-    name, slot = arguments.name("name", name), arguments.name("slot", slot)
-    # Each call uses a new owner, because the cluster treats a repeated owner as a retry.
-    owner = locker.agents.word()
-    body: dict[str, Any] = {"owner": owner, "retention": arguments.seconds("retention", retention)}
-    if meta is not None:
-        body["meta"] = meta
-        check_fields(body)
-    target = f"/v1/once/{quote(name, safe='')}/{quote(slot, safe='')}"
-    try:
-        await locker.caller.ask("POST", target, body)
-    except SlotTaken:
-        return False
-    return True
 
 
 class Deal:
@@ -180,7 +143,9 @@ class Deal:
             self._lease.let_go(self)
 
 
-async def transaction(caller: Caller, number: int, wait: Duration | None = 0.0) -> dict[str, Any]:
+async def fetch_transaction(
+    caller: Caller, number: int, wait: Duration | None = 0.0
+) -> dict[str, Any]:
     """Return the state of a transaction; see `Client.transaction_state`."""
     until = math.inf
     if wait is not None:

@@ -14,7 +14,8 @@ from urllib.parse import quote
 
 from raftcoord import arguments
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller, Pause, rest_after
+from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.retries import Pause, rest_after
 from raftcoord.client.transport.stream import Answer, ConnectionOver, error_of
 from raftcoord.errors import ClusterError, LimitReached, SlowReader
 

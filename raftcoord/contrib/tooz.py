@@ -27,9 +27,8 @@ from tooz import ToozError, coordination, locking, utils
 from raftcoord import arguments
 from raftcoord.client import Client, LockTimeout, Misused
 from raftcoord.client.core import Core
-from raftcoord.client.locks.locker import Terms
 from raftcoord.client.locks.registry import Held
-from raftcoord.client.options import LONGEST_TTL, SHORTEST_TTL
+from raftcoord.client.options import LONGEST_TTL, SHORTEST_TTL, Terms
 from raftcoord.client.runtime import exits
 from raftcoord.errors import (
     AlreadyHeld,

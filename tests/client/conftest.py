@@ -4,18 +4,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.client.harness import Face, InLoop, InThread, Site, site
+from tests.client.harness import Face, InLoop, InThread, Site
 
 
 @pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
 def face(request: pytest.FixtureRequest) -> Iterator[Face]:
     """Provide a driver for each kind of client, with a new cluster."""
-    with site() as here:
+    with Site() as here:
         yield request.param(here)
 
 
 @pytest.fixture
 def here() -> Iterator[Site]:
     """Provide an in-memory cluster."""
-    with site() as opened:
+    with Site() as opened:
         yield opened

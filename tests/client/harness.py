@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
-from raftcoord.client import AsyncClient, Client
+from raftcoord.client import AsyncClient, Change, Client
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemory
 from tests.server.house import PATIENCE
@@ -42,13 +42,6 @@ class Site(MemoryCluster):
         return self.do(lambda house: house.machine.locks.get(name).queue)
 
 
-site = Site
-
-
-async def _now(value: Any) -> Any:
-    return await value if inspect.isawaitable(value) else value
-
-
 class Face(ABC):
     """Adapter that hides whether `client` is blocking or asynchronous."""
 
@@ -69,7 +62,7 @@ class Face(ABC):
 
     async def do(self, value: Any) -> Any:
         """Return the result of a client call, awaiting it if needed."""
-        return await _now(value)
+        return await value if inspect.isawaitable(value) else value
 
     @asynccontextmanager
     async def inside(self, manager: Any) -> AsyncIterator[Any]:
@@ -177,3 +170,16 @@ def _drive(coroutine: Any) -> Any:
     except StopIteration as ended:
         return ended.value
     raise AssertionError("a face that blocks never suspends")
+
+
+async def leave(face: Face, transaction: Any) -> None:
+    """Enter and leave the transaction's block."""
+    async with face.inside(transaction):
+        pass
+
+
+async def following(face: Face, watch: Any) -> Change:
+    """Return the next change of a watch."""
+    change = await watch.__anext__() if hasattr(watch, "__anext__") else next(watch)
+    assert isinstance(change, Change)
+    return change

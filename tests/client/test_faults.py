@@ -11,8 +11,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, LockLost, Misused, leases
 from raftcoord.errors import Malformed, Overloaded, TransactionDecided
-from tests.client.harness import Face, InLoop, Site
-from tests.client.test_primitives import leave
+from tests.client.harness import Face, InLoop, Site, leave
 
 
 def test_the_outer_block_keeps_what_an_inner_one_gave_back(face: Face) -> None:

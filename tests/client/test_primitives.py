@@ -12,7 +12,7 @@ import pytest
 from raftcoord.client import AsyncClient, Change, LockTimeout
 from raftcoord.client.transport.cluster import Caller
 from raftcoord.errors import GuardFailed, Malformed, TransactionDecided, VotesMissing
-from tests.client.harness import Face, InLoop, Site
+from tests.client.harness import Face, InLoop, Site, following, leave
 
 
 def test_one_leads_and_the_next_one_knows_how_far_the_work_had_come(face: Face) -> None:
@@ -70,12 +70,6 @@ async def fail_inside(face: Face, transaction: Any) -> None:
     """Raise inside the transaction's block."""
     async with face.inside(transaction):
         raise ZeroDivisionError
-
-
-async def leave(face: Face, transaction: Any) -> None:
-    """Enter and leave the transaction's block."""
-    async with face.inside(transaction):
-        pass
 
 
 def test_who_lost_the_lock_cannot_commit(face: Face) -> None:
@@ -176,13 +170,6 @@ def test_a_watch_goes_on_when_no_node_was_there_for_long(
     connect = Caller._open
     monkeypatch.setattr(Caller, "_open", open_)
     face.tell(story, patience=0.1)
-
-
-async def following(face: Face, watch: Any) -> Change:
-    """Return the next change of a watch."""
-    change = await watch.__anext__() if hasattr(watch, "__anext__") else next(watch)
-    assert isinstance(change, Change)
-    return change
 
 
 def test_a_function_runs_with_a_lock_of_its_arguments(face: Face) -> None:

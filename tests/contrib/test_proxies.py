@@ -18,7 +18,7 @@ import pytest
 
 from cluster.places import free_port
 from raftcoord.client import Client
-from raftcoord.client.locks.locker import LONGEST_WAIT
+from raftcoord.client.options import LONGEST_WAIT
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for

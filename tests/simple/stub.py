@@ -1,62 +1,7 @@
 """A stub HTTP server that responds according to a script."""
 
-import asyncio
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import TypeVar
-
-from tests.server.house import House, served
-
-_T = TypeVar("_T")
-
-
-class World:
-    """The house, reached from another thread."""
-
-    def __init__(self) -> None:
-        self._ready = threading.Event()
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._live()))
-
-    async def _live(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._end = asyncio.Event()
-        async with served() as house:
-            self.house: House = house
-            self._ready.set()
-            await self._end.wait()
-
-    def start(self) -> None:
-        self._thread.start()
-        assert self._ready.wait(10)
-
-    def stop(self) -> None:
-        self._loop.call_soon_threadsafe(self._end.set)
-        self._thread.join(10)
-        assert not self._thread.is_alive()
-
-    def url(self, path: str) -> str:
-        return f"http://127.0.0.1:{self.house.port}{path}"
-
-    def do(self, what: Callable[[House], _T]) -> _T:
-        """Do something in the house's thread."""
-
-        async def call() -> _T:
-            return what(self.house)
-
-        return asyncio.run_coroutine_threadsafe(call(), self._loop).result(10)
-
-
-@contextmanager
-def world() -> Iterator[World]:
-    """A world that ends with the block."""
-    made = World()
-    made.start()
-    try:
-        yield made
-    finally:
-        made.stop()
 
 
 class Silent:

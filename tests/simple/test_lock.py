@@ -13,19 +13,20 @@ import pytest
 from raftcoord.errors import Malformed, NoLeader, NotHolder, NotReady, OutcomeUnknown
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from raftcoord.simple.server import Server
-from tests.simple.stub import Silent, World, world
+from raftcoord.testing import MemoryCluster
+from tests.simple.stub import Silent
 
 
-def lock(made: World, **fields: float) -> DistributedLock:
-    return DistributedLock(made.url("/lock"), key="a/b", **fields)
+def lock(made: MemoryCluster, **fields: float) -> DistributedLock:
+    return DistributedLock(f"http://{made.address}/lock", key="a/b", **fields)
 
 
-def holders(made: World) -> int:
+def holders(made: MemoryCluster) -> int:
     return len(made.do(lambda house: house.machine.locks.get("a/b").holders))
 
 
 def test_it_is_held_and_given_back() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = lock(made)
         assert one.acquire() is True
         assert holders(made) == 1
@@ -36,7 +37,7 @@ def test_it_is_held_and_given_back() -> None:
 
 
 def test_a_block_holds_it() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         with lock(made) as held:
             assert isinstance(held, DistributedLock)
             assert holders(made) == 1
@@ -47,7 +48,7 @@ def test_a_block_holds_it() -> None:
 
 
 def test_two_objects_are_two_holders() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one, two = lock(made), lock(made)
         one.acquire()
         with pytest.raises(NotHolder):
@@ -72,7 +73,7 @@ def test_two_objects_are_two_holders() -> None:
 
 
 def test_many_threads_are_never_two_at_once() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         inside: list[int] = []
         most: list[int] = []
 
@@ -93,7 +94,7 @@ def test_many_threads_are_never_two_at_once() -> None:
 
 
 def test_a_lock_that_ran_out_is_no_longer_held() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = lock(made, expire=5)
         one.acquire()
         made.do(lambda house: house.node.advance(5_000))
@@ -106,7 +107,7 @@ def test_a_lock_that_ran_out_is_no_longer_held() -> None:
             _lose_it_and_fail(made)
 
 
-def _lose_it_and_fail(made: World) -> None:
+def _lose_it_and_fail(made: MemoryCluster) -> None:
     with lock(made, expire=5):
         made.do(lambda house: house.node.advance(5_000))
         raise KeyError
@@ -114,13 +115,13 @@ def _lose_it_and_fail(made: World) -> None:
 
 def test_an_election_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.05)
-    with world() as made:
+    with MemoryCluster() as made:
         made.do(lambda house: house.node.faults.extend(["overloaded", "no-leader"]))
         assert lock(made).acquire()
 
 
 def test_a_cluster_without_a_leader_is_an_error_in_the_end() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         made.do(lambda house: setattr(house.gateway, "acquire", _refuse))
         with pytest.raises(NoLeader):
             lock(made, timeout=1.0).acquire()
@@ -155,14 +156,14 @@ def test_what_is_interrupted_keeps_nothing(monkeypatch: pytest.MonkeyPatch, kind
         exchange(*request)  # the node executes it
         raise KeyboardInterrupt
 
-    with world() as made:
+    with MemoryCluster() as made:
         path = "/lock" if kind is DistributedLock else "/transaction"
         monkeypatch.setattr(Server, "_exchange", interrupted)
-        one = kind(made.url(path), key="a/b")
+        one = kind(f"http://{made.address}{path}", key="a/b")
         with pytest.raises(KeyboardInterrupt):
             one.acquire() if kind is DistributedLock else one.prepare()
         assert holders(made) == 0
-        assert DistributedTransaction(made.url("/transaction"), key="a/b").prepare()
+        assert DistributedTransaction(f"http://{made.address}/transaction", key="a/b").prepare()
 
 
 def test_who_never_answers_is_an_error_in_the_end() -> None:
@@ -220,14 +221,14 @@ def test_what_cannot_work_is_refused_at_once(kind: Any, fields: dict[str, object
 
 
 def test_a_key_that_is_no_name_is_refused_by_the_server() -> None:
-    with world() as made, pytest.raises(Malformed) as raised:
-        DistributedLock(made.url("/lock"), key="").acquire()
+    with MemoryCluster() as made, pytest.raises(Malformed) as raised:
+        DistributedLock(f"http://{made.address}/lock", key="").acquire()
     assert raised.value.fields["field"] == "key"
 
 
 def test_a_url_without_a_path_durations_and_pickles() -> None:
-    with world() as made:
-        base = made.url("")
+    with MemoryCluster() as made:
+        base = f"http://{made.address}"
         one = DistributedLock(base, timedelta(seconds=9), "a", expire=timedelta(seconds=20))
         one.acquire()
         one.expire = timedelta(seconds=30)

@@ -8,23 +8,23 @@ import pytest
 
 from raftcoord.errors import Forbidden, OutcomeUnknown
 from raftcoord.simple import DistributedLock, DistributedTransaction
+from raftcoord.testing import MemoryCluster
 from tests.client.proxy import LOST, FaultyProxy
-from tests.simple.stub import World, world
 
 
 @pytest.fixture
-def made() -> Iterator[World]:
-    with world() as opened:
+def made() -> Iterator[MemoryCluster]:
+    with MemoryCluster() as opened:
         yield opened
 
 
 @pytest.fixture
-def proxy(made: World) -> Iterator[FaultyProxy]:
-    with FaultyProxy(f"127.0.0.1:{made.house.port}") as opened:
+def proxy(made: MemoryCluster) -> Iterator[FaultyProxy]:
+    with FaultyProxy(made.address) as opened:
         yield opened
 
 
-def holders(made: World) -> int:
+def holders(made: MemoryCluster) -> int:
     return len(made.do(lambda house: house.machine.locks.get("k").holders))
 
 
@@ -38,7 +38,7 @@ def transaction(proxy: FaultyProxy, timeout: float = 5) -> DistributedTransactio
 
 
 @pytest.mark.parametrize("fault", [*LOST, "unsent"])
-def test_what_is_done_is_reported_so(made: World, proxy: FaultyProxy, fault: str) -> None:
+def test_what_is_done_is_reported_so(made: MemoryCluster, proxy: FaultyProxy, fault: str) -> None:
     one, two = lock(proxy), transaction(proxy)
     proxy.fail_first(fault)
     assert one.acquire()
@@ -64,7 +64,7 @@ def test_nothing_that_may_be_done_is_reported_as_failed(proxy: FaultyProxy) -> N
 
 
 def test_a_get_that_a_proxy_sends_twice_takes_the_lock_once(
-    made: World, proxy: FaultyProxy
+    made: MemoryCluster, proxy: FaultyProxy
 ) -> None:
     """nginx does this if the first node does not respond."""
     proxy.twice = 1

@@ -6,15 +6,16 @@ import pytest
 
 from raftcoord.errors import NotPrepared, TransactionDecided
 from raftcoord.simple import DistributedTransaction
-from tests.simple.stub import Silent, World, world
+from raftcoord.testing import MemoryCluster
+from tests.simple.stub import Silent
 
 
-def transaction(made: World, **fields: float) -> DistributedTransaction:
-    return DistributedTransaction(made.url("/transaction"), key="t", **fields)
+def transaction(made: MemoryCluster, **fields: float) -> DistributedTransaction:
+    return DistributedTransaction(f"http://{made.address}/transaction", key="t", **fields)
 
 
 def test_it_commits_and_the_contrary_raises() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = transaction(made)
         assert one.prepare() is True
         one.commit()
@@ -25,7 +26,7 @@ def test_it_commits_and_the_contrary_raises() -> None:
 
 
 def test_it_rolls_back_and_the_contrary_raises() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = transaction(made)
         assert one.prepare()
         one.rollback()
@@ -35,7 +36,7 @@ def test_it_rolls_back_and_the_contrary_raises() -> None:
 
 
 def test_one_is_prepared_at_a_time() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one, two = transaction(made), transaction(made)
         assert one.prepare()
         assert two.prepare() is False
@@ -54,7 +55,7 @@ def test_one_is_prepared_at_a_time() -> None:
 
 
 def test_time_aborts_it() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = transaction(made, expire=5)
         assert one.prepare()
         made.do(lambda house: house.node.advance(5_000))
@@ -64,7 +65,7 @@ def test_time_aborts_it() -> None:
 
 
 def test_a_new_prepare_of_the_same_object_is_a_new_transaction() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = transaction(made)
         for _ in range(3):
             assert one.prepare()
@@ -74,7 +75,7 @@ def test_a_new_prepare_of_the_same_object_is_a_new_transaction() -> None:
 
 
 def test_answers_that_are_lost_change_nothing() -> None:
-    with world() as made:
+    with MemoryCluster() as made:
         one = transaction(made)
         made.do(lambda house: house.node.faults.append("answer-lost"))
         assert one.prepare()

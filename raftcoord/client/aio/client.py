@@ -9,17 +9,20 @@ from contextlib import AsyncExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client import transactions as words
 from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.elections import AsyncElection
 from raftcoord.client.aio.locks import AsyncLock
 from raftcoord.client.aio.rings import AsyncRing
-from raftcoord.client.aio.words import AsyncElection, AsyncTransaction, AsyncWatch
+from raftcoord.client.aio.transactions import AsyncTransaction
+from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.core import PATIENCE, Core
 from raftcoord.client.errors import LockTimeout
+from raftcoord.client.locks import elections
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.transactions import Deal, Guard, fetch_transaction
 from raftcoord.client.watches import Watching
 
 P = ParamSpec("P")
@@ -165,14 +168,14 @@ class AsyncClient(Handle):
             retention: seconds for which the cluster remembers the claim.
             meta: JSON object stored with the claim.
         """
-        return await words.once(self._here.locker, name, slot, retention, meta)
+        return await elections.claim_slot(self._here.locker, name, slot, retention, meta)
 
     def transaction(
         self,
         participants: Iterable[str],
         *,
         timeout: Duration = 30.0,
-        guards: Iterable[words.Guard] | words.Guard = (),
+        guards: Iterable[Guard] | Guard = (),
         ttl: Duration = TTL,
         **fields: Unpack[TransactionFields],
     ) -> AsyncTransaction:
@@ -188,8 +191,8 @@ class AsyncClient(Handle):
                 API.
         """
 
-        async def begin(locker: Locker) -> words.Deal:
-            return await words.Deal.begin(locker, participants, timeout, ttl, guards, fields)
+        async def begin(locker: Locker) -> Deal:
+            return await Deal.begin(locker, participants, timeout, ttl, guards, fields)
 
         return AsyncTransaction(begin, self._here)
 
@@ -206,7 +209,7 @@ class AsyncClient(Handle):
             UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
-        return await words.transaction(self._here.caller, number, wait)
+        return await fetch_transaction(self._here.caller, number, wait)
 
     def ring(self, name: str) -> AsyncRing:
         """Return the consistent-hash ring with this name; see `AsyncRing`."""

@@ -12,12 +12,12 @@ from contextlib import suppress
 from typing import Any
 
 from raftcoord.client.leases import Lease
-from raftcoord.client.locks.locker import FirstRequest, Locker, Terms
+from raftcoord.client.locks.locker import FirstRequest, Locker
 from raftcoord.client.locks.registry import Held
 from raftcoord.client.locks.release import identity, path_of
+from raftcoord.client.options import Terms
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.tracing import passed_on
-from raftcoord.client.transport.stream import Answer, Outcome, Sent, Stream
+from raftcoord.client.transport.stream import Answer, Outcome, Sent, Stream, passed_on
 from raftcoord.errors import RaftcoordError
 
 

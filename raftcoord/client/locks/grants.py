@@ -10,10 +10,10 @@ from typing import Any, Generic, TypeVar
 from weakref import ref
 
 from raftcoord.client.errors import LockLost
-from raftcoord.client.locks.locker import Terms
 from raftcoord.client.locks.owners import Agents
 from raftcoord.client.locks.registry import Held
 from raftcoord.client.locks.waits import Waits
+from raftcoord.client.options import Terms
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.errors import NotHolder
 

@@ -13,11 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
-
-from msgspec import Struct
 
 from raftcoord.client.errors import LockTimeout, Unavailable
 from raftcoord.client.leases import Lease, Leases, unheard
@@ -25,8 +23,10 @@ from raftcoord.client.locks.owners import Agents
 from raftcoord.client.locks.registry import Book, Held, ends_at
 from raftcoord.client.locks.release import found, path_of, release
 from raftcoord.client.locks.sweeper import Sweeper
+from raftcoord.client.options import Terms
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller, Pause
+from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.retries import Pause
 from raftcoord.client.transport.stream import Sent
 from raftcoord.errors import (
     AlreadyHeld,
@@ -39,50 +39,10 @@ from raftcoord.errors import (
     rest_wanted,
 )
 
-LONGEST_WAIT: Final = 3_600.0
-"""Seconds that one request may wait. Longer waits take several requests."""
 GRACE: Final = 5.0
 """Seconds that an operation may take in addition to `wait` and the retry timeout."""
 ASIDE: Final = 0.01
 """Seconds between attempts to get a registry claim."""
-
-
-class Terms(Struct, frozen=True):
-    """Description of the locks to acquire; see `LockOptions`.
-
-    Args:
-        kind: `locks` or `elections`.
-        fields: further fields of the acquire request.
-    """
-
-    names: tuple[str, ...]
-    ttl: float
-    kind: str = "locks"
-    how: Mapping[str, Any] = {}
-    reentrant: bool = False
-
-    @property
-    def paths(self) -> list[str]:
-        """The registry path of each name."""
-        return [f"{self.kind}/{name}" for name in self.names]
-
-    @property
-    def is_simple(self) -> bool:
-        """Whether this is a single lock without `max_hold`, as the fast path requires."""
-        return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.how
-
-    @property
-    def way(self) -> tuple[Any, ...]:
-        """Mode, permits and limit, which must match in a reentrant acquire."""
-        how = self.how
-        return how.get("mode", "exclusive"), how.get("permits"), how.get("limit")
-
-    def request(self, session: int, owner: str, wait: float) -> dict[str, Any]:
-        """Return the body of an acquire request that waits for up to `wait` seconds."""
-        body = {**self.how, "session": session, "owner": owner}
-        if wait:
-            body["wait"] = min(max(round(wait, 3), 0.0), LONGEST_WAIT)
-        return body
 
 
 class FirstRequest(NamedTuple):

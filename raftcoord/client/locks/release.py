@@ -9,7 +9,8 @@ from urllib.parse import quote
 from raftcoord.client.leases import Lease
 from raftcoord.client.locks.registry import Held
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller, Pause, rest_after
+from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.retries import Pause, rest_after
 from raftcoord.client.transport.stream import Sent
 from raftcoord.errors import AlreadyHeld, NotHolder, OutcomeUnknown, RateLimited, SessionGone
 

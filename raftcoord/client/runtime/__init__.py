@@ -1,0 +1,8 @@
+"""Integration with the Python process. Nothing here knows the cluster's API.
+
+- `background`: the client's thread and event loop.
+- `clock`: the clock that measures leases.
+- `exits`: release at process exit and on signals.
+- `callables`: checks for user-supplied functions.
+- `handles`: base class of objects that cannot leave their process.
+"""

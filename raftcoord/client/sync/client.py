@@ -9,15 +9,18 @@ from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client import transactions as words
 from raftcoord.client.core import PATIENCE, Core, Forkable
 from raftcoord.client.errors import LockTimeout
+from raftcoord.client.locks import elections
 from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.sync.elections import Election
 from raftcoord.client.sync.locks import Lock
 from raftcoord.client.sync.rings import Ring
-from raftcoord.client.sync.words import Election, Transaction, Watch
+from raftcoord.client.sync.transactions import Transaction
+from raftcoord.client.sync.watches import Watch
+from raftcoord.client.transactions import Deal, Guard, fetch_transaction
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -160,7 +163,7 @@ class Client(Forkable, Handle):
             retention: seconds for which the cluster remembers the claim.
             meta: JSON object stored with the claim.
         """
-        claim = words.once(self._core.locker, name, slot, retention, meta)
+        claim = elections.claim_slot(self._core.locker, name, slot, retention, meta)
         return self._core.background.run(claim)
 
     def transaction(
@@ -168,7 +171,7 @@ class Client(Forkable, Handle):
         participants: Iterable[str],
         *,
         timeout: Duration = 30.0,
-        guards: Iterable[words.Guard] | words.Guard = (),
+        guards: Iterable[Guard] | Guard = (),
         ttl: Duration = TTL,
         **fields: Unpack[TransactionFields],
     ) -> Transaction:
@@ -184,9 +187,9 @@ class Client(Forkable, Handle):
                 API.
         """
 
-        async def begin() -> words.Deal:
+        async def begin() -> Deal:
             locker = self._core.locker
-            return await words.Deal.begin(locker, participants, timeout, ttl, guards, fields)
+            return await Deal.begin(locker, participants, timeout, ttl, guards, fields)
 
         return Transaction(self._core, begin)
 
@@ -201,7 +204,7 @@ class Client(Forkable, Handle):
             UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
-        return self._core.background.run(words.transaction(self._core.caller, number, wait))
+        return self._core.background.run(fetch_transaction(self._core.caller, number, wait))
 
     def ring(self, name: str) -> Ring:
         """Return the consistent-hash ring with this name; see `Ring`."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from raftcoord.client.locks.fast_path import FastAcquire, FastRelease
-from raftcoord.client.locks.locker import Locker, Terms
+from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.registry import Held
 from raftcoord.client.locks.waits import Waits, called_off
+from raftcoord.client.options import Terms
 from raftcoord.client.runtime.background import Job
-from raftcoord.client.tracing import passed_on
+from raftcoord.client.transport.stream import passed_on
 
 
 class AcquireJob(Job[Held]):

@@ -1,0 +1,8 @@
+"""Communication with the cluster.
+
+- `cluster`: leader discovery, failover and the retry loop.
+- `retries`: backoff, and which failures are worth a retry.
+- `dialer`: connection setup for one node.
+- `stream`, `http_connection`: requests over a WebSocket, and the plain HTTP fallback.
+- `addresses`: node addresses, TLS files and the credential.
+"""

@@ -1,9 +1,11 @@
 """Connection settings: node addresses, TLS files and the credential."""
 
+import logging
 import os
 import ssl
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftcoord import arguments
@@ -21,6 +23,11 @@ CREDENTIAL = "RAFTCOORD_CREDENTIAL"
 DEFAULT = f"http://127.0.0.1:{PORT}"
 _SCHEMES = {"raftcoord": "http", "http": "http", "https": "https"}
 ALLOWED = "host:port or http(s)://host:port, several with commas between, or a list of them"
+
+File = str | os.PathLike[str] | None
+Tls = Callable[[], ssl.SSLContext | None]
+"""Returns the TLS context for a new connection, or None for the system default."""
+_log: Final = logging.getLogger("raftcoord.client")
 
 
 def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
@@ -41,9 +48,6 @@ def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
     if not urls:
         raise Malformed("there is no address of a node", field="addresses", allowed=ALLOWED)
     return tuple(urls)
-
-
-File = str | os.PathLike[str] | None
 
 
 def check_path(option: str, path: Any) -> None:
@@ -125,3 +129,41 @@ def checked(credential: str | None) -> str | None:
         text = "the credential has characters that none has"  # never echo the secret
         raise Malformed(text, field="credential", allowed="as the cluster gave it")
     return shown
+
+
+class Trust:
+    """A `TlsProvider` that reloads its files when they change, so certificates can be rotated.
+
+    Arguments and errors are those of `create_tls_context`. If a reload fails, the previous context
+    stays in use: a certificate and its key are not replaced at the same instant.
+    """
+
+    def __init__(self, ca: File, urls: tuple[str, ...], cert: File, key: File) -> None:
+        for option, path in (("ca", ca), ("cert", cert), ("key", key)):
+            check_path(option, path)
+        self._args = ca, urls, cert, key
+        own = (cert, key) if cert is not None else (os.environ.get(CERT), os.environ.get(KEY))
+        self._files = [file for file in (ca or os.environ.get(CA), *own) if file]
+        self._seen = self._state()
+        self._context = trust(*self._args)
+
+    def __call__(self) -> ssl.SSLContext | None:
+        """Return the context for a new connection."""
+        if self._context is not None and (seen := self._state()) != self._seen:
+            self._seen = seen
+            try:
+                self._context = trust(*self._args)
+            except Malformed as error:
+                _log.warning("%s; the one before stays in use", error.detail)
+        return self._context
+
+    def _state(self) -> list[tuple[int, ...]]:
+        """Return a fingerprint of each file that changes when the file does."""
+        states: list[tuple[int, ...]] = []
+        for file in self._files:
+            state: tuple[int, ...] = ()
+            with suppress(OSError):
+                found = os.stat(file)
+                state = (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
+            states.append(state)
+        return states

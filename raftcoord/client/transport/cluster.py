@@ -24,9 +24,17 @@ import aiohttp
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.tracing import passed_on
+from raftcoord.client.transport.addresses import Tls
 from raftcoord.client.transport.dialer import CONNECTING, UNREACHABLE, Dialer, Found, OtherCluster
 from raftcoord.client.transport.http_connection import HttpConnection
+from raftcoord.client.transport.retries import (
+    Pause,
+    _is_cut_off,
+    _is_final,
+    _is_timeout,
+    _passes,
+    rest_after,
+)
 from raftcoord.client.transport.stream import (
     MOST,
     Answer,
@@ -36,12 +44,11 @@ from raftcoord.client.transport.stream import (
     Told,
     Wire,
     error_of,
+    passed_on,
 )
-from raftcoord.client.trust import Tls
 from raftcoord.errors import (
     ClusterError,
     Forbidden,
-    InternalError,
     LimitReached,
     NoLeader,
     NotLeader,
@@ -51,12 +58,8 @@ from raftcoord.errors import (
     RaftcoordError,
     RateLimited,
     Unauthenticated,
-    UpgradeUnfinished,
-    rest_wanted,
 )
 
-SHORTEST, LONGEST = 0.02, 1.0
-"""Bounds of the delay between attempts, in seconds."""
 LOOK: Final = 10.0
 """Seconds between checks for a new leader. A request to a follower takes an extra hop."""
 AVOIDED: Final = 5.0
@@ -70,25 +73,6 @@ _SESSIONS: Final = "/v1/sessions/"
 """Session ids are never reused, so deleting a session twice is safe."""
 _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
-
-
-class Pause:
-    """Exponential backoff with jitter."""
-
-    def __init__(self) -> None:
-        self._next = SHORTEST
-
-    async def rest(self, until: float, wanted: float = 0.0) -> None:
-        """Sleep before the next attempt.
-
-        Args:
-            until: latest time to wake up (`clock.now`).
-            wanted: delay requested by a node, in seconds. Jitter keeps clients that were rejected
-                together from retrying together.
-        """
-        seconds = max(self._next * random.uniform(0.5, 1.0), wanted * random.uniform(1.0, 2.0))
-        self._next = min(self._next * 2, LONGEST)
-        await asyncio.sleep(min(seconds, max(until - now(), 0.0)))
 
 
 class Caller:
@@ -463,38 +447,6 @@ def _cause(url: str, error: Exception) -> str:
         return error.detail  # it names the node
     said = getattr(error, "strerror", None) or str(error)  # aiohttp has the cause in strerror
     return f"{url}: {said or 'it took too long'}"
-
-
-def rest_after(failure: Exception) -> float:
-    """Return the seconds that a node or a proxy wants the client to wait before a retry."""
-    if isinstance(failure, ConnectionOver):
-        return failure.rest
-    return rest_wanted(failure) if isinstance(failure, RaftcoordError) else 0.0
-
-
-def _is_timeout(failure: Exception) -> bool:
-    return isinstance(failure, TimeoutError)
-
-
-def _is_final(failure: Exception) -> bool:
-    """Return whether a node would reject another connection attempt in the same way."""
-    return isinstance(failure, RaftcoordError) and not isinstance(
-        failure, ClusterError | LimitReached
-    )
-
-
-def _passes(failure: RaftcoordError) -> bool:
-    """Return whether a retry may succeed soon."""
-    return isinstance(failure, ClusterError | OutcomeUnknown) and not isinstance(
-        failure, InternalError | UpgradeUnfinished
-    )
-
-
-def _is_cut_off(failure: RaftcoordError) -> bool:
-    """Return whether the failure is specific to this node, so that another node may succeed."""
-    if isinstance(failure, NotReady):
-        return failure.fields.get("reason") != "not-now"
-    return isinstance(failure, NoLeader)
 
 
 async def _retire(wire: Wire) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 
 from raftcoord.client.errors import Misused
+from raftcoord.client.transport.addresses import Tls
 from raftcoord.client.transport.http_connection import (
     HttpConnection,
     NotFromNode,
@@ -19,7 +20,6 @@ from raftcoord.client.transport.http_connection import (
     check_upgrade,
 )
 from raftcoord.client.transport.stream import Answer, ConnectionOver, Stream, Wire, error_of
-from raftcoord.client.trust import Tls
 from raftcoord.errors import (
     Malformed,
     MethodNotAllowed,

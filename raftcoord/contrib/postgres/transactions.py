@@ -9,9 +9,8 @@ from typing import Any, Final
 import psycopg
 
 from raftcoord import arguments
-from raftcoord.client import Client, Misused
+from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.options import TTL, Duration
-from raftcoord.client.sync.words import Transaction
 from raftcoord.client.transactions import Guard
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready

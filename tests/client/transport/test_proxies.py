@@ -14,15 +14,14 @@ from raftcoord.client.transport import http_connection
 from raftcoord.client.transport.http_connection import node_answer
 from raftcoord.errors import OutcomeUnknown, RaftcoordError
 from raftcoord.testing.server import InMemory
-from tests.client.harness import Face, InLoop, InThread, site
+from tests.client.harness import Face, InLoop, InThread, Site, following
 from tests.client.proxy import LOST, FaultyProxy
-from tests.client.test_primitives import following
 
 
 @pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
 def face(request: pytest.FixtureRequest) -> Iterator[Face]:
     """Provide a driver behind a proxy without WebSockets; see `proxy_of`."""
-    with site() as here, FaultyProxy(here.address) as proxy:
+    with Site() as here, FaultyProxy(here.address) as proxy:
         here.address = proxy.address
         made = request.param(here)
         made.proxy = proxy

@@ -13,9 +13,8 @@ from raftcoord.client import Client, LockLost, Misused, Unavailable
 from raftcoord.errors import Forbidden, LimitReached, RateLimited
 from raftcoord.server.operations.quotas import Quotas
 from raftcoord.testing.server import InMemory
-from tests.client.harness import Face, Site
+from tests.client.harness import Face, Site, following
 from tests.client.proxy import FaultyProxy
-from tests.client.test_primitives import following
 
 ACTIONS: dict[str, Callable[[Face], Awaitable[Any]]] = {
     "lock": lambda face: face.do(face.client.lock("a").acquire()),

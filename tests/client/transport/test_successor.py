@@ -8,8 +8,7 @@ from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres.identity import prefix_of
 from raftcoord.machine.fork import LEAP, Successor
 from raftcoord.testing.server import InMemory
-from tests.client.harness import Face, Site, site
-from tests.client.test_primitives import following
+from tests.client.harness import Face, Site, following
 
 
 def fork_cluster(
@@ -51,7 +50,7 @@ def _members(house: InMemory) -> int:
 
 def test_it_stays_with_its_own_cluster_while_that_can_do_something(here: Site) -> None:
     """An operator tested a backup at a known address, or wrongly assumed the majority was lost."""
-    with site() as tried:
+    with Site() as tried:
         tried.do(lambda house: fork_cluster(house, "test-2"))
         with Client(here.address, patience=10) as client:
             client.once("any", "slot")

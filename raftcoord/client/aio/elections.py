@@ -1,0 +1,91 @@
+"""Leader elections of the asyncio client."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar, Unpack
+
+from raftcoord import arguments
+from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.locks import AsyncGrant, AsyncTaking
+from raftcoord.client.aio.watches import AsyncWatch
+from raftcoord.client.errors import LockLost
+from raftcoord.client.locks import elections
+from raftcoord.client.options import LeadOptions, of_election
+from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.watches import Watching
+
+T = TypeVar("T")
+
+
+class AsyncTerm(AsyncGrant):
+    """A period of leadership: the grant of an election."""
+
+    async def proclaim(self, value: Any) -> None:
+        """Publish a value as the leader.
+
+        Args:
+            value: any JSON value of up to 4 KiB.
+
+        Raises:
+            NotHolder: the term has ended.
+        """
+        await elections.proclaim(self._locker.caller, self, value)
+
+
+class AsyncElection(Handle):
+    """A leader election: one candidate leads while the others wait.
+
+    Example:
+        async with client.election("scheduler").lead() as term:
+            await term.proclaim({"address": "10.0.0.1:80"})
+    """
+
+    def __init__(self, here: Here, name: str) -> None:
+        self._here = here
+        self._name = arguments.name("name", name)
+
+    def _label(self) -> str:
+        return self._name
+
+    def lead(self, **how: Unpack[LeadOptions]) -> AsyncTaking[AsyncTerm]:
+        """Return a context manager that waits for leadership and resigns on exit.
+
+        Args:
+            **options: see `LeadOptions`.
+        """
+        return AsyncTaking(self._here, of_election(self._name, how), AsyncTerm)
+
+    async def run(self, work: Callable[[AsyncTerm], Awaitable[T]], **how: Unpack[LeadOptions]) -> T:
+        """Run a function as the leader and return its result.
+
+        If leadership is lost, the function is cancelled and called again in the next term.
+
+        Args:
+            work: called with the `AsyncTerm`.
+            **options: see `LeadOptions`.
+        """
+        check_callback("work", work, awaited=True)
+        while True:
+            term = None
+            try:
+                async with self.lead(**how) as term:
+                    done: Any = work(term)
+                    result: T = await done if inspect.isawaitable(done) else done
+                    return finished(work, result)
+            except LockLost:
+                if term is None or not term.lost.is_set():
+                    raise
+
+    async def state(self) -> dict[str, Any]:
+        """Return `{name, leader, last, value, value_token, value_ago, queue}`.
+
+        `leader` is None while the election has no leader.
+        """
+        return await elections.fetch_state(self._here.caller, self._name)
+
+    def watch(self) -> AsyncWatch:
+        """Return a watch that reports each new leader, new value and vacancy, in order."""
+        return AsyncWatch(Watching(self._here.caller, f"elections/{self._name}", None))

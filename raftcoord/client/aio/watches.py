@@ -1,0 +1,40 @@
+"""Watches of the asyncio client."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Self
+
+from raftcoord.client.runtime.handles import Handle
+from raftcoord.client.watches import Change, Watching
+
+
+class AsyncWatch(Handle):
+    """Asynchronous iterator over changes in the cluster. It ends when `close` is called or the
+    event loop ends.
+
+    Example:
+        async for change in client.watch("locks/"):
+            print(change.kind, change.path)
+    """
+
+    def __init__(self, watching: Watching) -> None:
+        self._watching = watching
+
+    async def ready(self) -> Self:
+        """Wait until the watch is established, so that no later change is missed. Return self."""
+        await self._watching.ready()
+        return self
+
+    def __aiter__(self) -> AsyncIterator[Change]:
+        return self
+
+    async def __anext__(self) -> Change:
+        change = await self._watching.next()
+        if change is None:
+            raise StopAsyncIteration
+        return change
+
+    async def close(self) -> None:
+        """Stop watching and end the iteration."""
+        await self._watching.close()

@@ -1,0 +1,76 @@
+"""Backoff between attempts, and classification of failures."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.stream import (
+    ConnectionOver,
+)
+from raftcoord.errors import (
+    ClusterError,
+    InternalError,
+    LimitReached,
+    NoLeader,
+    NotReady,
+    OutcomeUnknown,
+    RaftcoordError,
+    UpgradeUnfinished,
+    rest_wanted,
+)
+
+SHORTEST, LONGEST = 0.02, 1.0
+"""Bounds of the delay between attempts, in seconds."""
+
+
+class Pause:
+    """Exponential backoff with jitter."""
+
+    def __init__(self) -> None:
+        self._next = SHORTEST
+
+    async def rest(self, until: float, wanted: float = 0.0) -> None:
+        """Sleep before the next attempt.
+
+        Args:
+            until: latest time to wake up (`clock.now`).
+            wanted: delay requested by a node, in seconds. Jitter keeps clients that were rejected
+                together from retrying together.
+        """
+        seconds = max(self._next * random.uniform(0.5, 1.0), wanted * random.uniform(1.0, 2.0))
+        self._next = min(self._next * 2, LONGEST)
+        await asyncio.sleep(min(seconds, max(until - now(), 0.0)))
+
+
+def rest_after(failure: Exception) -> float:
+    """Return the seconds that a node or a proxy wants the client to wait before a retry."""
+    if isinstance(failure, ConnectionOver):
+        return failure.rest
+    return rest_wanted(failure) if isinstance(failure, RaftcoordError) else 0.0
+
+
+def _is_timeout(failure: Exception) -> bool:
+    return isinstance(failure, TimeoutError)
+
+
+def _is_final(failure: Exception) -> bool:
+    """Return whether a node would reject another connection attempt in the same way."""
+    return isinstance(failure, RaftcoordError) and not isinstance(
+        failure, ClusterError | LimitReached
+    )
+
+
+def _passes(failure: RaftcoordError) -> bool:
+    """Return whether a retry may succeed soon."""
+    return isinstance(failure, ClusterError | OutcomeUnknown) and not isinstance(
+        failure, InternalError | UpgradeUnfinished
+    )
+
+
+def _is_cut_off(failure: RaftcoordError) -> bool:
+    """Return whether the failure is specific to this node, so that another node may succeed."""
+    if isinstance(failure, NotReady):
+        return failure.fields.get("reason") != "not-now"
+    return isinstance(failure, NoLeader)
