@@ -16,34 +16,34 @@ from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
 
-RENEWALS: Final = 3
-ATTEMPTS: Final = 6
+RENEWALS_PER_TTL: Final = 3
+ATTEMPTS_PER_TTL: Final = 6
 """Renewal attempts that fit into one TTL. After each timeout the client tries another node."""
-SHORTEST_ATTEMPT: Final = 0.5
+MIN_ATTEMPT_TIMEOUT: Final = 0.5
 RATE_ERROR: Final = 0.01
 """Fraction by which the cluster's clock may run faster than the local one."""
 MARGIN: Final = 0.05
 """Seconds reserved for noticing that a lease has expired."""
-HOLDINGS: Final = 900
+MAX_RESOURCES: Final = 900
 """Most resources attached to one session; the cluster's limit is 1,024."""
-AGAIN: Final = 0.5
+RETRY_DELAY: Final = 0.5
 """Seconds before a rejected renewal is retried."""
-AT_ONCE: Final = 64
+VERIFY_BATCH: Final = 64
 """Number of grants verified concurrently."""
-IDLE: Final = 30.0
+IDLE_TIMEOUT: Final = 30.0
 """Minimum seconds after which a session without resources is closed."""
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")
 
 
-class Beginner(Protocol):
+class Submitter(Protocol):
     """Runner of background coroutines."""
 
-    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]: ...
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]: ...
 
 
 @runtime_checkable
@@ -56,11 +56,11 @@ class Revocable(Protocol):
         """Mark the grant as lost because the operator `by` released it by force."""
 
 
-Lose = Callable[[str], None]
+OnLost = Callable[[str], None]
 """Called in the background thread with the reason why a resource was lost."""
 
 
-def unheard(why: str) -> None:
+def ignore_loss(reason: str) -> None:
     """Do nothing; for resources that need no notification."""
 
 
@@ -78,41 +78,41 @@ class Lease:
         lists_revoked: whether renewal responses list revoked grants.
     """
 
-    def __init__(self, number: int, ttl: float, begun: float) -> None:
+    def __init__(self, number: int, ttl: float, started: float) -> None:
         self.id = number
         self.ttl = ttl
-        self.over: str | None = None
-        self.refusal: str | None = None
-        self.tells = True
+        self.end_reason: str | None = None
+        self.last_error: str | None = None
+        self.lists_revoked = True
         self._process = os.getpid()
         self._lock = threading.Lock()
-        self._held: dict[object, tuple[Lose, int]] = {}
-        self._places = 0
-        self._idle_since = begun
-        self.renewed(begun)
+        self._resources: dict[object, tuple[OnLost, int]] = {}
+        self._slots = 0
+        self._idle_since = started
+        self.renewed(started)
 
     def renewed(self, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
-        self.refusal = None
+        self.last_error = None
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
-        self.next = sent + self.ttl / RENEWALS
+        self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
 
     def remaining(self) -> float:
         """Return the seconds for which the session is guaranteed; 0 if ended or in a forked
         child."""
-        if self.over is not None or os.getpid() != self._process:
+        if self.end_reason is not None or os.getpid() != self._process:
             return 0.0
         return max(self.deadline - now(), 0.0)
 
-    def retire(self) -> bool:
+    def end_if_idle(self) -> bool:
         """End the lease if it has been idle for long enough, and return whether it has."""
         with self._lock:
-            if self._held or now() - self._idle_since < max(self.ttl, IDLE):
+            if self._resources or now() - self._idle_since < max(self.ttl, IDLE_TIMEOUT):
                 return False
-            self.over = self.over or "nobody needed it"
+            self.end_reason = self.end_reason or "its session was idle"
             return True
 
-    def hold(self, thing: object, lose: Lose = unheard, places: int = 1) -> bool:
+    def attach(self, resource: object, on_lost: OnLost = ignore_loss, slots: int = 1) -> bool:
         """Attach a resource. Return False if the lease has ended or is full.
 
         Args:
@@ -120,31 +120,31 @@ class Lease:
             slots: how much the resource counts towards `MAX_RESOURCES`.
         """
         with self._lock:
-            if self.over is not None or self._places + places > HOLDINGS:
+            if self.end_reason is not None or self._slots + slots > MAX_RESOURCES:
                 return False
-            self._held[thing] = (lose, places)
-            self._places += places
+            self._resources[resource] = (on_lost, slots)
+            self._slots += slots
             return True
 
-    def become(self, thing: object, other: object, lose: Lose) -> bool:
+    def transfer(self, resource: object, other: object, on_lost: OnLost) -> bool:
         """Give the slots of one resource to another. Return False if the lease has ended."""
         with self._lock:
-            if self.over is None:
-                self._held[other] = (lose, self._held.pop(thing)[1])
-            return self.over is None
+            if self.end_reason is None:
+                self._resources[other] = (on_lost, self._resources.pop(resource)[1])
+            return self.end_reason is None
 
-    def let_go(self, thing: object) -> None:
+    def detach(self, resource: object) -> None:
         """Detach a resource, if it is attached."""
         with self._lock:
-            _, places = self._held.pop(thing, (unheard, 0))
-            self._places -= places
-            if not self._held:
+            _, slots = self._resources.pop(resource, (ignore_loss, 0))
+            self._slots -= slots
+            if not self._resources:
                 self._idle_since = now()
 
-    def held(self) -> tuple[object, ...]:
+    def resources(self) -> tuple[object, ...]:
         """Return all attached resources."""
         with self._lock:
-            return tuple(self._held)
+            return tuple(self._resources)
 
     def revoke(self, revoked: Iterable[Mapping[str, Any]]) -> None:
         """Notify the holders of grants that the cluster released by force.
@@ -155,29 +155,29 @@ class Lease:
         by_token = {one["token"]: one.get("by") for one in revoked}
         if not by_token:
             return
-        for thing in self.held():
-            if isinstance(thing, Revocable):
-                for token in by_token.keys() & thing.tokens.values():
+        for resource in self.resources():
+            if isinstance(resource, Revocable):
+                for token in by_token.keys() & resource.tokens.values():
                     try:
-                        thing.revoke(by_token[token])
-                    except Exception:  # noqa: BLE001  # e.g. its event loop is closed: renewals go on
+                        resource.revoke(by_token[token])
+                    except Exception:  # noqa: BLE001  # e.g. a closed event loop; keep renewing
                         _log.exception("the callback of a lost lock failed")
 
-    def end(self, why: str) -> None:
+    def end(self, reason: str) -> None:
         """End the lease and report all its resources as lost."""
         with self._lock:
-            if self.over is not None:
+            if self.end_reason is not None:
                 return
-            self.over = why
-            held, self._held = self._held, {}
-        for lose, _ in held.values():
+            self.end_reason = reason
+            resources, self._resources = self._resources, {}
+        for on_lost, _ in resources.values():
             try:
-                lose(why)
-            except Exception:  # noqa: BLE001  # the others are to be told, whatever one makes of it
-                _log.exception("whoever was told of a loss failed")
+                on_lost(reason)
+            except Exception:  # noqa: BLE001  # still notify the other resources
+                _log.exception("the callback of a lost resource failed")
 
 
-class Leases:
+class LeaseManager:
     """All sessions of a client, opened and renewed on the background thread's connection.
 
     Args:
@@ -191,40 +191,42 @@ class Leases:
 
     verify: Callable[[Any], Coroutine[Any, Any, None]]
 
-    def __init__(self, background: Beginner, caller: Caller, meta: dict[str, Any]) -> None:
+    def __init__(
+        self, background: Submitter, connection: ClusterConnection, meta: dict[str, Any]
+    ) -> None:
         self.is_wanted: Callable[[], bool] = lambda: True
         self._background = background
-        self._caller = caller
+        self._connection = connection
         self._meta = meta
-        self._all: dict[float, list[Lease]] = {}
+        self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
-        self._keeping: dict[Lease, asyncio.Task[None]] = {}
+        self._renewers: dict[Lease, asyncio.Task[None]] = {}
         self._is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
-    def find(self, ttl: float, thing: object, places: int = 1) -> Lease | None:
+    def find(self, ttl: float, resource: object, slots: int = 1) -> Lease | None:
         """Attach the resource to an open session with this TTL and return that, or None."""
-        for lease in self._all.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
-            if lease.remaining() > 0 and lease.hold(thing, places=places):
+        for lease in self._by_ttl.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
+            if lease.remaining() > 0 and lease.attach(resource, slots=slots):
                 return lease
         return None
 
-    async def get(self, ttl: float, thing: object, places: int = 1) -> Lease:
+    async def get(self, ttl: float, resource: object, slots: int = 1) -> Lease:
         """Attach the resource to a session with this TTL, opening one if needed, and return it.
 
         Works in any event loop. Raises as `ClusterConnection.request`.
         """
         while True:
-            lease = self.find(ttl, thing, places)
+            lease = self.find(ttl, resource, slots)
             if lease is not None:
                 return lease
-            more = self._more(ttl, len(self._all.get(ttl, ())))
-            await asyncio.wrap_future(self._background.begin(more))
+            opening = self._open_another(ttl, len(self._by_ttl.get(ttl, ())))
+            await asyncio.wrap_future(self._background.submit(opening))
 
-    async def _more(self, ttl: float, known: int) -> None:
+    async def _open_another(self, ttl: float, known: int) -> None:
         """Open a session unless there are more than `known`. Concurrent callers share the
         request."""
-        if len(self._all.get(ttl, ())) > known:
+        if len(self._by_ttl.get(ttl, ())) > known:
             return
         if self._is_closed:  # a new session would stay open
             raise Misused("the client is closed", reason="closed")
@@ -241,18 +243,20 @@ class Leases:
             done.exception()  # mark it as retrieved: all waiters may have been cancelled
 
     async def _open(self, ttl: float) -> None:
-        begun = now()
+        started = now()
         # Safe to retry: a session that the client never learns of expires.
-        answer = await self._caller.ask("POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta})
-        lease = Lease(answer.value["id"], ttl, begun)
-        self._all[ttl] = [*self._all.get(ttl, ()), lease]
-        self._keeping[lease] = asyncio.get_running_loop().create_task(self._keep(lease))
+        response = await self._connection.request(
+            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}
+        )
+        lease = Lease(response.value["id"], ttl, started)
+        self._by_ttl[ttl] = [*self._by_ttl.get(ttl, ()), lease]
+        self._renewers[lease] = asyncio.get_running_loop().create_task(self._keep_alive(lease))
 
-    async def _keep(self, lease: Lease) -> None:
+    async def _keep_alive(self, lease: Lease) -> None:
         """Renew a lease until it ends or is not needed."""
-        while lease.over is None:
-            await asyncio.sleep(max(min(lease.next, lease.deadline) - now(), 0.0))
-            if lease.retire() or not self.is_wanted():
+        while lease.end_reason is None:
+            await asyncio.sleep(max(min(lease.renew_at, lease.deadline) - now(), 0.0))
+            if lease.end_if_idle() or not self.is_wanted():
                 break
             await self._renew(lease)
         self._forget(lease)
@@ -263,80 +267,84 @@ class Leases:
         sent = now()
         left = lease.deadline - sent
         if left <= 0:
-            why = "" if lease.refusal is None else f": {lease.refusal}"
-            lease.end(f"no renewal was answered for {lease.ttl:g} s{why}")
+            reason = "" if lease.last_error is None else f": {lease.last_error}"
+            lease.end(f"no renewal was answered for {lease.ttl:g} s{reason}")
             return
-        patience = min(left, max(lease.ttl / ATTEMPTS, SHORTEST_ATTEMPT))
+        retry_timeout = min(left, max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT))
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(retry_timeout):
                 target = f"/v1/sessions/{lease.id}/keepalive"
                 # Give up before the outer timeout, so that the error carries a reason.
-                answer = await self._caller.ask("POST", target, patience=0.8 * patience)
+                response = await self._connection.request(
+                    "POST", target, retry_timeout=0.8 * retry_timeout
+                )
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
         except TimeoutError:
-            self._caller.leave()  # this node may be stalled while others respond
-            lease.next = now()
+            self._connection.fail_over()  # this node may be stalled while others respond
+            lease.renew_at = now()
         except RaftcoordError as error:
-            lease.refusal = error.detail
-            lease.next = min(now() + AGAIN, sent + patience)
-        except Exception:  # noqa: BLE001  # whatever it is, the lease is to go on
+            lease.last_error = error.detail
+            lease.renew_at = min(now() + RETRY_DELAY, sent + retry_timeout)
+        except Exception:  # noqa: BLE001  # no error may stop the renewals
             _log.exception("a renewal failed")
-            lease.next = now() + AGAIN
+            lease.renew_at = now() + RETRY_DELAY
         else:
             lease.renewed(sent)
-            value = answer.value if isinstance(answer.value, dict) else {}
-            self._look_for_revoked(lease, value.get("revoked"))
+            value = response.value if isinstance(response.value, dict) else {}
+            self._handle_revoked(lease, value.get("revoked"))
 
-    def _look_for_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
+    def _handle_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
         """Notify holders of the grants that the response to a renewal lists as revoked.
 
         Args:
             revoked: None if the response has no such list, as in a cluster that is being upgraded.
         """
-        told, lease.tells = lease.tells, revoked is not None
+        listed_before, lease.lists_revoked = lease.lists_revoked, revoked is not None
         lease.revoke(revoked or ())
         # The first list after an upgrade lacks grants that were revoked just before it.
-        if not (told and lease.tells) and lease not in self._verifying:
+        if not (listed_before and lease.lists_revoked) and lease not in self._verifying:
             task = asyncio.get_running_loop().create_task(self._verify(lease))
             self._verifying[lease] = task
             task.add_done_callback(lambda _: self._verifying.pop(lease, None))
 
     async def _verify(self, lease: Lease) -> None:
         """Check with the cluster that each grant of a session is still held."""
-        things = [thing for thing in lease.held() if isinstance(thing, Revocable)]
-        for at in range(0, len(things), AT_ONCE):
-            looks = [self.verify(thing) for thing in things[at : at + AT_ONCE]]
-            for error in await asyncio.gather(*looks, return_exceptions=True):
+        grants = [resource for resource in lease.resources() if isinstance(resource, Revocable)]
+        for at in range(0, len(grants), VERIFY_BATCH):
+            checks = [self.verify(resource) for resource in grants[at : at + VERIFY_BATCH]]
+            for error in await asyncio.gather(*checks, return_exceptions=True):
                 if isinstance(error, Exception) and not isinstance(error, RaftcoordError):
-                    _log.error("a look at a grant failed", exc_info=error)
+                    _log.error("verifying a grant failed", exc_info=error)
 
     async def renew(self, lease: Lease) -> None:
         """Try to renew a lease now. `Lease.remaining` shows whether it worked."""
-        if lease.over is None:
+        if lease.end_reason is None:
             await self._renew(lease)
 
-    async def look(self) -> None:
+    async def renew_all(self) -> None:
         """Renew all leases now, which detects those that have ended."""
-        await asyncio.gather(*(self._renew(lease) for lease in list(self._keeping)))
+        await asyncio.gather(*(self._renew(lease) for lease in list(self._renewers)))
         await asyncio.gather(*self._verifying.values())
 
     def _forget(self, lease: Lease) -> None:
-        self._keeping.pop(lease, None)
-        self._all[lease.ttl] = [one for one in self._all[lease.ttl] if one is not lease]
+        self._renewers.pop(lease, None)
+        self._by_ttl[lease.ttl] = [one for one in self._by_ttl[lease.ttl] if one is not lease]
 
     async def _close(self, lease: Lease) -> None:
-        lease.end("it was given back")
+        lease.end("the client closed its session")
         try:
             async with asyncio.timeout(1.0):
-                await self._caller.ask("DELETE", f"/v1/sessions/{lease.id}", patience=0.5)
+                await self._connection.request(
+                    "DELETE", f"/v1/sessions/{lease.id}", retry_timeout=0.5
+                )
         except (RaftcoordError, TimeoutError):
             return  # the session will expire
 
     async def close(self) -> None:
         """End all sessions, and with them everything that the client holds."""
         self._is_closed = True
-        keeping = dict(self._keeping)
-        for task in (*keeping.values(), *self._opening.values(), *self._verifying.values()):
+        renewers = dict(self._renewers)
+        for task in (*renewers.values(), *self._opening.values(), *self._verifying.values()):
             task.cancel()
-        await asyncio.gather(*(self._close(lease) for lease in keeping))
+        await asyncio.gather(*(self._close(lease) for lease in renewers))

@@ -16,16 +16,24 @@ from raftcoord.errors import Malformed
 
 TTL: Final = 15.0
 WAIT: Final = 30.0
-LONGEST_WAIT: Final = 3_600.0
+MAX_WAIT: Final = 3_600.0
 """Seconds that one request may wait. Longer waits take several requests."""
-SHORTEST_TTL, LONGEST_TTL = 2.0, 86_400.0
+MIN_TTL, MAX_TTL = 2.0, 86_400.0
 Duration = float | timedelta
 """Seconds, or a timedelta."""
 _encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
 _DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
 
 
-class Waiting(TypedDict, total=False):
+class _Default(float):
+    """A default value that can be distinguished from an equal value passed by the caller."""
+
+
+RETRY_TIMEOUT: Final[float] = _Default(10.0)
+"""Default seconds to keep retrying while the cluster cannot serve a request."""
+
+
+class WaitOptions(TypedDict, total=False):
     """Options that limit the wait for a lock.
 
     Attributes:
@@ -37,7 +45,7 @@ class Waiting(TypedDict, total=False):
     blocking_timeout: Duration | None
 
 
-class LockOptions(Waiting, total=False):
+class LockOptions(WaitOptions, total=False):
     """Options of `Client.lock` and `Client.synchronized`. Durations can also be timedeltas.
 
     Example:
@@ -73,7 +81,7 @@ class LockOptions(Waiting, total=False):
     on_lost: Callable[[Any], object]
 
 
-class LeadOptions(Waiting, total=False):
+class LeadOptions(WaitOptions, total=False):
     """Options of `Election.lead` and `Election.run`.
 
     Attributes:
@@ -150,7 +158,7 @@ class MemberOptions(MemberFields, total=False):
     on_lost: Callable[[], object]
 
 
-class Terms(msgspec.Struct, frozen=True):
+class LockSpec(msgspec.Struct, frozen=True):
     """Description of the locks to acquire; see `LockOptions`.
 
     Args:
@@ -161,7 +169,7 @@ class Terms(msgspec.Struct, frozen=True):
     names: tuple[str, ...]
     ttl: float
     kind: str = "locks"
-    how: Mapping[str, Any] = {}
+    fields: Mapping[str, Any] = {}
     reentrant: bool = False
 
     @property
@@ -172,63 +180,64 @@ class Terms(msgspec.Struct, frozen=True):
     @property
     def is_simple(self) -> bool:
         """Whether this is a single lock without `max_hold`, as the fast path requires."""
-        return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.how
+        return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.fields
 
     @property
-    def way(self) -> tuple[Any, ...]:
+    def sharing(self) -> tuple[Any, ...]:
         """Mode, permits and limit, which must match in a reentrant acquire."""
-        how = self.how
-        return how.get("mode", "exclusive"), how.get("permits"), how.get("limit")
+        fields = self.fields
+        return fields.get("mode", "exclusive"), fields.get("permits"), fields.get("limit")
 
-    def request(self, session: int, owner: str, wait: float) -> dict[str, Any]:
+    def request_body(self, session: int, owner: str, wait: float) -> dict[str, Any]:
         """Return the body of an acquire request that waits for up to `wait` seconds."""
-        body = {**self.how, "session": session, "owner": owner}
+        body = {**self.fields, "session": session, "owner": owner}
         if wait:
-            body["wait"] = min(max(round(wait, 3), 0.0), LONGEST_WAIT)
+            body["wait"] = min(max(round(wait, 3), 0.0), MAX_WAIT)
         return body
 
 
-class Wish(NamedTuple):
+class AcquireOptions(NamedTuple):
     """Validated options of a lock or an election. `wait` is in seconds."""
 
-    terms: Terms
+    spec: LockSpec
     wait: float
     on_lost: Callable[[Any], object] | None
 
 
-def of_lock(names: tuple[Any, ...], options: Mapping[str, Any]) -> Wish:
+def parse_lock_options(names: tuple[Any, ...], options: Mapping[str, Any]) -> AcquireOptions:
     """Validate the arguments of `Client.lock`. Raises Malformed, TypeError."""
     if not names:
-        raise Malformed("there is no name of a lock", field="name", allowed="one, or up to 64")
+        raise Malformed("no name was given for the lock", field="name", allowed="one, or up to 64")
     if isinstance(names[0], list | tuple | set | frozenset):
         text = "the names of several locks are separate arguments: lock(*names)"
         raise arguments.WrongType(text, field="name", allowed="a str each")
-    wish = _wish("locks", names, options, LockOptions, WAIT)
-    if wish.terms.reentrant and len(names) > 1:
-        text = "several locks at once cannot be taken once more"
+    parsed = _parse("locks", names, options, LockOptions, WAIT)
+    if parsed.spec.reentrant and len(names) > 1:
+        text = "reentrant=True is not supported for several locks at once"
         raise Malformed(text, field="reentrant", allowed="False")
-    return wish
+    return parsed
 
 
-def of_election(name: str, options: Mapping[str, Any]) -> Wish:
+def parse_lead_options(name: str, options: Mapping[str, Any]) -> AcquireOptions:
     """Validate the arguments of `Election.lead`. Raises Malformed, TypeError."""
-    return _wish("elections", (name,), options, LeadOptions, None)
+    return _parse("elections", (name,), options, LeadOptions, None)
 
 
-def _wish(
+def _parse(
     kind: str, names: tuple[str, ...], options: Mapping[str, Any], known: type, wait: float | None
-) -> Wish:
+) -> AcquireOptions:
     names = tuple([arguments.name("name", name) for name in names])
-    simple = dict(options)
-    on_lost = simple.pop("on_lost", None)  # the cache must not keep the callback alive
-    read = None
+    hashable = dict(options)
+    on_lost = hashable.pop("on_lost", None)  # the cache must not keep the callback alive
+    cached = None
+    # TypeError: an unhashable value, or an invalid option that the uncached call raises again.
     with suppress(TypeError):
-        read = _read_again(known, wait, **simple)
-    ttl, seconds, reentrant, how = read or _read(known, wait, **simple)
-    return Wish(Terms(names, ttl, kind, how, reentrant), seconds, on_lost)
+        cached = _parse_fields_cached(known, wait, **hashable)
+    ttl, seconds, reentrant, fields = cached or _parse_fields(known, wait, **hashable)
+    return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant), seconds, on_lost)
 
 
-def _read(
+def _parse_fields(
     known: type, wait: float | None, /, **options: Any
 ) -> tuple[float, float, bool, dict[str, Any]]:
     """Return the TTL, the seconds to wait, `reentrant`, and the other request fields.
@@ -238,40 +247,52 @@ def _read(
         wait: default of the `wait` option.
     """
     check_options(options, known)
-    how = {key: value for key, value in options.items() if value is not None}
-    for word in Waiting.__annotations__:
-        how.pop(word, None)
-    said = {word: options[word] for word in Waiting.__annotations__ if word in options}
-    seconds = waiting({"wait": wait, **said})
-    ttl = ttl_of(how.pop("ttl", TTL))
+    fields = {key: value for key, value in options.items() if value is not None}
+    for option in WaitOptions.__annotations__:
+        fields.pop(option, None)
+    given = {option: options[option] for option in WaitOptions.__annotations__ if option in options}
+    seconds = parse_wait({"wait": wait, **given})
+    ttl = parse_ttl(fields.pop("ttl", TTL))
     for option in _DURATIONS:
-        if option in how:
-            how[option] = arguments.seconds(option, how[option])
-    reentrant = how.pop("reentrant", False)
+        if option in fields:
+            fields[option] = arguments.seconds(option, fields[option])
+    reentrant = fields.pop("reentrant", False)
     if not isinstance(reentrant, int):  # "false" would be true
         text = f"reentrant is {arguments.shown(reentrant)}; allowed: True, False"
         raise arguments.WrongType(text, field="reentrant", allowed="True, False")
-    check_fields(how)
-    return ttl, seconds, bool(reentrant), how
+    check_fields(fields)
+    return ttl, seconds, bool(reentrant), fields
 
 
-_read_again: Final = lru_cache(256, typed=True)(_read)
+_parse_fields_cached: Final = lru_cache(256, typed=True)(_parse_fields)
 """Most programs use only a few distinct sets of options."""
 
 
-def of_member(options: Mapping[str, Any]) -> tuple[float, dict[str, Any], dict[str, Any]]:
+def parse_member_options(
+    options: Mapping[str, Any],
+) -> tuple[float, dict[str, Any], dict[str, Any]]:
     """Return the TTL, the API's fields and the callbacks. Raises Malformed, TypeError."""
     check_options(options, MemberOptions)
     fields = {key: value for key, value in options.items() if value is not None}
     hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
-    ttl = ttl_of(fields.pop("ttl", TTL))
+    ttl = parse_ttl(fields.pop("ttl", TTL))
     check_fields(fields)
     return ttl, fields, hooks
 
 
-def ttl_of(value: Duration) -> float:
+def parse_retry_timeout(retry_timeout: Duration, patience: Duration) -> float:
+    """Return the seconds given as `retry_timeout` or as its alias `patience`. Raises Malformed."""
+    if patience is RETRY_TIMEOUT:
+        return arguments.seconds("retry_timeout", retry_timeout, positive=True, high=math.inf)
+    if retry_timeout is not RETRY_TIMEOUT:
+        text = "patience is an alias of retry_timeout; pass only retry_timeout"
+        raise Malformed(text, field="patience", allowed="one of retry_timeout and patience")
+    return arguments.seconds("patience", patience, positive=True, high=math.inf)
+
+
+def parse_ttl(value: Duration) -> float:
     """Return a session's TTL in seconds. Raises Malformed."""
-    return arguments.seconds("ttl", value, low=SHORTEST_TTL, high=LONGEST_TTL)
+    return arguments.seconds("ttl", value, low=MIN_TTL, high=MAX_TTL)
 
 
 def check_fields(fields: Mapping[str, Any]) -> None:
@@ -287,20 +308,19 @@ def check_fields(fields: Mapping[str, Any]) -> None:
 def check_options(options: Mapping[str, Any], known: type) -> None:
     """Raise TypeError for an option that `known`, a TypedDict, does not have."""
     if "timeout" in options:
-        raise TypeError(
-            "timeout= means the lease to some and the wait to others:"
-            " say ttl= for the one, wait= for the other"
-        )
+        raise TypeError("timeout= is ambiguous: use ttl= for the lease, wait= for the time to wait")
     if "blocking" in options:
-        raise TypeError("there is no blocking=: call try_lock(), or pass wait=0")
-    for word in options:
-        if word not in known.__annotations__:
-            raise TypeError(f"there is no {word}=; there are {', '.join(known.__annotations__)}")
+        raise TypeError("blocking= is not supported: call try_lock(), or pass wait=0")
+    for option in options:
+        if option not in known.__annotations__:
+            raise TypeError(
+                f"unknown option {option}=; allowed: {', '.join(known.__annotations__)}"
+            )
 
 
-def waiting(options: Mapping[str, Any]) -> float:
+def parse_wait(options: Mapping[str, Any]) -> float:
     """Return how long to wait, in seconds; infinity means forever. Raises Malformed, TypeError."""
-    check_options(options, Waiting)
+    check_options(options, WaitOptions)
     for option in ("blocking_timeout", "wait"):
         if options.get(option) is not None:
             return arguments.seconds(option, options[option], high=math.inf)

@@ -8,12 +8,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcoord import arguments
-from raftcoord.client.leases import Lease, unheard
-from raftcoord.client.locks.grants import Holding
+from raftcoord.client.leases import Lease, ignore_loss
+from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.options import Duration, check_fields, ttl_of
+from raftcoord.client.options import Duration, check_fields, parse_ttl
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import (
     Malformed,
     RaftcoordError,
@@ -22,13 +22,13 @@ from raftcoord.errors import (
     VotesMissing,
 )
 
-Guard = Holding | Mapping[str, Any]
+Guard = BaseGrant | Mapping[str, Any]
 """A condition for commit: a grant, `{ring, version}`, `{ring, key, member}` or `{session}`."""
-LONGEST_POLL: Final = 60.0
+MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""
 
 
-class Deal:
+class TransactionHandle:
     """A transaction that has begun in the cluster.
 
     Attributes:
@@ -36,14 +36,16 @@ class Deal:
         decision: `commit`, `abort`, or None while this client knows of no decision.
     """
 
-    def __init__(self, caller: Caller, lease: Lease, value: Mapping[str, Any]) -> None:
+    def __init__(
+        self, connection: ClusterConnection, lease: Lease, value: Mapping[str, Any]
+    ) -> None:
         self.id: int = value["id"]
         self.decision: str | None = None
-        self._caller = caller
+        self._connection = connection
         self._lease = lease
         self._reason: str | None = None
         self._rolled_back = False
-        self._learn(value)
+        self._record_decision(value)
 
     @classmethod
     async def begin(
@@ -54,11 +56,11 @@ class Deal:
         ttl: Duration,
         guards: Iterable[Guard] | Guard,
         fields: Mapping[str, Any],
-    ) -> Deal:
+    ) -> TransactionHandle:
         """Begin a transaction that aborts if this client dies. Raises GuardFailed, Malformed."""
         if isinstance(participants, str) or not isinstance(participants, Iterable):
-            raise TypeError("participants is a list of names; a single one is [name]")
-        ttl = ttl_of(ttl)
+            raise TypeError("participants must be a list of names; use [name] for a single one")
+        ttl = parse_ttl(ttl)
         body = {
             "participants": [arguments.name("participants", each) for each in participants],
             "timeout": arguments.seconds("timeout", timeout),
@@ -69,53 +71,57 @@ class Deal:
             body["retention"] = arguments.seconds("retention", body["retention"])
         check_fields(body)
         while True:
-            key = locker.agents.word()
+            key = locker.owners.unique_id()
             lease = await locker.leases.get(ttl, key)
             body["session"] = lease.id
             try:
-                answer = await locker.caller.ask("POST", "/v1/transactions", body, key=key)
+                response = await locker.connection.request(
+                    "POST", "/v1/transactions", body, key=key
+                )
             except SessionGone:
                 lease.end("the cluster ended its session")
             else:
-                deal = cls(locker.caller, lease, answer.value)
-                if deal.decision is None:
-                    lease.become(key, deal, unheard)
-                return deal
+                handle = cls(locker.connection, lease, response.value)
+                if handle.decision is None:
+                    lease.transfer(key, handle, ignore_loss)
+                return handle
             finally:
-                lease.let_go(key)
+                lease.detach(key)
 
     async def vote(self, participants: Iterable[str], vote: str) -> None:
         """Record votes. Raises TransactionDecided, VoteConflict, UnknownParticipant."""
         votes = {arguments.name("participant", each): vote for each in participants}
-        await self._decided("votes", {"votes": votes})
+        await self._post("votes", {"votes": votes})
 
     async def commit(self) -> None:
         """Commit. Raises VotesMissing, or TransactionDecided if the transaction is aborted."""
-        await self._decided("commit", None)
+        await self._post("commit", None)
 
     async def rollback(self) -> None:
         """Abort. Raises TransactionDecided if the transaction is committed."""
         self._rolled_back = True
-        await self._decided("rollback", None)
+        await self._post("rollback", None)
 
     async def acknowledge(self, participant: str) -> None:
         """Report that a participant has applied the decision."""
-        await self._decided("acks", {"participant": arguments.name("participant", participant)})
+        await self._post("acks", {"participant": arguments.name("participant", participant)})
 
-    async def _decided(self, verb: str, body: dict[str, Any] | None) -> None:
+    async def _post(self, verb: str, body: dict[str, Any] | None) -> None:
         try:
-            answer = await self._caller.ask("POST", f"/v1/transactions/{self.id}/{verb}", body)
+            response = await self._connection.request(
+                "POST", f"/v1/transactions/{self.id}/{verb}", body
+            )
         except TransactionDecided as error:
-            self._learn(error.fields)
+            self._record_decision(error.fields)
             raise
-        self._learn(answer.value)
+        self._record_decision(response.value)
 
-    def _learn(self, value: Mapping[str, Any]) -> None:
+    def _record_decision(self, value: Mapping[str, Any]) -> None:
         self.decision, self._reason = value.get("decision"), value.get("reason")
         if self.decision is not None:
-            self._lease.let_go(self)
+            self._lease.detach(self)
 
-    async def _commit_at_last(self) -> None:
+    async def _commit_or_roll_back(self) -> None:
         try:
             await self.commit()
         except VotesMissing:  # the block has ended, so no more votes will come
@@ -130,7 +136,7 @@ class Deal:
         """
         try:
             if self.decision is None and error is None:
-                await self._commit_at_last()
+                await self._commit_or_roll_back()
             elif self.decision is None:
                 with suppress(RaftcoordError):
                     await self.rollback()
@@ -140,21 +146,21 @@ class Deal:
                     text, id=self.id, state="aborted", decision="abort", reason=self._reason
                 )
         finally:
-            self._lease.let_go(self)
+            self._lease.detach(self)
 
 
 async def fetch_transaction(
-    caller: Caller, number: int, wait: Duration | None = 0.0
+    connection: ClusterConnection, number: int, wait: Duration | None = 0.0
 ) -> dict[str, Any]:
     """Return the state of a transaction; see `Client.transaction_state`."""
     until = math.inf
     if wait is not None:
         until = now() + arguments.seconds("wait", wait, high=math.inf)
     while True:
-        left = min(max(until - now(), 0.0), LONGEST_POLL)
+        left = min(max(until - now(), 0.0), MAX_POLL)
         query = f"?wait={left:.3f}" if left else ""
-        answer = await caller.ask("GET", f"/v1/transactions/{number}{query}", wait=left)
-        value: dict[str, Any] = answer.value
+        response = await connection.request("GET", f"/v1/transactions/{number}{query}", wait=left)
+        value: dict[str, Any] = response.value
         if value["decision"] is not None or now() >= until:
             return value
 
@@ -162,24 +168,24 @@ async def fetch_transaction(
 def _all_guards(guards: Iterable[Guard] | Guard | None) -> list[dict[str, Any]]:
     if guards is None:
         return []
-    if isinstance(guards, Holding | Mapping):
+    if isinstance(guards, BaseGrant | Mapping):
         guards = [guards]
     if not isinstance(guards, Iterable):
-        raise _no_guard(guards)
+        raise _not_a_guard(guards)
     return [one for guard in guards for one in _guards(guard)]
 
 
-def _no_guard(guard: object) -> arguments.WrongType:
-    text = f"a guard is a grant, which `with lock as grant` gives, not {type(guard).__name__}"
+def _not_a_guard(guard: object) -> arguments.WrongType:
+    text = f"a guard must be a grant (`with lock as grant`), not {type(guard).__name__}"
     return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
 
 
 def _guards(guard: Guard) -> list[dict[str, Any]]:
     if isinstance(guard, Mapping):
         return [dict(guard)]
-    if not isinstance(guard, Holding):
-        raise _no_guard(guard)
+    if not isinstance(guard, BaseGrant):
+        raise _not_a_guard(guard)
     if guard._held.kind != "locks":
-        text = f"the leadership of {guard.name} is no guard: hold a lock besides, or name a session"
+        text = f"the leadership of {guard.name} cannot be a guard: use a lock or a session"
         raise Malformed(text, field="guards", allowed="grants of locks, or the API's guards")
     return [{"lock": name, "token": token} for name, token in guard.tokens.items()]

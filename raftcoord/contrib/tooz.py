@@ -27,8 +27,8 @@ from tooz import ToozError, coordination, locking, utils
 from raftcoord import arguments
 from raftcoord.client import Client, LockTimeout, Misused
 from raftcoord.client.core import Core
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.options import LONGEST_TTL, SHORTEST_TTL, Terms
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.options import MAX_TTL, MIN_TTL, LockSpec
 from raftcoord.client.runtime import exits
 from raftcoord.errors import (
     AlreadyHeld,
@@ -47,11 +47,11 @@ from raftcoord.errors import (
 
 TIMEOUT: Final = 30.0
 """Default of the `timeout` and `lock_timeout` options, in seconds."""
-FIRST_ANSWER: Final = 3.0
+START_STOP_TIMEOUT: Final = 3.0
 """Retry timeout while the coordinator starts or stops, in seconds."""
 PREFIX: Final = "tooz/"
 TLS_OPTIONS: Final = ("ca", "cert", "key")
-CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "patience")
+CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "credential", "retry_timeout", "patience")
 T = TypeVar("T")
 
 
@@ -75,14 +75,16 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     )
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
-        with _told():
+        with _translate_errors():
             member_id = _binary("member_id", member_id)
         super().__init__(member_id, parsed_url, options)
         given = utils.collapse(options)
-        with _told():
+        with _translate_errors():
             self._timeout = _ttl("timeout", given)
             self._lock_timeout = _ttl("lock_timeout", given)
-        self._how = {option: given[option] for option in CLIENT_OPTIONS if option in given}
+        self._client_options = {
+            option: given[option] for option in CLIENT_OPTIONS if option in given
+        }
         self._credential_file = given.get("credential_file")
         self._nodes = parsed_url.netloc or None
         has_tls = parsed_url.scheme.endswith("+https") or any(each in given for each in TLS_OPTIONS)
@@ -92,17 +94,17 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._session = 0
         self._in_order = asyncio.Lock()
         self._joined: dict[bytes, coordination.Capabilities | None] = {}
-        self._away: set[bytes] = set()
+        self._to_rejoin: set[bytes] = set()
         self._leading: dict[bytes, int] = {}
 
     # Lifecycle.
 
     def _start(self) -> None:
-        self._in_order, self._joined, self._away = asyncio.Lock(), {}, set()
-        with _told():
-            self._client = Client(self._nodes, **{**self._how, **self._credential()})
+        self._in_order, self._joined, self._to_rejoin = asyncio.Lock(), {}, set()
+        with _translate_errors():
+            self._client = Client(self._nodes, **{**self._client_options, **self._credential()})
             try:
-                self._client._core.ask("GET", "/v1/status", patience=FIRST_ANSWER)
+                self._client._core.request("GET", "/v1/status", retry_timeout=START_STOP_TIMEOUT)
                 self._client._core.background.run(self._open())
             except BaseException:
                 self._client.close()
@@ -127,11 +129,13 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     def release_at_exit(self) -> Future[None] | None:
         """Leave all groups when the process ends; see `exits.Holder`."""
         background = self._core.background
-        return background.begin(self._end_session()) if background.is_begun else None
+        return background.submit(self._end_session()) if background.is_running else None
 
     async def _end_session(self) -> None:
         with suppress(RaftcoordError):  # otherwise it expires
-            await self._ask("DELETE", f"/v1/sessions/{self._session}", patience=FIRST_ANSWER)
+            await self._request(
+                "DELETE", f"/v1/sessions/{self._session}", retry_timeout=START_STOP_TIMEOUT
+            )
 
     def stop(self) -> None:
         """Stop the coordinator. Closing its session removes the member from all groups at once."""
@@ -140,28 +144,28 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     async def _open(self) -> None:
         meta = {"member": _name(self._member_id)}
-        answer = await self._ask("POST", "/v1/sessions", {"ttl": self._timeout, "meta": meta})
-        self._session = answer["id"]
+        response = await self._request("POST", "/v1/sessions", {"ttl": self._timeout, "meta": meta})
+        self._session = response["id"]
         self._leading.clear()
 
     def heartbeat(self) -> float:
         """Renew the session, rejoining groups if it expired. Return the seconds to the next
         beat."""
-        self._do(self._beat).get()
+        self._submit(self._beat).get()
         return self._timeout * 2 / 3  # tooz waits half of it
 
     async def _beat(self) -> None:
         try:
-            await self._ask("POST", f"/v1/sessions/{self._session}/keepalive")
+            await self._request("POST", f"/v1/sessions/{self._session}/keepalive")
         except (SessionGone, UnknownSession):
             await self._open()
-            self._away = set(self._joined)
-        for group in list(self._away):  # includes groups left over from the last heartbeat
+            self._to_rejoin = set(self._joined)
+        for group in list(self._to_rejoin):  # includes groups left over from the last heartbeat
             try:
                 await self._join(group, self._joined[group])
             except ToozError:  # the group is gone, or another client uses the member id
                 del self._joined[group]
-            self._away.discard(group)
+            self._to_rejoin.discard(group)
 
     # Groups.
 
@@ -169,10 +173,12 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         """Create a group. Raises GroupAlreadyExist."""
 
         async def create() -> None:
-            if not (await self._ask("PUT", _ring(group_id), {}, key=self._word()))["changed"]:
+            if not (await self._request("PUT", _ring(group_id), {}, key=self._new_key()))[
+                "changed"
+            ]:
                 raise coordination.GroupAlreadyExist(group_id)
 
-        return self._do(create)
+        return self._submit(create)
 
     def get_groups(self) -> coordination.CoordAsyncResult[list[bytes]]:
         """Return the ids of all groups."""
@@ -181,13 +187,15 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             found: list[bytes] = []
             after: str | None = PREFIX
             while after is not None:
-                page = await self._ask("GET", f"/v1/rings?limit=1000&after={quote(after, safe='')}")
+                page = await self._request(
+                    "GET", f"/v1/rings?limit=1000&after={quote(after, safe='')}"
+                )
                 names = [ring["name"] for ring in page["rings"] if ring["name"].startswith(PREFIX)]
                 found += [unquote_to_bytes(name.removeprefix(PREFIX)) for name in names]
                 after = page["next"] if len(names) == len(page["rings"]) else None
             return found
 
-        return self._do(get)
+        return self._submit(get)
 
     def delete_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
         """Delete an empty group. Raises GroupNotCreated, GroupNotEmpty."""
@@ -196,17 +204,17 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             async def empty(ring: dict[str, Any]) -> None:
                 if ring["members"]:
                     raise coordination.GroupNotEmpty(group_id)
-                await self._ask("DELETE", _ring(group_id), version=ring["version"])
+                await self._request("DELETE", _ring(group_id), version=ring["version"])
 
             await self._change(group_id, empty)
 
-        return self._do(delete)
+        return self._submit(delete)
 
     def join_group(
         self, group_id: bytes, capabilities: coordination.Capabilities | None = None
     ) -> coordination.CoordAsyncResult[None]:
         """Join a group. Raises GroupNotCreated, MemberAlreadyExist."""
-        return self._do(lambda: self._join(group_id, capabilities))
+        return self._submit(lambda: self._join(group_id, capabilities))
 
     async def _join(self, group_id: bytes, capabilities: coordination.Capabilities | None) -> None:
         async def join(ring: dict[str, Any]) -> None:
@@ -232,14 +240,14 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             await self._change(group_id, put)
             self._joined[group_id] = capabilities
 
-        return self._do(update)
+        return self._submit(update)
 
     async def _put(
         self, group_id: bytes, capabilities: coordination.Capabilities | None, version: int
     ) -> None:
         body = {"session": self._session, "meta": _packed(capabilities)}
         target = f"{_ring(group_id)}/members/{quote(_name(self._member_id), safe='')}"
-        await self._ask("PUT", target, body, key=self._word(), version=version)
+        await self._request("PUT", target, body, key=self._new_key(), version=version)
 
     def leave_group(self, group_id: bytes) -> coordination.CoordAsyncResult[None]:
         """Leave a group. Raises GroupNotCreated, MemberNotJoined."""
@@ -249,13 +257,13 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             self._joined_groups.discard(group_id)
             target = f"{_ring(group_id)}/members/{quote(_name(self._member_id), safe='')}"
             try:
-                left = await self._ask("DELETE", target, key=self._word())
+                left = await self._request("DELETE", target, key=self._new_key())
             except UnknownRing:
                 raise coordination.GroupNotCreated(group_id) from None
             if not left["changed"]:
                 raise coordination.MemberNotJoined(group_id, self._member_id)
 
-        return self._do(leave)
+        return self._submit(leave)
 
     def get_members(self, group_id: bytes) -> coordination.CoordAsyncResult[set[bytes]]:
         """Return the member ids of a group. Raises GroupNotCreated."""
@@ -263,7 +271,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         async def get() -> set[bytes]:
             return {unquote_to_bytes(name) for name in _members(await self._get(group_id))}
 
-        return self._do(get)
+        return self._submit(get)
 
     def get_members_with_capabilities(
         self, group_id: bytes
@@ -272,15 +280,15 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
         async def get() -> dict[bytes, coordination.Capabilities | None]:
             found = _members(await self._get(group_id))
-            return {unquote_to_bytes(name): _unpacked(said) for name, said in found.items()}
+            return {unquote_to_bytes(name): _unpacked(meta) for name, meta in found.items()}
 
-        return self._do(get)
+        return self._submit(get)
 
     def get_member_capabilities(
         self, group_id: bytes, member_id: bytes
     ) -> coordination.CoordAsyncResult[coordination.Capabilities | None]:
         """Return a member's capabilities. Raises GroupNotCreated, MemberNotJoined."""
-        return self._do(lambda: self._capabilities(group_id, member_id))
+        return self._submit(lambda: self._capabilities(group_id, member_id))
 
     def get_member_info(
         self, group_id: bytes, member_id: bytes
@@ -290,7 +298,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         async def get() -> dict[str, Any]:
             return {"capabilities": await self._capabilities(group_id, member_id)}
 
-        return self._do(get)
+        return self._submit(get)
 
     async def _capabilities(
         self, group_id: bytes, member_id: bytes
@@ -305,27 +313,27 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
         """Run the group callbacks, then the leader elections."""
-        told = super().run_watchers(timeout)
+        results = super().run_watchers(timeout)
         self.run_elect_coordinator()
-        return told
+        return results
 
     def run_elect_coordinator(self) -> None:
         """Become leader of each watched group that has no leader."""
         for group_id, hooks in list(self._hooks_elected_leader.items()):
-            if self._do(partial(self._campaign, group_id)).get():
+            if self._submit(partial(self._campaign, group_id)).get():
                 hooks.run(coordination.LeaderElected(group_id, self._member_id))
 
     async def _campaign(self, group_id: bytes) -> bool:
         """Try to become leader, and return whether a new term began."""
         body = {"owner": _name(self._member_id), "session": self._session, "wait": 0}
         try:
-            answer = await self._ask("POST", f"{_election(group_id)}/campaign", body)
+            response = await self._request("POST", f"{_election(group_id)}/campaign", body)
         except AlreadyHeld as error:  # an earlier response may have been lost
             token = error.fields["grant"]["token"]
         except LockHeld:
             return False
         else:
-            token = answer["token"]
+            token = response["token"]
         before, self._leading[group_id] = self._leading.get(group_id), token
         return bool(before != token)
 
@@ -336,29 +344,31 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             token = self._leading.pop(group_id, 0)
             body = {"owner": _name(self._member_id), "session": self._session, "token": token}
             try:
-                await self._ask("POST", f"{_election(group_id)}/resign", body, key=self._word())
+                await self._request(
+                    "POST", f"{_election(group_id)}/resign", body, key=self._new_key()
+                )
             except (NotHolder, SessionGone):
                 return False
             return True
 
-        return bool(group_id in self._leading and self._do(resign).get())
+        return bool(group_id in self._leading and self._submit(resign).get())
 
-    def get_leader(  # type: ignore[override]  # tooz's own drivers say None as well
+    def get_leader(  # type: ignore[override]  # tooz's own drivers also return None
         self, group_id: bytes
     ) -> coordination.CoordAsyncResult[bytes | None]:
         """Return the id of the group's leader, or None."""
 
         async def get() -> bytes | None:
-            leader = (await self._ask("GET", _election(group_id)))["leader"]
+            leader = (await self._request("GET", _election(group_id)))["leader"]
             return None if leader is None else unquote_to_bytes(leader["owner"])
 
-        return self._do(get)
+        return self._submit(get)
 
     # Locks.
 
     def get_lock(self, name: bytes) -> RaftcoordLock:
         """Return the lock with this name."""
-        with _told():
+        with _translate_errors():
             name = _binary("name", name)
         return RaftcoordLock(name, self._core, self._lock_timeout)
 
@@ -372,27 +382,31 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
     @property
     def _core(self) -> Core:
         """The client's core in the process that started the coordinator, even in a forked child."""
-        return self._running()._made_with
+        return self._running()._original_core
 
-    def _do(self, what: Callable[[], Coroutine[Any, Any, T]]) -> coordination.CoordinatorResult[T]:
+    def _submit(
+        self, operation: Callable[[], Coroutine[Any, Any, T]]
+    ) -> coordination.CoordinatorResult[T]:
         """Run an operation in the background thread, after all earlier operations."""
 
         async def done() -> T:
             async with self._in_order:
-                return await what()
+                return await operation()
 
-        with _told():
-            return coordination.CoordinatorResult(self._core.background.begin(done()), _told)
+        with _translate_errors():
+            return coordination.CoordinatorResult(
+                self._core.background.submit(done()), _translate_errors
+            )
 
-    def _word(self) -> str:
-        return self._core.agents.word()
+    def _new_key(self) -> str:
+        return self._core.owners.unique_id()
 
-    async def _ask(self, method: str, target: str, body: Any = None, **how: Any) -> Any:
-        return (await self._core.caller.ask(method, target, body, **how)).value
+    async def _request(self, method: str, target: str, body: Any = None, **options: Any) -> Any:
+        return (await self._core.connection.request(method, target, body, **options)).value
 
     async def _get(self, group_id: bytes) -> dict[str, Any]:
         try:
-            ring: dict[str, Any] = await self._ask("GET", _ring(group_id))
+            ring: dict[str, Any] = await self._request("GET", _ring(group_id))
         except UnknownRing:
             raise coordination.GroupNotCreated(group_id) from None
         return ring
@@ -417,7 +431,7 @@ class RaftcoordLock(locking.Lock):
         self._core = core
         self._ttl = ttl
         self._path = PREFIX + quote_from_bytes(name, safe="")
-        self._held: list[Held] = []
+        self._held: list[HeldLock] = []
 
     @property
     def acquired(self) -> bool:
@@ -431,13 +445,13 @@ class RaftcoordLock(locking.Lock):
         waits, seconds = utils.convert_blocking(blocking, timeout)
         wait = math.inf if waits else 0.0
         if waits and seconds is not None:
-            with _told():
+            with _translate_errors():
                 wait = arguments.seconds("timeout", seconds, high=math.inf)
-        terms = Terms((self._path,), self._ttl, how={"mode": "shared"} if shared else {})
+        spec = LockSpec((self._path,), self._ttl, fields={"mode": "shared"} if shared else {})
         locker = self._core.locker
         # A new owner each time: tooz expects a second acquire by the holder to block.
-        acquired = locker.acquire(terms, self._core.agents.word(), wait)
-        with _told():
+        acquired = locker.acquire(spec, self._core.owners.unique_id(), wait)
+        with _translate_errors():
             try:
                 self._held.append(self._core.background.run(acquired, locker.release))
             except LockTimeout:
@@ -448,27 +462,27 @@ class RaftcoordLock(locking.Lock):
         """Release the lock. Return False if it was not held or was lost."""
         if not self._held:
             return False
-        with _told():
-            return self._core.background.finish(self._core.locker.release(self._held.pop()))
+        with _translate_errors():
+            return self._core.background.run_shielded(self._core.locker.release(self._held.pop()))
 
     def break_(self) -> bool:
         """Release the lock by force. Return whether it had a holder."""
-        with _told():
+        with _translate_errors():
             target = f"/v1/locks/{quote(self._path, safe='')}"
-            return bool(self._core.ask("DELETE", target).value["tokens"])
+            return bool(self._core.request("DELETE", target).value["tokens"])
 
     def is_still_owner(self) -> bool:
         """Check with the cluster whether this object still holds the lock."""
         if not self.acquired:
             return False
-        with _told():
+        with _translate_errors():
             target = f"/v1/locks/{quote(self._path, safe='')}/check"
             body = {"token": self._held[-1].tokens[self._path]}
-            return bool(self._core.ask("POST", target, body).value["holds"])
+            return bool(self._core.request("POST", target, body).value["holds"])
 
 
 @contextmanager
-def _told() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Translate raftcoord errors to tooz errors."""
     try:
         yield
@@ -482,12 +496,12 @@ def _told() -> Iterator[None]:
 
 def _ttl(option: str, given: dict[str, Any]) -> float:
     value = given.get(option, TIMEOUT)
-    return arguments.seconds(option, value, low=SHORTEST_TTL, high=LONGEST_TTL)
+    return arguments.seconds(option, value, low=MIN_TTL, high=MAX_TTL)
 
 
-def _binary(what: str, value: Any) -> bytes:
+def _binary(field: str, value: Any) -> bytes:
     """Return a tooz identifier as bytes; str is accepted too. Raises WrongType."""
-    return value if isinstance(value, bytes) else arguments.name(what, value).encode()
+    return value if isinstance(value, bytes) else arguments.name(field, value).encode()
 
 
 def _name(identifier: bytes) -> str:

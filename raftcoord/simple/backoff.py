@@ -14,21 +14,21 @@ from raftcoord.errors import (
 
 FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 0.5
-SILENCES = 4
+MAX_TIMEOUTS = 4
 """Consecutive requests that may time out."""
 PROXY = "proxy"
 """Reason of an OutcomeUnknown if a proxy responded in place of a node."""
-PASSING = (NoLeader, Overloaded, RateLimited, NotReady)
+TRANSIENT = (NoLeader, Overloaded, RateLimited, NotReady)
 """Errors during a leader election, a restart or overload. The request was not executed."""
 
 
-class Peer(Protocol):
+class Transport(Protocol):
     """All I/O, time and randomness that the retry logic uses.
 
     A blocking implementation, such as `raftcoord.simple.server.Server`, never suspends.
     """
 
-    async def ask(
+    async def request(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
         """Send a request and return the fields of the response.
@@ -42,7 +42,7 @@ class Peer(Protocol):
             RaftcoordError: the node responded with this error.
         """
 
-    async def rest(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         """Wait for the given number of seconds."""
 
     def now(self) -> float:
@@ -55,7 +55,7 @@ class Peer(Protocol):
         """Return a new unique string."""
 
 
-class Patience:
+class RetryBudget:
     """Time limit and backoff for a series of failed requests.
 
     Args:
@@ -63,34 +63,34 @@ class Patience:
             use their whole timeout, and for rate limits, since that node is reachable.
     """
 
-    def __init__(self, peer: Peer, seconds: float) -> None:
-        self._peer = peer
+    def __init__(self, transport: Transport, seconds: float) -> None:
+        self._transport = transport
         self._seconds = seconds
         self._since: float | None = None
         self._pause = FIRST_PAUSE
 
-    async def bear(self, error: RaftcoordError) -> None:
+    async def wait_or_raise(self, error: RaftcoordError) -> None:
         """Sleep before the next attempt, or raise `error` if the time limit has passed."""
-        now = self._peer.now()
-        silent = isinstance(error, OutcomeUnknown) and error.fields.get("reason") != PROXY
-        limit = self._seconds * (SILENCES if silent or isinstance(error, RateLimited) else 1)
+        now = self._transport.now()
+        timed_out = isinstance(error, OutcomeUnknown) and error.fields.get("reason") != PROXY
+        limit = self._seconds * (MAX_TIMEOUTS if timed_out or isinstance(error, RateLimited) else 1)
         if self._since is None:
             self._since = now
         elif now - self._since > limit:
             raise error
         wanted = rest_wanted(error)
         if wanted > self._pause:  # jitter spreads out clients that were rejected together
-            await self._peer.rest(wanted * self._peer.uniform(1.0, 2.0))
+            await self._transport.sleep(wanted * self._transport.uniform(1.0, 2.0))
         else:
-            self._pause = await rest(self._peer, self._pause)
+            self._pause = await back_off(self._transport, self._pause)
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """Restart the time limit and the backoff after a response."""
         self._since = None
         self._pause = FIRST_PAUSE
 
 
-async def rest(peer: Peer, pause: float) -> float:
+async def back_off(transport: Transport, pause: float) -> float:
     """Sleep for about `pause` seconds, with jitter, and return the next pause."""
-    await peer.rest(pause * peer.uniform(0.5, 1.0))
+    await transport.sleep(pause * transport.uniform(0.5, 1.0))
     return min(pause * 1.6, LONGEST_PAUSE)

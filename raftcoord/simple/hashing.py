@@ -23,7 +23,9 @@ class ConsistentHash:
     def __init__(self, nodes: Iterable[str]) -> None:
         names: list[Any] = _listed(nodes)
         if not names or "" in names:
-            raise Malformed("nodes must be one name or more", field="nodes", allowed="texts")
+            raise Malformed(
+                "nodes must contain at least one name", field="nodes", allowed="strings"
+            )
         names = [arguments.name("nodes", name) for name in names]
         self._ring = HashRing(dict.fromkeys(names, 1.0))
 
@@ -38,5 +40,5 @@ def _listed(nodes: Any) -> list[Any]:
     if isinstance(nodes, str):
         return [nodes]
     if not isinstance(nodes, Iterable):
-        raise Malformed(f"nodes is {nodes!r:.100}", field="nodes", allowed="a list of texts")
+        raise Malformed(f"nodes is {nodes!r:.100}", field="nodes", allowed="a list of strings")
     return list(nodes)

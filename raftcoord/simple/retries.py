@@ -16,11 +16,11 @@ from raftcoord.errors import (
     RaftcoordError,
     Unauthenticated,
 )
-from raftcoord.simple.backoff import FIRST_PAUSE, PASSING, PROXY, Patience, Peer, rest
+from raftcoord.simple.backoff import FIRST_PAUSE, PROXY, TRANSIENT, RetryBudget, Transport, back_off
 
-REFUSED = (Unauthenticated, Forbidden)
+ACCESS_DENIED = (Unauthenticated, Forbidden)
 """Errors that a retry may get although the first request was executed: rights may have changed."""
-RESENT = 0.2
+MIN_RESEND_TIME = 0.2
 """Minimum duration, in seconds, of a request that a proxy resent to a second node."""
 
 
@@ -34,7 +34,7 @@ def _may_be_own(error: LockHeld, took: float) -> bool:
         took: seconds from the request to its rejection.
     """
     ages = [holder.get("held_for", took) for holder in error.fields.get("holders", ())]
-    return took >= RESENT and any(age < took for age in ages)
+    return took >= MIN_RESEND_TIME and any(age < took for age in ages)
 
 
 class LockRetries:
@@ -45,15 +45,15 @@ class LockRetries:
         timeout: see `RetryBudget`.
     """
 
-    def __init__(self, peer: Peer, key: str, value: str, timeout: float) -> None:
-        self._peer = peer
+    def __init__(self, transport: Transport, key: str, value: str, timeout: float) -> None:
+        self._transport = transport
         self._key = key
         self._value = value
         self._timeout = timeout
 
     async def acquire(self, expire: float) -> None:
         """Poll until the lock is acquired for `expire` seconds; see `DistributedLock.acquire`."""
-        value = self._peer.value()  # unique per call: threads may share the object
+        value = self._transport.value()  # unique per call: threads may share the object
         try:
             await self._acquire(expire, value)
             self._value = value
@@ -61,77 +61,77 @@ class LockRetries:
             raise
         except BaseException:  # e.g. Ctrl-C; a node may have executed the request
             with suppress(RaftcoordError):
-                await self._ask(0, value, NotHolder)
+                await self._request(0, value, NotHolder)
             raise
 
     async def _acquire(self, expire: float, value: str) -> None:
-        patience = Patience(self._peer, self._timeout)
+        budget = RetryBudget(self._transport, self._timeout)
         pause = FIRST_PAUSE
         while True:
-            sent = self._peer.now()
+            sent = self._transport.now()
             try:
-                await self._ask(expire, value, LockHeld)
+                await self._request(expire, value, LockHeld)
             except LockHeld as error:
-                patience.renew()
-                if _may_be_own(error, self._peer.now() - sent):
+                budget.reset()
+                if _may_be_own(error, self._transport.now() - sent):
                     text = "the request may have reached two nodes, and one may have executed it"
-                    await self._take_back(value, patience, OutcomeUnknown(text, reason=PROXY))
-                pause = await rest(self._peer, pause)
-            except PASSING as error:
-                await patience.bear(error)
+                    await self._undo(value, budget, OutcomeUnknown(text, reason=PROXY))
+                pause = await back_off(self._transport, pause)
+            except TRANSIENT as error:
+                await budget.wait_or_raise(error)
             except OutcomeUnknown as error:
-                await patience.bear(error)
-                await self._take_back(value, patience, error)
+                await budget.wait_or_raise(error)
+                await self._undo(value, budget, error)
             else:
                 return
 
     async def release(self) -> None:
         """Release the lock; see `DistributedLock.release`."""
-        patience = Patience(self._peer, self._timeout)
+        budget = RetryBudget(self._transport, self._timeout)
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                await self._ask(0, self._value, NotHolder)
+                await self._request(0, self._value, NotHolder)
             except NotHolder:
                 if unknown is None:
                     raise
                 return  # the unanswered request released it
-            except PASSING as error:
-                await patience.bear(unknown or error)
-            except REFUSED as error:
+            except TRANSIENT as error:
+                await budget.wait_or_raise(unknown or error)
+            except ACCESS_DENIED as error:
                 raise unknown or error from None
             except OutcomeUnknown as error:
                 unknown = error
-                await patience.bear(error)
+                await budget.wait_or_raise(error)
             else:
                 return
 
-    async def _take_back(self, value: str, patience: Patience, unknown: OutcomeUnknown) -> None:
+    async def _undo(self, value: str, budget: RetryBudget, unknown: OutcomeUnknown) -> None:
         """Release the lock that an unanswered acquire may have taken: it would block the retry."""
         while True:
             try:
-                await self._ask(0, value, NotHolder)
+                await self._request(0, value, NotHolder)
             except NotHolder:
                 return
-            except (*PASSING, OutcomeUnknown):
-                await patience.bear(unknown)
-            except REFUSED:
+            except (*TRANSIENT, OutcomeUnknown):
+                await budget.wait_or_raise(unknown)
+            except ACCESS_DENIED:
                 raise unknown from None
             else:
                 return
 
-    async def _ask(
+    async def _request(
         self, expire: float, value: str, conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
         fields = {"key": self._key, "expire": f"{expire:.12g}", "value": value}
-        return await self._peer.ask("GET", fields, conflict)
+        return await self._transport.request("GET", fields, conflict)
 
 
 class TransactionRetries:
     """Transactions under one key, with retries. For `timeout`, see `RetryBudget`."""
 
-    def __init__(self, peer: Peer, key: str, timeout: float) -> None:
-        self._peer = peer
+    def __init__(self, transport: Transport, key: str, timeout: float) -> None:
+        self._transport = transport
         self._key = key
         self._timeout = timeout
 
@@ -141,17 +141,17 @@ class TransactionRetries:
         Returns the prepared value, or None if another transaction is open. Raises as
         `LockRetries.acquire`.
         """
-        patience = Patience(self._peer, self._timeout)
+        budget = RetryBudget(self._transport, self._timeout)
         while True:
             # Each attempt has its own value, so a lost one can be undone without affecting others.
-            value = self._peer.value()
+            value = self._transport.value()
             try:
-                await self._ask(expire, value)
-            except PASSING as error:
-                await patience.bear(error)
+                await self._request(expire, value)
+            except TRANSIENT as error:
+                await budget.wait_or_raise(error)
             except OutcomeUnknown as error:
-                await patience.bear(error)
-                await self._take_back(value, patience, error)
+                await budget.wait_or_raise(error)
+                await self._undo(value, budget, error)
             except RaftcoordError as error:
                 if error.status != CONFLICT:
                     raise
@@ -160,7 +160,7 @@ class TransactionRetries:
                 raise
             except BaseException:  # e.g. Ctrl-C; a node may have executed the request
                 with suppress(RaftcoordError):
-                    await self._ask(0, "0", value)
+                    await self._request(0, "0", value)
                 raise
             else:
                 return value
@@ -175,28 +175,28 @@ class TransactionRetries:
 
     async def _decide(self, value: str, prepared: str | None) -> None:
         """Send a decision until a node responds. The request is idempotent."""
-        patience = Patience(self._peer, self._timeout)
+        budget = RetryBudget(self._transport, self._timeout)
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                await self._ask(0, value, prepared)
-            except PASSING as error:
-                await patience.bear(unknown or error)
-            except REFUSED as error:
+                await self._request(0, value, prepared)
+            except TRANSIENT as error:
+                await budget.wait_or_raise(unknown or error)
+            except ACCESS_DENIED as error:
                 raise unknown or error from None
             except OutcomeUnknown as error:
                 unknown = error
-                await patience.bear(error)
+                await budget.wait_or_raise(error)
             else:
                 return
 
-    async def _take_back(self, value: str, patience: Patience, unknown: OutcomeUnknown) -> None:
+    async def _undo(self, value: str, budget: RetryBudget, unknown: OutcomeUnknown) -> None:
         while True:
             try:
-                await self._ask(0, "0", value)
-            except (*PASSING, OutcomeUnknown):
-                await patience.bear(unknown)
-            except REFUSED:
+                await self._request(0, "0", value)
+            except (*TRANSIENT, OutcomeUnknown):
+                await budget.wait_or_raise(unknown)
+            except ACCESS_DENIED:
                 raise unknown from None
             except RaftcoordError as error:
                 if error.status != CONFLICT:
@@ -205,8 +205,10 @@ class TransactionRetries:
             else:
                 return
 
-    async def _ask(self, expire: float, value: str, prepared: str | None = None) -> dict[str, Any]:
+    async def _request(
+        self, expire: float, value: str, prepared: str | None = None
+    ) -> dict[str, Any]:
         fields = {"key": self._key, "expire": expire, "value": value}
         if prepared is not None:
             fields["prepared"] = prepared
-        return await self._peer.ask("POST", fields, NotPrepared)
+        return await self._transport.request("POST", fields, NotPrepared)

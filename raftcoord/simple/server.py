@@ -17,7 +17,7 @@ from raftcoord import arguments
 from raftcoord.errors import ERRORS, Malformed, NotReady, OutcomeUnknown, RaftcoordError
 from raftcoord.simple.backoff import PROXY
 
-LONGEST: Final = 86_400.0
+MAX_DURATION: Final = 86_400.0
 """Upper bound of `expire` and `timeout`, in seconds."""
 _T = TypeVar("_T")
 
@@ -33,7 +33,7 @@ def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
 
 def duration(option: str, value: float | timedelta) -> float:
     """Return `timeout` or `expire` in seconds. Raises Malformed."""
-    return arguments.seconds(option, value, positive=True, high=LONGEST)
+    return arguments.seconds(option, value, positive=True, high=MAX_DURATION)
 
 
 class Server:
@@ -57,11 +57,13 @@ class Server:
         except ValueError:
             parts, port = urlsplit(""), 0
         if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
-            raise Malformed(f"{url!r} is no URL", field="url", allowed="http://host:port/path")
+            raise Malformed(
+                f"{url!r} is not a valid URL", field="url", allowed="http://host:port/path"
+            )
         self._url = url
         self._connection: Callable[..., http.client.HTTPConnection] = http.client.HTTPConnection
         if parts.scheme == "https":
-            self._connection = partial(http.client.HTTPSConnection, context=_trust())
+            self._connection = partial(http.client.HTTPSConnection, context=_tls_context())
         self._host = parts.hostname
         self._port = port
         self._path = path if parts.path in ("", "/") else parts.path
@@ -72,7 +74,7 @@ class Server:
         """Pickle only the constructor arguments: a TLS context cannot be pickled."""
         return Server, self._args
 
-    async def ask(
+    async def request(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
         """See `Transport`. A failed connect is NotReady, and a proxy's error page
@@ -95,11 +97,11 @@ class Server:
         text = f"{self._url}: HTTP {response.status} ({media}) came from a proxy, not from a node"
         if location := response.getheader("Location"):
             text = f"{self._url} redirects to {location[:200]}; use the URL of a node"
-        rest = response.getheader("Retry-After", "")
-        fields = {"retry_after": int(rest)} if rest.isdecimal() else {}
+        retry_after = response.getheader("Retry-After", "")
+        fields = {"retry_after": int(retry_after)} if retry_after.isdecimal() else {}
         return OutcomeUnknown(f"{text}; it may have been executed", reason=PROXY, **fields)
 
-    async def rest(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - it blocks, as its callers do
 
     def now(self) -> float:
@@ -137,12 +139,12 @@ class Server:
             ) from error
 
 
-def _trust() -> ssl.SSLContext:
+def _tls_context() -> ssl.SSLContext:
     file = os.environ.get("RAFTCOORD_CA")
     try:
         return ssl.create_default_context(cafile=file or None)
     except OSError as error:
-        text = f"the file of authorities {file} (RAFTCOORD_CA) cannot be used: {error}"
+        text = f"the CA file {file} (RAFTCOORD_CA) cannot be used: {error}"
         raise Malformed(text, field="ca", allowed="a PEM file") from error
 
 

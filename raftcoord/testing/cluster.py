@@ -14,10 +14,10 @@ from raftcoord.client import AsyncClient, Client
 from raftcoord.client.core import Core
 from raftcoord.commands import CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
-from raftcoord.testing.server import InMemory
+from raftcoord.testing.server import InMemoryServer
 
 T = TypeVar("T")
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds allowed for any operation on the cluster."""
 
 
@@ -37,32 +37,32 @@ class MemoryCluster:
     """
 
     def __init__(self) -> None:
-        self._house = InMemory()
+        self._server = InMemoryServer()
         self._clients: WeakSet[Core] = WeakSet()
-        self._ready, self._over = threading.Event(), threading.Event()
+        self._ready, self._closed = threading.Event(), threading.Event()
         self._loop: asyncio.AbstractEventLoop
         self._thread = threading.Thread(target=self._run, name="raftcoord-testing", daemon=True)
         self._thread.start()
-        self._ready.wait(PATIENCE)
-        self.address = f"127.0.0.1:{self._house.port}"
+        self._ready.wait(TIMEOUT)
+        self.address = f"127.0.0.1:{self._server.port}"
 
     def _run(self) -> None:
         asyncio.run(self._serve())
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        manager = self._house.open()
-        server = await self._loop.create_server(manager, "127.0.0.1", 0)
-        self._house.port = server.sockets[0].getsockname()[1]
+        http_server = self._server.open()
+        listener = await self._loop.create_server(http_server, "127.0.0.1", 0)
+        self._server.port = listener.sockets[0].getsockname()[1]
         self._ready.set()
         try:
-            await self._loop.run_in_executor(None, self._over.wait)
+            await self._loop.run_in_executor(None, self._closed.wait)
         finally:
-            server.close()
-            await manager.shutdown(0.1)
-            self._house.gateway.abort()
+            listener.close()
+            await http_server.shutdown(0.1)
+            self._server.gateway.abort()
 
-    def do(self, what: Callable[[InMemory], T]) -> T:
+    def do(self, what: Callable[[InMemoryServer], T]) -> T:
         """Call a function in the server's thread and return its result.
 
         Args:
@@ -70,11 +70,11 @@ class MemoryCluster:
         """
 
         async def done() -> T:
-            return what(self._house)
+            return what(self._server)
 
-        if self._over.is_set():
+        if self._closed.is_set():
             raise RuntimeError("the cluster is closed")
-        return asyncio.run_coroutine_threadsafe(done(), self._loop).result(PATIENCE)
+        return asyncio.run_coroutine_threadsafe(done(), self._loop).result(TIMEOUT)
 
     def client(self, **options: Any) -> Client:
         """Return a `Client` of this cluster, created with the given options."""
@@ -85,14 +85,14 @@ class MemoryCluster:
     def async_client(self, **options: Any) -> AsyncClient:
         """Return an `AsyncClient` of this cluster, created with the given options."""
         client = AsyncClient(self.address, **options)
-        self._clients.add(client._here.core)
+        self._clients.add(client._binding.core)
         return client
 
-    def _let_clients_look(self) -> None:
+    def _renew_leases(self) -> None:
         """Renew all leases now, so that clients notice losses without waiting in real time."""
         for core in list(self._clients):
-            if core.background.is_begun:
-                core.background.begin(core.leases.look()).result(PATIENCE)
+            if core.background.is_running:
+                core.background.submit(core.leases.renew_all()).result(TIMEOUT)
 
     # Time and faults.
 
@@ -106,29 +106,29 @@ class MemoryCluster:
             seconds: length of the jump, in seconds or as a timedelta.
         """
         milliseconds = round(arguments.seconds("seconds", seconds) * 1000)
-        self.do(lambda house: house.node.advance(milliseconds))
-        self._let_clients_look()
+        self.do(lambda server: server.node.advance(milliseconds))
+        self._renew_leases()
 
     def end_sessions(self) -> None:
         """End all sessions, as if their clients had been disconnected for a long time."""
 
-        def end(house: InMemory) -> None:
-            for number in list(house.machine.sessions.table.rows):
+        def end(server: InMemoryServer) -> None:
+            for number in list(server.machine.sessions.table.rows):
                 command = CloseSession(number)
-                house.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
+                server.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
 
         self.do(end)
-        self._let_clients_look()
+        self._renew_leases()
 
     def hang_up(self) -> None:
         """Abort all connections, as if the node had crashed."""
 
-        def break_off(house: InMemory) -> None:
-            for connection in list(house.manager.connections):
+        def abort(server: InMemoryServer) -> None:
+            for connection in list(server.http_server.connections):
                 if connection.transport is not None:
                     connection.transport.abort()
 
-        self.do(break_off)
+        self.do(abort)
 
     def lose_answers(self, count: int = 1) -> None:
         """Execute the next writes without responding. Their clients wait until `hang_up`.
@@ -136,20 +136,20 @@ class MemoryCluster:
         Args:
             count: number of writes.
         """
-        self.do(lambda house: house.node.faults.extend(["silent"] * count))
+        self.do(lambda server: server.node.faults.extend(["silent"] * count))
 
     def stop_leading(self) -> None:
         """Simulate a cluster without a leader until `lead_again`. Nothing commits meanwhile."""
-        self.do(lambda house: setattr(house.node, "has_leader", False))
+        self.do(lambda server: setattr(server.node, "has_leader", False))
 
     def lead_again(self) -> None:
         """Restore the leader after `stop_leading`."""
-        self.do(lambda house: setattr(house.node, "has_leader", True))
+        self.do(lambda server: setattr(server.node, "has_leader", True))
 
     def close(self) -> None:
         """Stop the server."""
-        self._over.set()
-        self._thread.join(PATIENCE)
+        self._closed.set()
+        self._thread.join(TIMEOUT)
 
     def __enter__(self) -> Self:
         return self

@@ -82,11 +82,11 @@ class LocalNode:
         self.proposed += 1
         loop = asyncio.get_running_loop()
         if self.held is not None:
-            self.held.append(lambda: self._take(payload, done))
+            self.held.append(lambda: self._process(payload, done))
         else:
-            loop.call_soon(self._take, payload, done)
+            loop.call_soon(self._process, payload, done)
 
-    def _take(self, payload: bytes, done: Done) -> None:
+    def _process(self, payload: bytes, done: Done) -> None:
         fault = self.faults.popleft() if self.faults else None
         if not self.has_leader:
             done(refused("no-leader"))
@@ -95,12 +95,12 @@ class LocalNode:
         elif fault == "lost":
             done(unknown("the proposal was lost"))
         else:
-            told: Done = done
+            report: Done = done
             if fault == "answer-lost":
-                told = lambda outcome: done(unknown("the answer was lost"))  # noqa: E731
+                report = lambda outcome: done(unknown("the answer was lost"))  # noqa: E731
             elif fault == "silent":
-                told = lambda outcome: None  # noqa: E731
-            self.append(payload, told)
+                report = lambda outcome: None  # noqa: E731
+            self.append(payload, report)
 
     def append(self, payload: bytes, done: Done = lambda outcome: None) -> None:
         """Apply an entry as if it had been committed."""
@@ -115,11 +115,11 @@ class LocalNode:
         """Queue new proposals instead of applying them."""
         self.held = []
 
-    def let_go(self) -> None:
+    def resume(self) -> None:
         """Process the proposals queued since `hold`, and stop queueing."""
         held, self.held = self.held or [], None
-        for take in held:
-            take()
+        for process in held:
+            process()
 
     def advance(self, milliseconds: int) -> None:
         """Move cluster time forward and fire the expired timers."""

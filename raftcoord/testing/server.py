@@ -10,7 +10,7 @@ from raftcoord.server.http.server import HttpServer
 from raftcoord.testing.node import LocalNode
 
 
-class InMemory:
+class InMemoryServer:
     """A complete server except for its disk and its peers.
 
     Args:
@@ -26,22 +26,22 @@ class InMemory:
         self.node = LocalNode(self.machine)
         self.gateway = Gateway(self.machine, **gateway)
         self.node.on_applied = self.gateway.on_applied
-        self.front = AppContext(self.gateway, self.node.status)
+        self.context = AppContext(self.gateway, self.node.status)
         self.port = 0
-        self.manager: HttpServer
+        self.http_server: HttpServer
 
     def open(
-        self, *, simple_protocol: bool = True, connections: int = 1_000, hot: bool = True
+        self, *, simple_protocol: bool = True, connections: int = 1_000, fast_path: bool = True
     ) -> HttpServer:
         """Create the HTTP server without binding a port. Requires a running event loop."""
         self.gateway.open(self.node, "n1", 1)
         incidents = itertools.count(1)
-        door = build(
-            self.front,
+        app = build(
+            self.context,
             revision=lambda: self.node.applied,
             incident=lambda: f"i{next(incidents)}",
             hosts=["node-1.example"],
             simple_protocol=simple_protocol,
         )
-        self.manager = HttpServer(door, limit=connections, hot=hot)
-        return self.manager
+        self.http_server = HttpServer(app, limit=connections, hot=fast_path)
+        return self.http_server

@@ -4,18 +4,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.client.harness import Face, InLoop, InThread, Site
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver
 
 
-@pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
-def face(request: pytest.FixtureRequest) -> Iterator[Face]:
+@pytest.fixture(params=[AsyncDriver, SyncDriver], ids=["async", "sync"])
+def driver(request: pytest.FixtureRequest) -> Iterator[Driver]:
     """Provide a driver for each kind of client, with a new cluster."""
-    with Site() as here:
-        yield request.param(here)
+    with InspectedCluster() as cluster:
+        yield request.param(cluster)
 
 
 @pytest.fixture
-def here() -> Iterator[Site]:
+def cluster() -> Iterator[InspectedCluster]:
     """Provide an in-memory cluster."""
-    with Site() as opened:
+    with InspectedCluster() as opened:
         yield opened

@@ -17,50 +17,51 @@ from typing import Any, TypeVar
 
 from raftcoord.client import AsyncClient, Change, Client
 from raftcoord.testing import MemoryCluster
-from raftcoord.testing.server import InMemory
-from tests.server.house import PATIENCE
+from raftcoord.testing.server import InMemoryServer
 
+WAIT_TIMEOUT = 60.0
+"""Seconds that a test waits for an expected event."""
 T = TypeVar("T")
 
 
-class Site(MemoryCluster):
+class InspectedCluster(MemoryCluster):
     """A `MemoryCluster` with helpers that inspect the server's state."""
 
-    def until(self, condition: Callable[[InMemory], bool]) -> None:
+    def until(self, condition: Callable[[InMemoryServer], bool]) -> None:
         """Wait until the condition is true in the server's thread."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + WAIT_TIMEOUT
         while not self.do(condition):
-            assert time.monotonic() < end, "it never came"
+            assert time.monotonic() < end, "timed out waiting for the condition"
             time.sleep(0.002)
 
     def holders(self, name: str) -> list[str]:
         """Return the owners that hold a lock."""
-        return self.do(lambda house: [one.owner for one in house.machine.locks.get(name).holders])
+        return self.do(lambda server: [one.owner for one in server.machine.locks.get(name).holders])
 
     def queue(self, name: str) -> int:
         """Return the number of waiters for a lock."""
-        return self.do(lambda house: house.machine.locks.get(name).queue)
+        return self.do(lambda server: server.machine.locks.get(name).queue)
 
 
-class Face(ABC):
+class Driver(ABC):
     """Adapter that hides whether `client` is blocking or asynchronous."""
 
     client: Any
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
+    def __init__(self, cluster: InspectedCluster) -> None:
+        self.cluster = cluster
 
     def put(self, target: str) -> None:
         """Send a PUT without fields."""
-        with Client(self.site.address) as other:
-            other._core.ask("PUT", target, {})
+        with Client(self.cluster.address) as other:
+            other._core.request("PUT", target, {})
 
-    def client_of_operator(self, method: str, target: str) -> None:
+    def request_as_operator(self, method: str, target: str) -> None:
         """Send a request from a separate client."""
-        with Client(self.site.address) as other:
-            other._core.ask(method, target)
+        with Client(self.cluster.address) as other:
+            other._core.request(method, target)
 
-    async def do(self, value: Any) -> Any:
+    async def call(self, value: Any) -> Any:
         """Return the result of a client call, awaiting it if needed."""
         return await value if inspect.isawaitable(value) else value
 
@@ -75,15 +76,15 @@ class Face(ABC):
                 yield entered
 
     @abstractmethod
-    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
+    def run(self, scenario: Callable[[Driver], Awaitable[None]], **options: Any) -> None:
         """Run a scenario with a client created with these options."""
 
     @abstractmethod
-    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
+    def spawn(self, scenario: Callable[[], Awaitable[T]]) -> Any:
         """Start a scenario in another task or thread, and so as another owner."""
 
     @abstractmethod
-    async def joined(self, other: Any) -> Any:
+    async def join(self, other: Any) -> Any:
         """Wait for a spawned scenario, and return its result or raise its exception."""
 
     @abstractmethod
@@ -92,49 +93,49 @@ class Face(ABC):
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition is true."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + WAIT_TIMEOUT
         while not condition():
-            assert time.monotonic() < end, "it never came"
+            assert time.monotonic() < end, "timed out waiting for the condition"
             await self.pause()
 
 
-class InLoop(Face):
+class AsyncDriver(Driver):
     """Driver for `AsyncClient`."""
 
     client: AsyncClient
 
-    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
-        async def told() -> None:
+    def run(self, scenario: Callable[[Driver], Awaitable[None]], **options: Any) -> None:
+        async def main() -> None:
             # A client created by the cluster notices `advance` at once.
-            async with self.site.async_client(**options) as self.client:
-                async with asyncio.timeout(3 * PATIENCE):
-                    await story(self)
+            async with self.cluster.async_client(**options) as self.client:
+                async with asyncio.timeout(3 * WAIT_TIMEOUT):
+                    await scenario(self)
 
-        asyncio.run(told())
+        asyncio.run(main())
 
-    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
-        return asyncio.ensure_future(story())
+    def spawn(self, scenario: Callable[[], Awaitable[T]]) -> Any:
+        return asyncio.ensure_future(scenario())
 
-    async def joined(self, other: Any) -> Any:
+    async def join(self, other: Any) -> Any:
         return await other
 
     async def pause(self) -> None:
         await asyncio.sleep(0.002)
 
 
-class InThread(Face):
+class SyncDriver(Driver):
     """Driver for `Client`."""
 
     client: Client
 
-    def tell(self, story: Callable[[Face], Awaitable[None]], **options: Any) -> None:
-        with self.site.client(**options) as self.client:
-            _drive(story(self))
+    def run(self, scenario: Callable[[Driver], Awaitable[None]], **options: Any) -> None:
+        with self.cluster.client(**options) as self.client:
+            _drive(scenario(self))
 
-    def beside(self, story: Callable[[], Awaitable[T]]) -> Any:
-        return _Thread(story)
+    def spawn(self, scenario: Callable[[], Awaitable[T]]) -> Any:
+        return _Thread(scenario)
 
-    async def joined(self, other: Any) -> Any:
+    async def join(self, other: Any) -> Any:
         return other.result()
 
     async def pause(self) -> None:
@@ -142,9 +143,9 @@ class InThread(Face):
 
 
 class _Thread(threading.Thread):
-    def __init__(self, story: Callable[[], Awaitable[Any]]) -> None:
+    def __init__(self, scenario: Callable[[], Awaitable[Any]]) -> None:
         super().__init__(daemon=True)
-        self._story = story
+        self._story = scenario
         self._value: Any = None
         self._error: BaseException | None = None
         self.start()
@@ -156,8 +157,8 @@ class _Thread(threading.Thread):
             self._error = error
 
     def result(self) -> Any:
-        self.join(PATIENCE)
-        assert not self.is_alive(), "it never ended"
+        self.join(WAIT_TIMEOUT)
+        assert not self.is_alive(), "the thread did not finish"
         if self._error is not None:
             raise self._error
         return self._value
@@ -169,16 +170,16 @@ def _drive(coroutine: Any) -> Any:
         coroutine.send(None)
     except StopIteration as ended:
         return ended.value
-    raise AssertionError("a face that blocks never suspends")
+    raise AssertionError("a blocking client never suspends")
 
 
-async def leave(face: Face, transaction: Any) -> None:
+async def run_empty_block(driver: Driver, transaction: Any) -> None:
     """Enter and leave the transaction's block."""
-    async with face.inside(transaction):
+    async with driver.inside(transaction):
         pass
 
 
-async def following(face: Face, watch: Any) -> Change:
+async def next_change(driver: Driver, watch: Any) -> Change:
     """Return the next change of a watch."""
     change = await watch.__anext__() if hasattr(watch, "__anext__") else next(watch)
     assert isinstance(change, Change)

@@ -121,7 +121,7 @@ class _Handler(BaseHTTPRequestHandler):
             node = http.client.HTTPConnection(proxy.node, timeout=proxy.timeout)
             node.request(self.command, self.path, body, {**headers, "Host": proxy.host})
             try:
-                answer = node.getresponse()
+                response = node.getresponse()
             except TimeoutError:
                 node.close()
                 self._respond(504, _HTML, PAGE)
@@ -129,16 +129,16 @@ class _Handler(BaseHTTPRequestHandler):
         # A proxy may replace headers such as Server, but not those that it does not know.
         kept = {
             name: text
-            for name, text in answer.getheaders()
+            for name, text in response.getheaders()
             if name.lower() not in ("server", "date", "content-length", "connection")
         }
         if fault == "late":
-            answer.read()
+            response.read()
             proxy.late.clear()
         elif "event-stream" in kept.get("Content-Type", ""):
-            self._stream(answer, kept)
+            self._stream(response, kept)
         else:
-            self._fail(fault, answer.status, kept, answer.read())
+            self._fail(fault, response.status, kept, response.read())
         node.close()
 
     do_POST = do_PUT = do_DELETE = do_GET
@@ -180,13 +180,13 @@ class _Handler(BaseHTTPRequestHandler):
         self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close_connection = True
 
-    def _stream(self, answer: http.client.HTTPResponse, headers: dict[str, str]) -> None:
-        self.send_response(answer.status)
+    def _stream(self, response: http.client.HTTPResponse, headers: dict[str, str]) -> None:
+        self.send_response(response.status)
         for name, text in {**headers, "Connection": "close"}.items():
             self.send_header(name, text)
         self.end_headers()
         with suppress(OSError):
-            while data := answer.read1(65_536):
+            while data := response.read1(65_536):
                 self.wfile.write(data)
         self.close_connection = True
 

@@ -15,7 +15,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, LockTimeout, Misused
 from raftcoord.errors import Malformed
-from tests.client.harness import Face, Site
+from tests.client.harness import Driver, InspectedCluster
 
 Call = Callable[[Any, Any], Any]
 
@@ -42,43 +42,60 @@ DURATIONS: dict[str, Call] = {
 }
 
 
-async def use(face: Face, made: Any) -> None:
+async def use(driver: Driver, made: Any) -> None:
     """Enter and leave the result of a call, or await it."""
     if hasattr(made, "vote"):
-        async with face.inside(made) as transaction:
-            await face.do(transaction.rollback())
+        async with driver.inside(made) as transaction:
+            await driver.call(transaction.rollback())
     elif hasattr(made, "__enter__") or hasattr(made, "__aenter__"):
-        async with face.inside(made):
+        async with driver.inside(made):
             pass
     else:
-        await face.do(made)
+        await driver.call(made)
 
 
-def test_durations_are_numbers_texts_and_timedeltas(face: Face) -> None:
-    async def story(face: Face) -> None:
+def test_durations_accept_numbers_strings_and_timedeltas(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
         for option, call in DURATIONS.items():
             for value in (10, "10", Decimal("10.0"), timedelta(seconds=10)):
                 try:
-                    await use(face, call(face.client, value))
+                    await use(driver, call(driver.client, value))
                 except Exception as error:
                     raise AssertionError(f"{option}={value!r}") from error
             for wrong in ("10s", math.nan, -1, True, b"10", 10**400, [10], date(2026, 1, 1)):
                 with pytest.raises(Malformed, match=f"{option.split()[0]} is ") as refused:
-                    await use(face, call(face.client, wrong))
+                    await use(driver, call(driver.client, wrong))
                 assert refused.value.fields["field"] == option.split()[0]
 
-    face.tell(story, patience=timedelta(seconds=10))
+    driver.run(scenario, retry_timeout=timedelta(seconds=10))
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-@pytest.mark.parametrize("patience", [0, "soon", None, True, math.nan])
-def test_patience_is_a_duration(kind: Any, patience: Any) -> None:
-    with pytest.raises(Malformed, match="patience is"):
-        kind("localhost", patience=patience)
+@pytest.mark.parametrize("option", ["retry_timeout", "patience"])
+@pytest.mark.parametrize("value", [0, "soon", None, True, math.nan])
+def test_an_invalid_retry_timeout_is_rejected(kind: Any, option: str, value: Any) -> None:
+    with pytest.raises(Malformed, match=f"{option} is") as raised:
+        kind("localhost", **{option: value})
+    assert raised.value.fields["field"] == option
 
 
-def test_false_means_not_to_wait(here: Site) -> None:
-    with Client(here.address) as client, Client(here.address) as other, other.lock("a"):
+@pytest.mark.parametrize(
+    ("options", "seconds"),
+    [({}, 10), ({"retry_timeout": 3}, 3), ({"patience": timedelta(seconds=4)}, 4)],
+)
+def test_patience_is_an_alias_of_retry_timeout(options: dict[str, Any], seconds: float) -> None:
+    cores = Client("localhost", **options)._core, AsyncClient("localhost", **options)._binding.core
+    assert [core.connection.retry_timeout for core in cores] == [seconds, seconds]
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_retry_timeout_and_patience_exclude_each_other(kind: Any) -> None:
+    with pytest.raises(Malformed, match="pass only retry_timeout"):
+        kind("localhost", retry_timeout=10.0, patience=3)
+
+
+def test_false_means_not_to_wait(cluster: InspectedCluster) -> None:
+    with Client(cluster.address) as client, Client(cluster.address) as other, other.lock("a"):
         with pytest.raises(LockTimeout):
             client.lock("a").acquire(wait=False)
         with client.transaction(["a"]) as transaction:
@@ -86,20 +103,20 @@ def test_false_means_not_to_wait(here: Site) -> None:
             transaction.vote("a")
 
 
-def test_a_transaction_is_waited_for_as_long_as_is_said(face: Face) -> None:
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.transaction(["a"])) as transaction:
+def test_transaction_state_waits_for_the_decision(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.transaction(["a"])) as transaction:
 
             async def decided() -> Any:
-                state = face.client.transaction_state(transaction.id, wait=timedelta(minutes=5))
-                return (await face.do(state))["decision"]
+                state = driver.client.transaction_state(transaction.id, wait=timedelta(minutes=5))
+                return (await driver.call(state))["decision"]
 
-            waiting = face.beside(decided)
-            await face.do(transaction.vote("a"))
-            await face.do(transaction.commit())
-            assert await face.joined(waiting) == "commit"
+            waiting = driver.spawn(decided)
+            await driver.call(transaction.vote("a"))
+            await driver.call(transaction.commit())
+            assert await driver.join(waiting) == "commit"
 
-    face.tell(story)
+    driver.run(scenario)
 
 
 NAMES: dict[str, Call] = {
@@ -119,25 +136,25 @@ NAMES: dict[str, Call] = {
 }
 
 
-def test_names_are_texts(face: Face) -> None:
+def test_names_must_be_strings(driver: Driver) -> None:
     wrong = (7, b"7", None, uuid.uuid4(), date(2026, 1, 1), "t\udce4glich")
 
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.ring("r").join("m")):
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.ring("r").join("m")):
             for what, call in NAMES.items():
                 for value in wrong:
                     named = f"^{what.split()[0]} (must be a str, not|.* is not valid UTF-8)"
                     with pytest.raises(Malformed, match=named) as refused:
-                        await use(face, call(face.client, value))
+                        await use(driver, call(driver.client, value))
                     assert isinstance(refused.value, TypeError) != isinstance(value, str)
                     refused.value.detail.encode()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_clients_with_endless_patience_can_be_closed(here: Site) -> None:
-    for patience in (math.inf, 1e300):
-        with Client(here.address, patience=patience) as client, client.lock("a"):
+def test_a_client_with_an_infinite_retry_timeout_can_be_closed(cluster: InspectedCluster) -> None:
+    for retry_timeout in (math.inf, 1e300):
+        with Client(cluster.address, retry_timeout=retry_timeout) as client, client.lock("a"):
             pass
 
 
@@ -149,70 +166,76 @@ VALUES: dict[str, Call] = {
 }
 
 
-def test_values_that_json_cannot_hold_are_named(face: Face) -> None:
-    async def story(face: Face) -> None:
+def test_values_that_json_cannot_hold_are_named(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
         for option, call in VALUES.items():
             for value in (Path("a"), object(), 10**40, "\udce4"):
                 with pytest.raises(Malformed, match=rf"^{option} cannot be sent as JSON"):
-                    await use(face, call(face.client, value))
-        async with face.inside(face.client.election("e").lead()) as term:
+                    await use(driver, call(driver.client, value))
+        async with driver.inside(driver.client.election("e").lead()) as term:
             with pytest.raises(Malformed, match=r"^value cannot be sent"):
-                await face.do(term.proclaim(object()))
+                await driver.call(term.proclaim(object()))
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_ordinary_mistakes_are_explained(face: Face) -> None:
+def test_ordinary_mistakes_are_explained(driver: Driver) -> None:
     calls: dict[str, Callable[[Any], Any]] = {
         r"lock\(\*names\)": lambda client: client.lock(["a", "b"]),
         r"try_lock\(\)": lambda client: client.lock("a").acquire(blocking=False),
         "reentrant is 'false'": lambda client: client.lock("a", reentrant="false"),
-        "a guard is a grant": lambda client: client.transaction(["a"], guards=client.lock("a")),
+        "a guard must be a grant": lambda client: client.transaction(
+            ["a"], guards=client.lock("a")
+        ),
         "count must be an int": lambda client: client.ring("r").replicas("a", "2"),
         "transaction begins with": lambda client: client.transaction(["a"]).commit(),
     }
 
-    async def story(face: Face) -> None:
+    async def scenario(driver: Driver) -> None:
         for named, call in calls.items():
             with pytest.raises((TypeError, Misused), match=named):
-                await use(face, call(face.client))
+                await use(driver, call(driver.client))
 
-    face.tell(story)
+    driver.run(scenario)
 
 
 @pytest.mark.parametrize(
     ("options", "named"),
     [
         ({"addresses": [("localhost", 8080)]}, "addresses must be a str, not tuple"),
-        ({"addresses": b"localhost"}, "addresses are host:port"),
+        ({"addresses": b"localhost"}, "addresses must be host:port"),
         ({"credential": b"secret"}, "credential must be a str, not bytes"),
         ({"ca": False}, "ca must be the path"),
         ({"cert": ("a.pem", "a.key")}, "cert must be the path"),
     ],
 )
-def test_how_a_client_connects(options: dict[str, Any], named: str) -> None:
+def test_connection_options_of_the_wrong_type_are_rejected(
+    options: dict[str, Any], named: str
+) -> None:
     for kind in (Client, AsyncClient):
         with pytest.raises(TypeError, match=named) as refused:
             kind(**{"addresses": "https://localhost", **options})
         assert "secret" not in str(refused.value)
 
 
-def test_options_that_are_equal_and_of_another_kind_are_read_anew(here: Site) -> None:
+def test_the_option_cache_distinguishes_types(
+    cluster: InspectedCluster,
+) -> None:
     """Parsed options are cached, and 1 == True."""
-    with Client(here.address) as client:
+    with Client(cluster.address) as client:
         client.lock("a", wait=1)
         with pytest.raises(TypeError, match="wait is True"):
             client.lock("a", wait=True)
 
 
-def test_the_callback_of_a_lock_is_not_kept_alive(here: Site) -> None:
+def test_the_callback_of_a_lock_is_not_kept_alive(cluster: InspectedCluster) -> None:
     class Called:
         def __call__(self, grant: object) -> None:
             """Do nothing."""
 
     called = Called()
     known = ref(called)
-    with Client(here.address) as client:
+    with Client(cluster.address) as client:
         client.lock("a", on_lost=called)
         del called
         assert known() is None

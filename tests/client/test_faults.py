@@ -11,187 +11,187 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, LockLost, Misused, leases
 from raftcoord.errors import Malformed, Overloaded, TransactionDecided
-from tests.client.harness import Face, InLoop, Site, leave
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster, run_empty_block
 
 
-def test_the_outer_block_keeps_what_an_inner_one_gave_back(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", reentrant=True)
-        async with face.inside(lock) as outer:
-            async with face.inside(lock) as inner:
-                assert await face.do(inner.release())
-                assert not await face.do(inner.release())
+def test_releasing_an_inner_reentrant_hold_keeps_the_outer(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", reentrant=True)
+        async with driver.inside(lock) as outer:
+            async with driver.inside(lock) as inner:
+                assert await driver.call(inner.release())
+                assert not await driver.call(inner.release())
                 with pytest.raises(LockLost, match="it was released"):
                     inner.ensure_held()
-            assert face.site.holders("a") == [outer.owner]
+            assert driver.cluster.holders("a") == [outer.owner]
             outer.ensure_held()
-        assert face.site.holders("a") == []
+        assert driver.cluster.holders("a") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_one_of_several_is_taken_once_more(face: Face) -> None:
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.lock("a", "b")) as both:
-            async with face.inside(face.client.lock("b", reentrant=True)) as one:
+def test_one_lock_of_a_multi_lock_can_be_reentered(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.lock("a", "b")) as both:
+            async with driver.inside(driver.client.lock("b", reentrant=True)) as one:
                 assert (one.name, one.tokens) == ("b", {"b": both.tokens["b"]})
-            assert face.site.holders("a") == face.site.holders("b") == [both.owner]
-        assert face.site.holders("b") == []
+            assert driver.cluster.holders("a") == driver.cluster.holders("b") == [both.owner]
+        assert driver.cluster.holders("b") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_release_that_fails_is_made_good(face: Face) -> None:
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.lock("kept")) as kept:
-            grant = await face.do(face.client.lock("a").acquire())
-            face.site.do(lambda house: house.node.faults.extend(["overloaded"] * 1_000))
+def test_a_failed_release_is_retried_in_the_background(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.lock("kept")) as kept:
+            grant = await driver.call(driver.client.lock("a").acquire())
+            driver.cluster.do(lambda server: server.node.faults.extend(["overloaded"] * 1_000))
             with pytest.raises(Overloaded):
-                await face.do(grant.release())
-            face.site.do(lambda house: house.node.faults.clear())
-            await face.until(lambda: not face.site.holders("a"))
+                await driver.call(grant.release())
+            driver.cluster.do(lambda server: server.node.faults.clear())
+            await driver.until(lambda: not driver.cluster.holders("a"))
             kept.ensure_held()
 
-    face.tell(story, patience=1.0)
+    driver.run(scenario, retry_timeout=1.0)
 
 
-def test_the_longest_hold_begins_with_the_grant_and_not_with_the_wait(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", ttl=600, max_hold=60)
-        first = await face.do(lock.acquire())
+def test_max_hold_counts_from_the_grant(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", ttl=600, max_hold=60)
+        first = await driver.call(lock.acquire())
 
         async def second() -> float:
             """Return the time at which `max_hold` expires."""
-            async with face.inside(lock) as grant:
+            async with driver.inside(lock) as grant:
                 return time.monotonic() + float(grant.remaining())
 
-        waiting = face.beside(second)
-        await face.until(lambda: face.site.queue("a") == 1)
-        asked = time.monotonic()
-        await face.until(lambda: time.monotonic() > asked + 0.5)
+        waiting = driver.spawn(second)
+        await driver.until(lambda: driver.cluster.queue("a") == 1)
+        started = time.monotonic()
+        await driver.until(lambda: time.monotonic() > started + 0.5)
         assert first.remaining() < 59
         free = time.monotonic()
-        assert await face.do(first.release())
-        assert free + 59 < await face.joined(waiting) < time.monotonic() + 60
+        assert await driver.call(first.release())
+        assert free + 59 < await driver.join(waiting) < time.monotonic() + 60
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_lock_that_is_held_for_too_long_is_told_as_lost(face: Face) -> None:
-    async def story(face: Face) -> None:
-        grant = await face.do(face.client.lock("a", max_hold=0.2).acquire())
-        await face.until(grant.lost.is_set)
-        with pytest.raises(LockLost, match="as long as it may"):
+def test_a_lock_is_lost_after_max_hold(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        grant = await driver.call(driver.client.lock("a", max_hold=0.2).acquire())
+        await driver.until(grant.lost.is_set)
+        with pytest.raises(LockLost, match="max_hold expired"):
             grant.ensure_held()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_meta_that_cannot_be_sent_harms_nobody_else(face: Face) -> None:
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.lock("a")) as grant:
+def test_unencodable_meta_does_not_affect_other_locks(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.lock("a")) as grant:
             with pytest.raises(TypeError):
-                await face.do(face.client.lock("b", meta={"x": object()}).acquire())
-            async with face.inside(face.client.lock("b")):
+                await driver.call(driver.client.lock("b", meta={"x": object()}).acquire())
+            async with driver.inside(driver.client.lock("b")):
                 grant.ensure_held()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_who_waits_longer_than_the_client_is_patient_goes_on_behind_a_break(face: Face) -> None:
-    async def story(face: Face) -> None:
-        takings = [
-            face.client.lock("a"),
-            face.client.lock("b", "c"),
-            face.client.election("e").lead(),
+def test_a_wait_longer_than_the_retry_timeout_survives_a_disconnect(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        locks = [
+            driver.client.lock("a"),
+            driver.client.lock("b", "c"),
+            driver.client.election("e").lead(),
         ]
-        grants = [await face.do(taking.acquire()) for taking in takings]
+        grants = [await driver.call(taking.acquire()) for taking in locks]
         others = [
-            face.beside(lambda taking=taking: face.do(taking.acquire())) for taking in takings
+            driver.spawn(lambda taking=taking: driver.call(taking.acquire())) for taking in locks
         ]
-        await face.until(lambda: face.site.queue("a") == face.site.queue("b") == 1)
-        asked = time.monotonic()
-        await face.until(lambda: time.monotonic() > asked + 1.2)
-        face.site.hang_up()
-        await face.until(lambda: face.site.queue("a") == face.site.queue("b") == 1)
+        await driver.until(lambda: driver.cluster.queue("a") == driver.cluster.queue("b") == 1)
+        started = time.monotonic()
+        await driver.until(lambda: time.monotonic() > started + 1.2)
+        driver.cluster.hang_up()
+        await driver.until(lambda: driver.cluster.queue("a") == driver.cluster.queue("b") == 1)
         for grant, other in zip(grants, others, strict=True):
-            assert await face.do(grant.release())
-            assert (await face.joined(other)).token > grant.token
+            assert await driver.call(grant.release())
+            assert (await driver.join(other)).token > grant.token
 
-    face.tell(story, patience=1.0)
+    driver.run(scenario, retry_timeout=1.0)
 
 
-def test_who_waits_keeps_the_place_however_long_it_takes(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+def test_an_open_transaction_keeps_its_session_from_idling_out(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "IDLE", 0.0)
+    monkeypatch.setattr(leases, "IDLE_TIMEOUT", 0.0)
 
-    async def story(face: Face) -> None:
-        transaction = face.client.transaction(["orders"], ttl=3, timeout=60)
-        async with face.inside(transaction):
+    async def scenario(driver: Driver) -> None:
+        transaction = driver.client.transaction(["orders"], ttl=3, timeout=60)
+        async with driver.inside(transaction):
             begun = time.monotonic()
-            await face.until(lambda: time.monotonic() > begun + 3.8)
-            await face.do(transaction.vote("orders"))
+            await driver.until(lambda: time.monotonic() > begun + 3.8)
+            await driver.call(transaction.vote("orders"))
         assert transaction.decision == "commit"
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_session_holds_so_much_and_another_one_the_rest(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+def test_a_full_session_overflows_into_a_new_one(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "HOLDINGS", 10)
+    monkeypatch.setattr(leases, "MAX_RESOURCES", 10)
 
-    async def story(face: Face) -> None:
-        grants = [await face.do(face.client.lock(f"l{n}").acquire()) for n in range(25)]
-        assert face.site.do(lambda house: len(house.machine.sessions.table.rows)) == 3
+    async def scenario(driver: Driver) -> None:
+        grants = [await driver.call(driver.client.lock(f"l{n}").acquire()) for n in range(25)]
+        assert driver.cluster.do(lambda server: len(server.machine.sessions.table.rows)) == 3
         for grant in grants:
-            assert await face.do(grant.release())
+            assert await driver.call(grant.release())
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_an_abort_that_nobody_here_asked_for_is_told(face: Face) -> None:
-    async def story(face: Face) -> None:
-        grant = await face.do(face.client.lock("a").acquire())
+def test_an_abort_by_the_cluster_raises(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        grant = await driver.call(driver.client.lock("a").acquire())
 
         async def last_vote() -> None:
-            transaction = face.client.transaction(["orders"], decide="auto", guards=[grant])
-            async with face.inside(transaction):
-                await face.do(grant.release())
-                await face.do(transaction.vote("orders"))
+            transaction = driver.client.transaction(["orders"], decide="auto", guards=[grant])
+            async with driver.inside(transaction):
+                await driver.call(grant.release())
+                await driver.call(transaction.vote("orders"))
 
         with pytest.raises(TransactionDecided, match="was aborted: guard"):
             await last_vote()
-        async with face.inside(face.client.transaction(["orders"])) as given_up:
-            await face.do(given_up.rollback())
-        term = await face.do(face.client.election("e").lead().acquire())
-        with pytest.raises(Malformed, match="is no guard"):
-            await leave(face, face.client.transaction(["orders"], guards=[term]))
+        async with driver.inside(driver.client.transaction(["orders"])) as given_up:
+            await driver.call(given_up.rollback())
+        term = await driver.call(driver.client.election("e").lead().acquire())
+        with pytest.raises(Malformed, match="cannot be a guard"):
+            await run_empty_block(driver, driver.client.transaction(["orders"], guards=[term]))
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_ring_is_followed_though_those_who_are_told_fail(face: Face) -> None:
-    async def story(face: Face) -> None:
-        ring = face.client.ring("cache")
+def test_a_failing_callback_does_not_stop_ring_updates(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring = driver.client.ring("cache")
         seen: list[int] = []
 
         def fail(members: dict[str, Any]) -> None:
             seen.append(len(members))
             raise ZeroDivisionError
 
-        await face.do(ring.watch(fail))
+        await driver.call(ring.watch(fail))
         for count in (1, 2):
-            face.put(f"/v1/rings/cache/members/m{count}")
-            await face.until(lambda count=count: bool(seen) and seen[-1] == count)
-        assert len(await face.do(ring.members())) == 2
+            driver.put(f"/v1/rings/cache/members/m{count}")
+            await driver.until(lambda count=count: bool(seen) and seen[-1] == count)
+        assert len(await driver.call(ring.members())) == 2
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_close_ends_every_wait(here: Site) -> None:
-    client = Client(here.address)
+def test_close_ends_every_wait(cluster: InspectedCluster) -> None:
+    client = Client(cluster.address)
     ended: list[BaseException] = []
 
     def waits(what: Any) -> threading.Thread:
@@ -205,10 +205,10 @@ def test_close_ends_every_wait(here: Site) -> None:
         thread.start()
         return thread
 
-    with Client(here.address) as other, other.lock("a"):
+    with Client(cluster.address) as other, other.lock("a"):
         watch = client.watch("rings/").ready()
         threads = [waits(client.lock("a").acquire), waits(watch.__next__)]
-        here.until(lambda house: house.machine.locks.get("a").queue == 1)
+        cluster.until(lambda server: server.machine.locks.get("a").queue == 1)
         watch.close()
         threads[1].join(5)
         assert [type(error) for error in ended] == [StopIteration]
@@ -217,93 +217,93 @@ def test_close_ends_every_wait(here: Site) -> None:
         assert isinstance(ended[-1], Misused)
 
 
-def test_a_block_may_end_in_another_thread_or_task(here: Site) -> None:
-    with Client(here.address) as client:
+def test_a_block_may_end_in_another_thread_or_task(cluster: InspectedCluster) -> None:
+    with Client(cluster.address) as client:
         lock = client.lock("a")
         for step in (lock.__enter__, lambda: lock.__exit__(None, None, None)):
             thread = threading.Thread(target=step)
             thread.start()
             thread.join()
-    assert here.holders("a") == []
+    assert cluster.holders("a") == []
 
     async def tasks() -> None:
-        async with AsyncClient(here.address) as client:
+        async with AsyncClient(cluster.address) as client:
             lock = client.lock("a")
             await asyncio.create_task(lock.__aenter__())
-            assert here.holders("a")
+            assert cluster.holders("a")
             await asyncio.create_task(lock.__aexit__(None, None, None))
-            assert here.holders("a") == []
+            assert cluster.holders("a") == []
 
     asyncio.run(tasks())
 
 
-def test_what_a_loop_left_behind_ends_with_its_lease(here: Site) -> None:
+def test_locks_of_a_closed_event_loop_expire(cluster: InspectedCluster) -> None:
     async def forget() -> None:
-        await AsyncClient(here.address).lock("a", ttl=2).acquire()
+        await AsyncClient(cluster.address).lock("a", ttl=2).acquire()
 
     asyncio.run(forget())
-    here.until(lambda house: not house.machine.locks.get("a").holders)
+    cluster.until(lambda server: not server.machine.locks.get("a").holders)
 
 
-def test_a_release_that_failed_does_not_free_the_next_grant(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a")
-        first = await face.do(lock.acquire())
-        face.site.do(lambda house: house.node.faults.extend(["overloaded"] * 1_000))
+def test_a_release_that_failed_does_not_free_the_next_grant(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a")
+        first = await driver.call(lock.acquire())
+        driver.cluster.do(lambda server: server.node.faults.extend(["overloaded"] * 1_000))
         with pytest.raises(Overloaded):
-            await face.do(first.release())
-        face.site.do(lambda house: house.node.faults.clear())
-        again = await face.do(lock.acquire())
+            await driver.call(first.release())
+        driver.cluster.do(lambda server: server.node.faults.clear())
+        again = await driver.call(lock.acquire())
         assert again.token > first.token
-        async with face.inside(face.client.lock("b")):  # give the sweeper time to run
-            assert face.site.holders("a") == [again.owner]
-        assert await face.do(again.release())
+        async with driver.inside(driver.client.lock("b")):  # give the sweeper time to run
+            assert driver.cluster.holders("a") == [again.owner]
+        assert await driver.call(again.release())
 
-    face.tell(story, patience=1.0)
-
-
-def test_of_several_the_others_are_given_back_where_one_was_taken_by_force(face: Face) -> None:
-    async def story(face: Face) -> None:
-        both = await face.do(face.client.lock("a", "b").acquire())
-        with face.site.client() as other:
-            other._core.ask("DELETE", "/v1/locks/a")
-        assert not await face.do(both.release())
-        assert face.site.holders("b") == []
-
-    face.tell(story)
+    driver.run(scenario, retry_timeout=1.0)
 
 
-def test_a_function_whose_body_would_run_without_the_lock_is_refused(face: Face) -> None:
+def test_a_multi_lock_is_released_after_one_lock_was_revoked(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        both = await driver.call(driver.client.lock("a", "b").acquire())
+        with driver.cluster.client() as other:
+            other._core.request("DELETE", "/v1/locks/a")
+        assert not await driver.call(both.release())
+        assert driver.cluster.holders("b") == []
+
+    driver.run(scenario)
+
+
+def test_a_function_whose_body_would_run_without_the_lock_is_refused(driver: Driver) -> None:
     async def later() -> None:
         pass
 
     def now() -> None:
         pass
 
-    async def story(face: Face) -> None:
-        wrong = now if isinstance(face, InLoop) else later
-        with pytest.raises(TypeError, match=f"{wrong.__name__} is (a|no) coroutine function"):
-            face.client.synchronized("a")(wrong)
+    async def scenario(driver: Driver) -> None:
+        wrong = now if isinstance(driver, AsyncDriver) else later
+        with pytest.raises(TypeError, match=f"{wrong.__name__} is (a|not a) coroutine function"):
+            driver.client.synchronized("a")(wrong)
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_session_that_ended_here_takes_its_request_along(face: Face) -> None:
+def test_an_acquire_switches_session_when_its_lease_expires(driver: Driver) -> None:
     """Cluster time stops without a leader, but the client's lease keeps running."""
 
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.lock("warm", ttl=2)):
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.lock("warm", ttl=2)):
             pass
-        face.site.stop_leading()
-        taking = face.beside(lambda: face.do(face.client.lock("a", "b", ttl=2).acquire()))
+        driver.cluster.stop_leading()
+        taking = driver.spawn(lambda: driver.call(driver.client.lock("a", "b", ttl=2).acquire()))
         begun = time.monotonic()
-        await face.until(lambda: time.monotonic() > begun + 2.3)
-        face.site.lead_again()
-        grant = await face.joined(taking)
-        sessions = face.site.do(lambda house: set(house.machine.sessions.table.rows))
+        await driver.until(lambda: time.monotonic() > begun + 2.3)
+        driver.cluster.lead_again()
+        grant = await driver.join(taking)
+        sessions = driver.cluster.do(lambda server: set(server.machine.sessions.table.rows))
         assert grant._held.lease.id in sessions
-        holder = face.site.do(lambda house: house.machine.locks.get("b").holders[0])
+        holder = driver.cluster.do(lambda server: server.machine.locks.get("b").holders[0])
         assert holder.session == grant._held.lease.id
-        assert await face.do(grant.release())
+        assert await driver.call(grant.release())
 
-    face.tell(story)
+    driver.run(scenario)

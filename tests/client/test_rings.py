@@ -10,18 +10,20 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Range
-from raftcoord.client.rings.cache import _NOTHING, Followed
-from raftcoord.client.transport.stream import Answer
-from raftcoord.client.watches import Watching
+from raftcoord.client.rings.cache import _EMPTY_RING, RingCache
+from raftcoord.client.transport.stream import Response
+from raftcoord.client.watches import WatchStream
 from raftcoord.errors import Malformed, UnknownMember
-from tests.client.harness import Face, InLoop, Site
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 
 KEYS = [f"user:{number}" for number in range(200)]
 
 
-def members(site: Site) -> set[str]:
+def members(cluster: InspectedCluster) -> set[str]:
     """Return the member ids of ring `r`."""
-    return site.do(lambda house: {each.id for each in house.machine.rings.get("r", None).members})
+    return cluster.do(
+        lambda server: {each.id for each in server.machine.rings.get("r", None).members}
+    )
 
 
 def served(member: Any) -> dict[str, int | None]:
@@ -30,141 +32,141 @@ def served(member: Any) -> dict[str, int | None]:
     return {key: each.token for key, each in found.items() if each is not None}
 
 
-def test_a_member_is_there_for_as_long_as_its_block_runs(face: Face) -> None:
-    async def story(face: Face) -> None:
-        ring = face.client.ring("r")
-        async with face.inside(ring.join("m1", weight=2, address="10.0.0.1:80")) as member:
-            assert (await face.do(ring.members()))["m1"]["address"] == "10.0.0.1:80"
-            await face.until(lambda: len(served(member)) == len(KEYS))
-            assert await face.do(ring.get("user:7")) == "m1"
-        assert members(face.site) == set()
+def test_a_member_stays_until_its_block_ends(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring = driver.client.ring("r")
+        async with driver.inside(ring.join("m1", weight=2, address="10.0.0.1:80")) as member:
+            assert (await driver.call(ring.members()))["m1"]["address"] == "10.0.0.1:80"
+            await driver.until(lambda: len(served(member)) == len(KEYS))
+            assert await driver.call(ring.get("user:7")) == "m1"
+        assert members(driver.cluster) == set()
         assert served(member) == {}
         assert not member.lost.is_set()
-        with pytest.raises(TypeError, match="no wait="):
+        with pytest.raises(TypeError, match="unknown option wait="):
             ring.join("m1", wait=3)
         with pytest.raises(Malformed, match="ttl is 1"):
             ring.join("m1", ttl=1)
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_member_whose_session_ended_comes_back(face: Face) -> None:
-    async def story(face: Face) -> None:
-        told: list[str] = []
-        ring = face.client.ring("r")
-        how = {
+def test_a_member_rejoins_after_session_expiry(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        seen: list[str] = []
+        ring = driver.client.ring("r")
+        options = {
             "ttl": 60,
-            "on_assigned": lambda _: told.append("assigned"),
-            "on_revoked": lambda _: told.append("revoked"),
+            "on_assigned": lambda _: seen.append("assigned"),
+            "on_revoked": lambda _: seen.append("revoked"),
         }
-        async with face.inside(ring.join("m1", **how)) as member:
-            await face.until(lambda: len(served(member)) == len(KEYS))
-            face.site.advance(61)
-            await face.until(lambda: told == ["assigned", "revoked", "assigned"])
+        async with driver.inside(ring.join("m1", **options)) as member:
+            await driver.until(lambda: len(served(member)) == len(KEYS))
+            driver.cluster.advance(61)
+            await driver.until(lambda: seen == ["assigned", "revoked", "assigned"])
             assert not member.lost.is_set()
             assert len(served(member)) == len(KEYS)
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_member_whose_name_is_taken_is_told(face: Face) -> None:
-    async def story(face: Face) -> None:
-        told: list[str] = []
-        ring = face.client.ring("r")
-        async with face.inside(ring.join("m1", on_lost=lambda: told.append("lost"))) as first:
-            async with face.inside(face.client.ring("r").join("m1", ttl=20)):
-                await face.until(lambda: told == ["lost"])
+def test_a_replaced_member_is_notified(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        seen: list[str] = []
+        ring = driver.client.ring("r")
+        async with driver.inside(ring.join("m1", on_lost=lambda: seen.append("lost"))) as first:
+            async with driver.inside(driver.client.ring("r").join("m1", ttl=20)):
+                await driver.until(lambda: seen == ["lost"])
             assert served(first) == {}
-            assert members(face.site) == set()
+            assert members(driver.cluster) == set()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_who_fails_to_stop_can_leave_all_the_same(face: Face) -> None:
-    async def story(face: Face) -> None:
+def test_a_member_leaves_even_if_on_revoked_fails(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
         def fail(ranges: object) -> None:
             raise ZeroDivisionError
 
-        async with face.inside(face.client.ring("r").join("m1", on_revoked=fail)) as member:
-            await face.until(lambda: len(served(member)) == len(KEYS))
-        assert members(face.site) == set()
+        async with driver.inside(driver.client.ring("r").join("m1", on_revoked=fail)) as member:
+            await driver.until(lambda: len(served(member)) == len(KEYS))
+        assert members(driver.cluster) == set()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_nobody_serves_a_key_before_the_former_owner_has_stopped(face: Face) -> None:
-    async def story(face: Face) -> None:
-        ring = face.client.ring("r")
-        await face.do(ring.configure(handoff=True, hash="xxh64"))
+def test_handoff_waits_for_the_previous_owner(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        ring = driver.client.ring("r")
+        await driver.call(ring.configure(handoff=True, hash="xxh64"))
         has_stopped, revoked = threading.Event(), list[Range]()
-        on_revoked = stopping(face, has_stopped, revoked)
-        async with face.inside(ring.join("m1", on_revoked=on_revoked)) as one:
-            await face.until(lambda: len(served(one)) == len(KEYS))
+        on_revoked = stopping(driver, has_stopped, revoked)
+        async with driver.inside(ring.join("m1", on_revoked=on_revoked)) as one:
+            await driver.until(lambda: len(served(one)) == len(KEYS))
             before = served(one)
-            async with face.inside(ring.join("m2")) as two:
-                await face.until(lambda: bool(revoked))
+            async with driver.inside(ring.join("m2")) as two:
+                await driver.until(lambda: bool(revoked))
                 moving = before.keys() - served(one).keys()
                 assert moving
-                assert served(two) == {}, "m1 has not said yet that it stopped"
+                assert served(two) == {}, "m1 has not acknowledged yet"
                 has_stopped.set()
-                await face.until(lambda: served(two).keys() == moving)
+                await driver.until(lambda: served(two).keys() == moving)
                 assert served(one).keys() == before.keys() - moving
                 for key, token in served(two).items():
                     assert token is not None
                     assert token > (before[key] or 0)
-            await face.until(lambda: len(served(one)) == len(KEYS))
+            await driver.until(lambda: len(served(one)) == len(KEYS))
 
-    face.tell(story)
+    driver.run(scenario)
 
 
 def stopping(
-    face: Face, has_stopped: threading.Event, revoked: list[Range]
+    driver: Driver, has_stopped: threading.Event, revoked: list[Range]
 ) -> Callable[[tuple[Range, ...]], Awaitable[None] | None]:
     """Return an `on_revoked` callback that waits for `has_stopped`."""
 
     async def wait(ranges: tuple[Range, ...]) -> None:
         revoked.extend(ranges)
-        await face.until(has_stopped.is_set)
+        await driver.until(has_stopped.is_set)
 
     def block(ranges: tuple[Range, ...]) -> None:
         revoked.extend(ranges)
         has_stopped.wait(60)
 
-    return wait if isinstance(face, InLoop) else block
+    return wait if isinstance(driver, AsyncDriver) else block
 
 
 def test_a_program_sees_its_own_changes_of_a_ring(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def hears_nothing(followed: Followed, watching: Watching) -> None:
-        await watching.close()
+    async def ignore_changes(cache: RingCache, stream: WatchStream) -> None:
+        await stream.close()
 
-    async def story(face: Face) -> None:
-        ring = face.client.ring("r")
-        assert await face.do(ring.get("a")) is None
-        async with face.inside(ring.join("m1")) as first:
-            assert await face.do(ring.get("a")) == "m1"
-            async with face.inside(ring.join("m2", weight=0.5)) as second:
-                assert set((await face.do(ring.get_many(KEYS))).values()) == {"m1", "m2"}
-                await face.do(second.update(weight=2.0, zone="z"))
-                told = (await face.do(ring.members()))["m2"]
-                assert (told["weight"], told["zone"]) == (2.0, "z")
-                await face.do(first.update(state="draining"))
-                assert set((await face.do(ring.get_many(KEYS))).values()) == {"m2"}
-                await face.do(ring.configure(replicas=2, virtual_nodes=7))
-                await face.do(first.update(state="active"))
-                assert len(await face.do(ring.replicas("a"))) == 2
-            assert set(await face.do(ring.members())) == {"m1"}
-        assert await face.do(ring.get("a")) is None
+    async def scenario(driver: Driver) -> None:
+        ring = driver.client.ring("r")
+        assert await driver.call(ring.get("a")) is None
+        async with driver.inside(ring.join("m1")) as first:
+            assert await driver.call(ring.get("a")) == "m1"
+            async with driver.inside(ring.join("m2", weight=0.5)) as second:
+                assert set((await driver.call(ring.get_many(KEYS))).values()) == {"m1", "m2"}
+                await driver.call(second.update(weight=2.0, zone="z"))
+                seen = (await driver.call(ring.members()))["m2"]
+                assert (seen["weight"], seen["zone"]) == (2.0, "z")
+                await driver.call(first.update(state="draining"))
+                assert set((await driver.call(ring.get_many(KEYS))).values()) == {"m2"}
+                await driver.call(ring.configure(replicas=2, virtual_nodes=7))
+                await driver.call(first.update(state="active"))
+                assert len(await driver.call(ring.replicas("a"))) == 2
+            assert set(await driver.call(ring.members())) == {"m1"}
+        assert await driver.call(ring.get("a")) is None
         with pytest.raises(UnknownMember, match="it left"):
-            await face.do(first.update(weight=1))
+            await driver.call(first.update(weight=1))
 
-    monkeypatch.setattr(Followed, "_follow", hears_nothing)
-    face.tell(story)
+    monkeypatch.setattr(RingCache, "_follow", ignore_changes)
+    driver.run(scenario)
 
 
-def test_updates_at_the_same_time_keep_each_others_fields(here: Site) -> None:
-    with here.client() as client, client.ring("r").join("m") as member:
+def test_updates_at_the_same_time_keep_each_others_fields(cluster: InspectedCluster) -> None:
+    with cluster.client() as client, client.ring("r").join("m") as member:
         changes: list[dict[str, Any]] = [{"weight": 2.0}, {"zone": "z"}, {"address": "a"}]
         updates = [threading.Thread(target=member.update, kwargs=each) for each in changes]
         for update in updates:
@@ -180,27 +182,27 @@ def test_a_late_response_does_not_replace_a_newer_ring() -> None:
         """Connection that responds to the first request after the second."""
 
         def __init__(self) -> None:
-            self.asked = 0
+            self.requests = 0
             self.late = asyncio.Event()
 
-        async def ask(self, method: str, target: str) -> Answer:
-            self.asked += 1
-            version = self.asked
+        async def request(self, method: str, target: str) -> Response:
+            self.requests += 1
+            version = self.requests
             if version == 1:
                 await self.late.wait()
-            return Answer(200, 0, {**_NOTHING, "version": version})
+            return Response(200, 0, {**_EMPTY_RING, "version": version})
 
-    async def story() -> None:
-        caller = Slow()
-        followed = Followed(caller, "r")  # type: ignore[arg-type]
-        first = asyncio.create_task(followed._fetch())
-        while not caller.asked:
+    async def scenario() -> None:
+        connection = Slow()
+        cache = RingCache(connection, "r")  # type: ignore[arg-type]
+        first = asyncio.create_task(cache._fetch())
+        while not connection.requests:
             await asyncio.sleep(0)
-        second = asyncio.create_task(followed._fetch())
+        second = asyncio.create_task(cache._fetch())
         await asyncio.wait([second], timeout=0.01)
-        caller.late.set()
+        connection.late.set()
         await asyncio.gather(first, second)
-        assert followed.image is not None
-        assert followed.image.version == 2
+        assert cache.snapshot is not None
+        assert cache.snapshot.version == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -30,14 +30,14 @@ class Environment:
         """Path of its interpreter."""
         return str(self.folder / "bin" / "python")
 
-    def pip(self, *words: str) -> None:
-        self.run("-m", "pip", "-q", "--disable-pip-version-check", *words)
+    def pip(self, *args: str) -> None:
+        self.run("-m", "pip", "-q", "--disable-pip-version-check", *args)
 
-    def run(self, *words: str, code: int = 0, **variables: str) -> str:
+    def run(self, *args: str, code: int = 0, **variables: str) -> str:
         """Return the output of a Python command that cannot import this checkout."""
         environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
         done = subprocess.run(
-            [self.folder / "bin" / "python", *words],
+            [self.folder / "bin" / "python", *args],
             cwd=self.folder,
             env=environment | variables,
             capture_output=True,

@@ -18,7 +18,7 @@ from tests import debian
 VERSIONS = Path("/usr/lib/postgresql")
 USER = "postgres"
 """PostgreSQL refuses to run as root; Debian's package makes this user."""
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def _found() -> Path | None:
@@ -32,21 +32,21 @@ def _found() -> Path | None:
 class Server:
     """A PostgreSQL server with the database `postgres`."""
 
-    def __init__(self, *, most: int = 50) -> None:
+    def __init__(self, *, max_prepared: int = 50) -> None:
         self._programs = debian.program(_found, "PostgreSQL", "postgresql")
         self._as = {"user": USER, "group": USER, "extra_groups": []} if not os.geteuid() else {}
         # Keep it short: a Unix socket path is limited to 107 bytes.
         self.folder = Path(tempfile.mkdtemp(prefix="pg-"))
         if self._as:
             shutil.chown(self.folder, USER, USER)
-        self._most = most
+        self._max_prepared = max_prepared
         self._run("initdb", "-D", str(self.folder / "data"), "-A", "trust", "-U", USER, "-N")
         self.start()
 
     def _run(self, program: str, *arguments: str) -> None:
         command = [str(self._programs / program), *arguments]
         options: dict[str, Any] = {**self._as, "cwd": self.folder}
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, **options)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, **options)
         assert done.returncode == 0, done.stderr
 
     def start(self) -> None:
@@ -56,7 +56,12 @@ class Server:
                 [
                     str(self._programs / "postgres"),
                     *("-D", str(self.folder / "data"), "-k", str(self.folder)),
-                    *("-c", "listen_addresses=", "-c", f"max_prepared_transactions={self._most}"),
+                    *(
+                        "-c",
+                        "listen_addresses=",
+                        "-c",
+                        f"max_prepared_transactions={self._max_prepared}",
+                    ),
                     # Tests kill the server, never the operating system.
                     *("-c", "fsync=off", "-c", "shared_buffers=8MB"),
                 ],
@@ -66,15 +71,15 @@ class Server:
                 start_new_session=True,
                 **self._as,  # type: ignore[call-overload]
             )
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while True:
             try:
                 self.connect().close()
                 return
             except psycopg.OperationalError:
-                said = (self.folder / "log").read_text()[-2_000:]
-                assert self._process.poll() is None, said
-                assert time.monotonic() < end, said
+                output = (self.folder / "log").read_text()[-2_000:]
+                assert self._process.poll() is None, output
+                assert time.monotonic() < end, output
                 time.sleep(0.02)
 
     @property
@@ -113,7 +118,7 @@ class Server:
         """Stop the server and delete its data."""
         self._process.send_signal(signal.SIGINT)
         try:
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         finally:
             self._process.kill()
             shutil.rmtree(self.folder, ignore_errors=True)
@@ -145,7 +150,7 @@ class Bouncer:
             stderr=(self._folder / "log").open("w"),
             **options,
         )
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while not list(self._folder.glob(".s.PGSQL.*[0-9]")):
             log = (self._folder / "log").read_text()
             assert self._process.poll() is None, log

@@ -137,7 +137,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
 
 
 @pytest.mark.parametrize(
-    ("number", "then", "said"),
+    ("number", "then", "output"),
     [
         (1, FASTAPI, ""),
         (4, APSCHEDULER, "this machine makes the report\n"),
@@ -147,10 +147,12 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     ids=["FastAPI", "APScheduler", "Celery", "tooz"],
 )
 def test_a_program_of_the_page(
-    environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, said: str
+    environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, output: str
 ) -> None:
     code = examples(PAGE)[number] + BUSY + then
-    assert environment.run("-c", code.replace("localhost:8080", raftcoord_cluster.address)) == said
+    assert (
+        environment.run("-c", code.replace("localhost:8080", raftcoord_cluster.address)) == output
+    )
 
 
 @pytest.fixture
@@ -208,8 +210,8 @@ def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCl
 
 def test_the_line_of_the_crontab(raftcoord_cluster: MemoryCluster) -> None:
     (line,) = re.findall(r"^\* \* \* \* \* raftcoord (.*)$", (ROOT / PAGE).read_text(), re.M)
-    words = line.replace("./report.sh", "echo made").split()
-    command = [sys.executable, "-m", "raftcoord", *words]
+    args = line.replace("./report.sh", "echo made").split()
+    command = [sys.executable, "-m", "raftcoord", *args]
     nodes = f"--nodes={raftcoord_cluster.address}"
     command.insert(command.index("report") + 1, nodes)
     first, second = (

@@ -62,8 +62,8 @@ def test_clients_work_beside_each_other_and_another_event_loop(
     environment: Environment, raftcoord_cluster: MemoryCluster, library: str
 ) -> None:
     program = PATCH[library] + TOGETHER
-    told = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
-    assert told == "[0, 1, 2, 3, 4] True\n"
+    output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    assert output == "[0, 1, 2, 3, 4] True\n"
 
 
 @pytest.mark.parametrize("library", PATCH)

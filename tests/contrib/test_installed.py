@@ -56,7 +56,7 @@ def test_the_console_is_in_the_wheel(environment: Environment) -> None:
     assert shown.split() == list(FILES)
 
 
-def test_the_types_are_there_for_who_installs_it(environment: Environment) -> None:
+def test_the_wheel_passes_strict_type_checkers(environment: Environment) -> None:
     environment.pip("install", "mypy", "basedpyright")
     page = str(ROOT / "tests" / "contrib" / "typed.py")
     environment.run("-m", "mypy", "--strict", "--no-incremental", page)
@@ -68,14 +68,14 @@ def test_the_types_are_there_for_who_installs_it(environment: Environment) -> No
         environment.run("-m", "basedpyright", "--pythonpath", environment.python, file, code=code)
 
 
-def test_tooz_reports_what_was_done_behind_a_proxy_that_loses_answers(
+def test_tooz_works_behind_a_proxy_that_loses_responses(
     environment: Environment,
 ) -> None:
     environment.pip("install", *TOOZ)
     environment.run("-m", "tests.contrib.behind_proxy", PYTHONPATH=str(ROOT))
 
 
-@pytest.mark.parametrize("kills", [False, True], ids=["in peace", "while the leader dies"])
+@pytest.mark.parametrize("kills", [False, True], ids=["without faults", "while the leader dies"])
 def test_the_tests_of_tooz_pass(
     environment: Environment, cluster: LocalCluster, *, kills: bool
 ) -> None:
@@ -84,12 +84,12 @@ def test_the_tests_of_tooz_pass(
     killing = threading.Timer(10, lambda: cluster.run("kill", cluster.status()["leader"]))
     if kills:
         killing.start()
-    told = environment.run(
+    output = environment.run(
         *("-m", "pytest", "-q", "-rsf", "-p", "no:cacheprovider", "--pyargs"),
         *("tooz.tests.test_coordination", "tooz.tests.test_partitioner"),
         TOOZ_TEST_URL=f"raftcoord://{nodes}",
     )
     if kills:
         killing.join()
-    print(told)
-    assert f"{PASSED} passed, 1 skipped" in told
+    print(output)
+    assert f"{PASSED} passed, 1 skipped" in output

@@ -27,7 +27,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         yield made
 
 
-class Mover:
+class TransferProcess:
     """Process that moves money."""
 
     def __init__(self, *arguments: str) -> None:
@@ -49,14 +49,14 @@ class Mover:
         self.process.kill()
         self.process.wait()
 
-    def said(self, word: str) -> int:
+    def count(self, word: str) -> int:
         return self._log.read_text().split().count(word)
 
 
 @pytest.mark.parametrize(
     "wanted", [60, pytest.param(500, marks=pytest.mark.slow)], ids=["60", "500"]
 )
-def test_whoever_is_killed_no_money_is_lost(
+def test_no_money_is_lost_under_random_kills(
     cluster: LocalCluster, tmp_path: Path, wanted: int
 ) -> None:
     nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
@@ -68,21 +68,21 @@ def test_whoever_is_killed_no_money_is_lost(
             ACCOUNTS,
         )
         server.do("create table moves (word text primary key, amount int)")
-    mover = Mover(nodes, *(server.dsn for server in servers), str(tmp_path / "log"))
+    transfers = TransferProcess(nodes, *(server.dsn for server in servers), str(tmp_path / "log"))
     chance = random.Random(7)
     kills = {"client": 0, "database": 0, "leader": 0}
     try:
         end = time.monotonic() + wanted
-        while mover.said("done") < wanted:
-            assert time.monotonic() < end + 60, mover._log.read_text()[-3_000:]
-            done = mover.said("done") + chance.randrange(1, 8)
-            wait_for(lambda done=done: mover.said("done") >= done, "transfers", 60)
+        while transfers.count("done") < wanted:
+            assert time.monotonic() < end + 60, transfers._log.read_text()[-3_000:]
+            done = transfers.count("done") + chance.randrange(1, 8)
+            wait_for(lambda done=done: transfers.count("done") >= done, "transfers", 60)
             time.sleep(chance.random() * 0.03)  # any point within a transfer
             victim = chance.choices(list(kills), (6, 3, 1))[0]
             kills[victim] += 1
             if victim == "client":
-                mover.kill()
-                mover.start()
+                transfers.kill()
+                transfers.start()
             elif victim == "database":
                 server = chance.choice(servers)
                 server.kill()
@@ -93,13 +93,15 @@ def test_whoever_is_killed_no_money_is_lost(
                 for server in servers:
                     with server.connect() as connection:
                         assert not any(part.needs_help for part in recover(client, connection))
-        mover.kill()
+        transfers.kill()
         with Client(nodes) as client:
             for server in servers:
                 with server.connect() as connection:
                     wait_for(lambda: not recover(client, connection), "all is finished")
             assert (
-                client._core.ask("GET", "/v1/transactions?state=committed").value["transactions"]
+                client._core.request("GET", "/v1/transactions?state=committed").value[
+                    "transactions"
+                ]
                 == []
             )
         assert [server.prepared() for server in servers] == [[], []]
@@ -111,6 +113,6 @@ def test_whoever_is_killed_no_money_is_lost(
         assert sums == [ACCOUNTS * EACH - moved, ACCOUNTS * EACH + moved]
         assert min(kills.values()) > 0 or wanted < 500, kills
     finally:
-        mover.kill()
+        transfers.kill()
         for server in servers:
             server.close()

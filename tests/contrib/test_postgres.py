@@ -29,7 +29,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.fork import Successor
 from raftcoord.testing import MemoryCluster
-from raftcoord.testing.server import InMemory
+from raftcoord.testing.server import InMemoryServer
 from tests.contrib.servers import Server
 from tests.house.test_readme import examples
 
@@ -116,7 +116,7 @@ def test_a_block_that_fails_is_rolled_back_everywhere(bank: Bank) -> None:
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_a_statement_whose_failure_nobody_minded_rolls_back_everywhere(bank: Bank) -> None:
+def test_a_swallowed_sql_error_rolls_back_everywhere(bank: Bank) -> None:
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         with transaction(bank.client, bank.databases):
             bank.west.execute("update accounts set amount = amount + 30")
@@ -125,7 +125,7 @@ def test_a_statement_whose_failure_nobody_minded_rolls_back_everywhere(bank: Ban
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_what_the_database_did_not_prepare_is_not_taken_for_prepared(
+def test_a_rollback_reply_to_prepare_is_an_error(
     bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a failed transaction, PREPARE TRANSACTION returns ROLLBACK instead of an error."""
@@ -135,7 +135,7 @@ def test_what_the_database_did_not_prepare_is_not_taken_for_prepared(
         Branch(bank.east, "a name").prepare()
 
 
-def test_who_lost_the_lock_commits_nowhere(bank: Bank) -> None:
+def test_a_lost_guard_prevents_the_commit(bank: Bank) -> None:
     grant = bank.client.lock("accounts/1").acquire()
     with pytest.raises(TransactionDecided, match="guard"):
         with transaction(bank.client, bank.databases, guards=[grant]):
@@ -146,7 +146,7 @@ def test_who_lost_the_lock_commits_nowhere(bank: Bank) -> None:
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_nobody_commits_by_hand_in_between(bank: Bank) -> None:
+def test_a_manual_commit_in_the_block_is_rejected(bank: Bank) -> None:
     with pytest.raises(psycopg.ProgrammingError, match="two-phase"):
         with transaction(bank.client, bank.databases):
             bank.move(30)
@@ -154,26 +154,26 @@ def test_nobody_commits_by_hand_in_between(bank: Bank) -> None:
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_a_decision_that_nobody_hears_is_carried_out_by_recovery(
+def test_recovery_finishes_parts_after_an_unknown_outcome(
     bank: Bank, raftcoord_cluster: MemoryCluster
 ) -> None:
     with bank.client.lock("warm"):
         pass
-    hasty = raftcoord_cluster.client(patience=1.0)
+    hasty = raftcoord_cluster.client(retry_timeout=1.0)
     with pytest.raises(OutcomeUnknown, match="`recover` finishes the prepared parts"):
         with transaction(hasty, bank.databases):
             bank.move(30)
-            raftcoord_cluster.do(lambda house: house.node.faults.extend(["overloaded"] * 1_000))
+            raftcoord_cluster.do(lambda server: server.node.faults.extend(["overloaded"] * 1_000))
     assert len(bank.prepared()) == 2
     assert bank.recover() == ["open", "open"]
-    raftcoord_cluster.do(lambda house: house.node.faults.clear())
+    raftcoord_cluster.do(lambda server: server.node.faults.clear())
     raftcoord_cluster.advance(60)
     assert bank.recover() == ["rolled back", "rolled back"]
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
     hasty.close()
 
 
-def test_recovery_finishes_what_was_decided_and_touches_nothing_else(
+def test_recovery_finishes_only_its_own_decided_parts(
     bank: Bank, raftcoord_cluster: MemoryCluster
 ) -> None:
     """The client dies after the decision."""
@@ -191,7 +191,7 @@ def test_recovery_finishes_what_was_decided_and_touches_nothing_else(
         begun.vote("east", "west")
     branches[1].finish("commit")  # without an acknowledgement
     with bank.servers[0].connect() as other:
-        other.tpc_begin("somebody-else")
+        other.tpc_begin("other-application")
         other.execute("select 1")
         other.tpc_prepare()
         other.close()
@@ -205,11 +205,11 @@ def test_recovery_finishes_what_was_decided_and_touches_nothing_else(
         ("unknown", True),
     ]
     assert bank.amounts() == [70, 130]
-    assert bank.prepared() == ["somebody-else", unknown.gid]
+    assert bank.prepared() == ["other-application", unknown.gid]
     assert bank.client.transaction_state(begun.id)["state"] == "finished"
 
 
-def test_what_a_restored_cluster_does_not_know_is_left_to_people(
+def test_a_decision_lost_in_a_restore_needs_an_operator(
     bank: Bank, raftcoord_cluster: MemoryCluster
 ) -> None:
     make_ready(bank.east)
@@ -230,12 +230,12 @@ def test_what_a_restored_cluster_does_not_know_is_left_to_people(
     assert recover(again, bank.east)[0].needs_help
 
 
-def restore(house: InMemory) -> None:
+def restore(server: InMemoryServer) -> None:
     """Replace the cluster by one that is restored from its backup."""
     successor = Successor()
-    successor.restore(house.machine.pack())
-    house.machine.restore(successor.fork_cluster("memory"))
-    house.node.applied = house.machine.applied
+    successor.restore(server.machine.pack())
+    server.machine.restore(successor.fork_cluster("memory"))
+    server.node.applied = server.machine.applied
 
 
 def test_a_part_that_was_rolled_back_by_hand_is_an_alarm(bank: Bank) -> None:
@@ -249,7 +249,7 @@ def test_a_part_that_was_rolled_back_by_hand_is_an_alarm(bank: Bank) -> None:
         part.finish("commit")
 
 
-def test_a_participant_elsewhere_does_its_part(bank: Bank) -> None:
+def test_branch_joins_an_existing_transaction(bank: Bank) -> None:
     with bank.client.transaction(["east", "west"], decide="auto") as begun:
         begun.vote("west")
         with branch(bank.client, begun.id, "east", bank.east):
@@ -263,7 +263,7 @@ def test_a_participant_elsewhere_does_its_part(bank: Bank) -> None:
     assert (bank.amounts(), bank.prepared()) == ([7, 100], [])
 
 
-def test_the_page_runs_from_its_begin_to_its_end(
+def test_the_documented_examples_run(
     bank: Bank, raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for server, name in zip(bank.servers, ("orders", "stock"), strict=True):
@@ -287,15 +287,15 @@ def test_the_page_runs_from_its_begin_to_its_end(
         run[name].close()
     for engine in run["engines"]:
         engine.dispose()
-    with pytest.raises(Malformed, match="is no connection of psycopg 3"):
+    with pytest.raises(Malformed, match="is not a psycopg 3 connection"):
         with transaction(bank.client, {"east": object()}):
             pass
 
 
 def test_the_command_recovers(bank: Bank, raftcoord_cluster: MemoryCluster) -> None:
     def command(dsn: str) -> Result:
-        words = ["tx", "recover", "--dsn", dsn, "--nodes", raftcoord_cluster.address]
-        return CliRunner().invoke(cli, [*words, "--json"])
+        args = ["tx", "recover", "--dsn", dsn, "--nodes", raftcoord_cluster.address]
+        return CliRunner().invoke(cli, [*args, "--json"])
 
     make_ready(bank.east)
     with bank.client.transaction(["east"]) as begun:
@@ -315,7 +315,7 @@ def test_the_command_recovers(bank: Bank, raftcoord_cluster: MemoryCluster) -> N
     assert nowhere.output.count("\n") == 1
 
 
-def test_what_fails_at_the_promise_is_rolled_back_everywhere(bank: Bank) -> None:
+def test_a_failed_prepare_rolls_back_everywhere(bank: Bank) -> None:
     bank.west.execute("create table pairs (id int unique deferrable initially deferred)")
     bank.west.commit()
     with pytest.raises(psycopg.errors.UniqueViolation):
@@ -332,17 +332,17 @@ def test_what_fails_at_the_promise_is_rolled_back_everywhere(bank: Bank) -> None
     assert bank.amounts() == [99, 101]
 
 
-@pytest.mark.parametrize("words", ["rollback", "commit"])
-def test_a_transaction_that_ended_in_its_block_is_no_part(bank: Bank, words: str) -> None:
+@pytest.mark.parametrize("statement", ["rollback", "commit"])
+def test_sql_that_ends_the_transaction_is_detected(bank: Bank, statement: str) -> None:
     with pytest.raises(Misused, match="was ended inside its block"):
         with transaction(bank.client, bank.databases):
             bank.west.execute("update accounts set amount = 1")
-            bank.east.execute(words)
+            bank.east.execute(statement)
             bank.east.execute("update accounts set amount = 2")
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_rows_may_be_made_as_one_likes(bank: Bank) -> None:
+def test_custom_row_factories_work(bank: Bank) -> None:
     for connection in (bank.east, bank.west):
         connection.row_factory = dict_row  # type: ignore[assignment]
     with transaction(bank.client, bank.databases):
@@ -350,27 +350,27 @@ def test_rows_may_be_made_as_one_likes(bank: Bank) -> None:
     assert (bank.amounts(), bank.recover()) == ([70, 130], [])
 
 
-def test_a_part_is_done_once_and_by_who_takes_part(bank: Bank) -> None:
+def test_branch_rejects_repeats_and_unknown_participants(bank: Bank) -> None:
     def take() -> None:
         with branch(bank.client, begun.id, "east", bank.east, wait=0.1):
             bank.east.execute("update accounts set amount = amount - 1")
 
     with pytest.raises(TransactionDecided), bank.client.transaction(["east", "west"]) as begun:
-        with pytest.raises(UnknownParticipant, match="eats takes no part"):
+        with pytest.raises(UnknownParticipant, match="eats is not a participant"):
             with branch(bank.client, begun.id, "eats", bank.east):
                 pass
         with pytest.raises(OutcomeUnknown, match="is not decided after"):
             take()
         with pytest.raises(VoteConflict, match="has voted commit already"):
             take()
-        bank.client._core.ask("POST", f"/v1/transactions/{begun.id}/rollback")
+        bank.client._core.request("POST", f"/v1/transactions/{begun.id}/rollback")
         with pytest.raises(TransactionDecided):
             take()
     assert bank.recover() == ["rolled back"]
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_recovery_finds_what_was_rolled_back_by_hand(bank: Bank) -> None:
+def test_recovery_detects_a_manual_rollback(bank: Bank) -> None:
     place = make_ready(bank.east)
     meta = {"databases": [place]}
     with bank.client.transaction(["east"], decide="auto", meta=meta) as begun:
@@ -385,7 +385,7 @@ def test_recovery_finds_what_was_rolled_back_by_hand(bank: Bank) -> None:
 
 
 def test_a_database_that_cannot_prepare_says_what_to_set(bank: Bank) -> None:
-    server = Server(most=0)
+    server = Server(max_prepared=0)
     try:
         with pytest.raises(Misused, match="set max_prepared_transactions in its"):
             with transaction(bank.client, {"east": server.connect()}):

@@ -166,7 +166,7 @@ def test_own_queries_do_not_depend_on_the_users_settings(
 @pytest.mark.parametrize(
     "statement", ["create temporary table mine (id int)", "notify changes", "listen changes"]
 )
-def test_what_postgresql_does_not_prepare_is_explained(
+def test_statements_that_cannot_be_prepared_are_explained(
     server: Server, raftcoord_client: Client, app: Connection, statement: str
 ) -> None:
     with pytest.raises(psycopg.errors.FeatureNotSupported, match="move these before or after it"):
@@ -246,7 +246,7 @@ def absent_standby(server: Server) -> Iterator[None]:
             expect("")
 
 
-def test_a_part_that_no_standby_has_is_not_promised(
+def test_an_unreplicated_prepare_aborts(
     server: Server, raftcoord_client: Client, app: Connection
 ) -> None:
     with absent_standby(server), pytest.raises(NotReplicated, match="canceling wait"):

@@ -18,7 +18,7 @@ import pytest
 
 from cluster.places import free_port
 from raftcoord.client import Client
-from raftcoord.client.options import LONGEST_WAIT
+from raftcoord.client.options import MAX_WAIT
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
@@ -93,7 +93,7 @@ def test_clients_work_through_a_proxy(proxy: Proxy) -> None:
         assert next(watch).path == "locks/orders/42"
         waiting = threading.Thread(target=other.lock("orders/42", wait=30).acquire)
         waiting.start()
-        wait_for(lambda: client.lock("orders/42").contenders()["queue"], "somebody waits")
+        wait_for(lambda: client.lock("orders/42").contenders()["queue"], "a client waits")
         grant.release()
         waiting.join()
         watch.close()
@@ -116,8 +116,8 @@ def test_each_feature_of_http_passes_the_proxy(proxy: Proxy) -> None:
             body = {"owner": "me", "ttl": 30}
             target = "/v1/locks/orders%2F42/acquire"
             await stream.send_bytes(msgspec.msgpack.encode([[1, "POST", target, body]]))
-            (answer,) = msgspec.msgpack.decode(await stream.receive_bytes())
-            assert (answer[1], answer[3]["name"]) == (200, "orders/42")
+            (response,) = msgspec.msgpack.decode(await stream.receive_bytes())
+            assert (response[1], response[3]["name"]) == (200, "orders/42")
             # The event is short: a proxy that buffers would hold it back.
             assert b"locks/orders/42" in await watch.content.readuntil(b"\n\n")
 
@@ -143,7 +143,7 @@ def test_no_proxy_ends_the_longest_wait() -> None:
     for text, count in zip(settings, (1, 3), strict=True):
         seconds = re.findall(r"(?:read_timeout|client|server|tunnel) (\d+)s", text)
         assert len(seconds) == count
-        assert min(map(int, seconds)) > LONGEST_WAIT
+        assert min(map(int, seconds)) > MAX_WAIT
 
 
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])

@@ -36,13 +36,16 @@ def use(url, **options):
 
 use(f"raftcoord+https://{url}?{file}")
 use(f"raftcoord://{url}?{file}&timeout=20&patience=5")
+use(f"raftcoord://{url}?{file}&retry_timeout=5")
 use(f"raftcoord://{url}", ca=ca, credential=open(credential).read())
 for wrong, named in {
     f"raftcoord+https://{url}?ca={ca}": "credential",
     f"raftcoord+https://{url}?{file}.gone": "credential_file",
-    f"raftcoord+https://{url}?ca={ca}.gone": "authorities",
+    f"raftcoord+https://{url}?ca={ca}.gone": "CA file",
     f"raftcoord+https://{url}": "not trusted",
     f"raftcoord://{url}?timeout=30s": "timeout is '30s'",
+    f"raftcoord://{url}?retry_timeout=soon": "retry_timeout is 'soon'",
+    f"raftcoord://{url}?patience=soon": "patience is 'soon'",
 }.items():
     try:
         use(wrong)
@@ -87,7 +90,7 @@ if not child:
             continue
         os._exit(1)
     os._exit(0)
-assert os.waitpid(child, 0)[1] == 0, "the child can use what belongs to its parent"
+assert os.waitpid(child, 0)[1] == 0, "the child can use its parent's objects"
 assert lock.is_still_owner()
 assert coordinator.get_members(b"g").get() == {b"worker-1"}
 """
@@ -119,9 +122,9 @@ def test_a_secured_node_is_reached_by_the_options_of_the_url(
         address, ca = f"localhost:{cluster.port}", Places(cluster.folder).authority
         credential = tmp_path / "credential"
         with Client(f"https://{address}", ca=ca) as client:
-            begun = client._core.ask("POST", "/v1/access:begin", {"identity": "root"}).value
+            begun = client._core.request("POST", "/v1/access:begin", {"identity": "root"}).value
         credential.write_text(f"{begun['credential']}\n")
-        told = environment.run("-W", "ignore", "-c", PROGRAM, address, str(ca), str(credential))
-        assert told == "used\n"
+        output = environment.run("-W", "ignore", "-c", PROGRAM, address, str(ca), str(credential))
+        assert output == "used\n"
     finally:
         cluster.close()

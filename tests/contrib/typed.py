@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from raftcoord.client import AsyncClient, Client, Grant
 
-client = Client("localhost:8080", patience=3)
+client = Client("localhost:8080", retry_timeout=3)
 
 
 @client.synchronized("{f_name}")

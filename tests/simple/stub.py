@@ -4,15 +4,15 @@ import socket
 import threading
 
 
-class Silent:
+class StubServer:
     """A server that records requests and sends predefined responses.
 
     Args:
         statuses: status for each request; None closes the connection without a response.
     """
 
-    def __init__(self, answers: list[int | None]) -> None:
-        self.answers = answers
+    def __init__(self, statuses: list[int | None]) -> None:
+        self.statuses = statuses
         self.requests: list[str] = []
         self._socket = socket.create_server(("127.0.0.1", 0))
         self.port = self._socket.getsockname()[1]
@@ -20,7 +20,7 @@ class Silent:
         self._thread.start()
 
     def _serve(self) -> None:
-        for status in self.answers:
+        for status in self.statuses:
             try:
                 connection, _ = self._socket.accept()
             except OSError:

@@ -12,7 +12,7 @@ from raftcoord.simple import ConsistentHash
 NODES = ["cache-1", "cache-2", "cache-3", "日本"]
 
 
-def test_it_gives_the_answers_of_the_ring() -> None:
+def test_lookups_match_the_hash_ring() -> None:
     ring = HashRing(dict.fromkeys(NODES, 1.0))
     hashed = ConsistentHash(NODES)
     for number in range(500):
@@ -24,11 +24,11 @@ def test_the_order_of_nodes_and_the_process_do_not_matter() -> None:
         "from raftcoord.simple import ConsistentHash as C;"
         "print(','.join(C(['c','a','b']).get(str(i)) for i in range(50)))"
     )
-    said = subprocess.run(
+    output = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     ).stdout.strip()
     hashed = ConsistentHash(("a", "b", "c"))
-    assert said == ",".join(hashed.get(str(number)) for number in range(50))
+    assert output == ",".join(hashed.get(str(number)) for number in range(50))
 
 
 def test_few_keys_move_when_a_node_comes() -> None:
@@ -41,7 +41,7 @@ def test_few_keys_move_when_a_node_comes() -> None:
 @pytest.mark.parametrize(
     "nodes", [[], [""], [1], ["a", None], None, 5, "", ["a", "\ud800"], [b"a"]]
 )
-def test_what_is_no_list_of_names(nodes: list[str]) -> None:
+def test_invalid_nodes_are_rejected(nodes: list[str]) -> None:
     with pytest.raises(Malformed) as raised:
         ConsistentHash(nodes)
     assert raised.value.fields["field"] == "nodes"
@@ -50,7 +50,7 @@ def test_what_is_no_list_of_names(nodes: list[str]) -> None:
 
 
 @pytest.mark.parametrize("key", [5, None, b"key", "\ud800"])
-def test_what_is_no_key(key: str) -> None:
+def test_invalid_keys_are_rejected(key: str) -> None:
     with pytest.raises(Malformed) as raised:
         ConsistentHash(["a"]).get(key)
     assert raised.value.fields["field"] == "key"

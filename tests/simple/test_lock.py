@@ -14,42 +14,42 @@ from raftcoord.errors import Malformed, NoLeader, NotHolder, NotReady, OutcomeUn
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from raftcoord.simple.server import Server
 from raftcoord.testing import MemoryCluster
-from tests.simple.stub import Silent
+from tests.simple.stub import StubServer
 
 
-def lock(made: MemoryCluster, **fields: float) -> DistributedLock:
-    return DistributedLock(f"http://{made.address}/lock", key="a/b", **fields)
+def lock(cluster: MemoryCluster, **fields: float) -> DistributedLock:
+    return DistributedLock(f"http://{cluster.address}/lock", key="a/b", **fields)
 
 
-def holders(made: MemoryCluster) -> int:
-    return len(made.do(lambda house: house.machine.locks.get("a/b").holders))
+def holders(cluster: MemoryCluster) -> int:
+    return len(cluster.do(lambda server: server.machine.locks.get("a/b").holders))
 
 
-def test_it_is_held_and_given_back() -> None:
-    with MemoryCluster() as made:
-        one = lock(made)
+def test_acquire_and_release() -> None:
+    with MemoryCluster() as cluster:
+        one = lock(cluster)
         assert one.acquire() is True
-        assert holders(made) == 1
+        assert holders(cluster) == 1
         one.release()
-        assert holders(made) == 0
+        assert holders(cluster) == 0
         with pytest.raises(NotHolder):
             one.release()
 
 
-def test_a_block_holds_it() -> None:
-    with MemoryCluster() as made:
-        with lock(made) as held:
+def test_a_block_holds_the_lock() -> None:
+    with MemoryCluster() as cluster:
+        with lock(cluster) as held:
             assert isinstance(held, DistributedLock)
-            assert holders(made) == 1
-        assert holders(made) == 0
-        with pytest.raises(KeyError), lock(made):
+            assert holders(cluster) == 1
+        assert holders(cluster) == 0
+        with pytest.raises(KeyError), lock(cluster):
             raise KeyError
-        assert holders(made) == 0
+        assert holders(cluster) == 0
 
 
 def test_two_objects_are_two_holders() -> None:
-    with MemoryCluster() as made:
-        one, two = lock(made), lock(made)
+    with MemoryCluster() as cluster:
+        one, two = lock(cluster), lock(cluster)
         one.acquire()
         with pytest.raises(NotHolder):
             two.release()
@@ -63,7 +63,7 @@ def test_two_objects_are_two_holders() -> None:
         waiter.start()
         # Wait until the waiter has been rejected at least once.
         until = time.monotonic() + 10
-        while made.do(lambda house: house.node.barriers) < 2:
+        while cluster.do(lambda server: server.node.barriers) < 2:
             assert time.monotonic() < until
         assert not got.is_set()
         one.release()
@@ -72,14 +72,14 @@ def test_two_objects_are_two_holders() -> None:
         two.release()
 
 
-def test_many_threads_are_never_two_at_once() -> None:
-    with MemoryCluster() as made:
+def test_threads_exclude_each_other() -> None:
+    with MemoryCluster() as cluster:
         inside: list[int] = []
         most: list[int] = []
 
         def work(number: int) -> None:
             for _ in range(5):
-                with lock(made):
+                with lock(cluster):
                     inside.append(number)
                     most.append(len(inside))
                     inside.remove(number)
@@ -94,37 +94,37 @@ def test_many_threads_are_never_two_at_once() -> None:
 
 
 def test_a_lock_that_ran_out_is_no_longer_held() -> None:
-    with MemoryCluster() as made:
-        one = lock(made, expire=5)
+    with MemoryCluster() as cluster:
+        one = lock(cluster, expire=5)
         one.acquire()
-        made.do(lambda house: house.node.advance(5_000))
+        cluster.do(lambda server: server.node.advance(5_000))
         with pytest.raises(NotHolder):
             one.release()
-        with pytest.raises(NotHolder), lock(made, expire=5):
-            made.do(lambda house: house.node.advance(5_000))
+        with pytest.raises(NotHolder), lock(cluster, expire=5):
+            cluster.do(lambda server: server.node.advance(5_000))
         # The block's own exception is not masked.
         with pytest.raises(KeyError):
-            _lose_it_and_fail(made)
+            _lose_it_and_fail(cluster)
 
 
-def _lose_it_and_fail(made: MemoryCluster) -> None:
-    with lock(made, expire=5):
-        made.do(lambda house: house.node.advance(5_000))
+def _lose_it_and_fail(cluster: MemoryCluster) -> None:
+    with lock(cluster, expire=5):
+        cluster.do(lambda server: server.node.advance(5_000))
         raise KeyError
 
 
 def test_an_election_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcoord.server.gateway.gateway.SUBMIT_TIMEOUT", 0.05)
-    with MemoryCluster() as made:
-        made.do(lambda house: house.node.faults.extend(["overloaded", "no-leader"]))
-        assert lock(made).acquire()
+    with MemoryCluster() as cluster:
+        cluster.do(lambda server: server.node.faults.extend(["overloaded", "no-leader"]))
+        assert lock(cluster).acquire()
 
 
 def test_a_cluster_without_a_leader_is_an_error_in_the_end() -> None:
-    with MemoryCluster() as made:
-        made.do(lambda house: setattr(house.gateway, "acquire", _refuse))
+    with MemoryCluster() as cluster:
+        cluster.do(lambda server: setattr(server.gateway, "acquire", _refuse))
         with pytest.raises(NoLeader):
-            lock(made, timeout=1.0).acquire()
+            lock(cluster, timeout=1.0).acquire()
 
 
 async def _refuse(*_: object, **__: object) -> None:
@@ -135,8 +135,8 @@ def value_of(request: str) -> str:
     return re.findall(r"value=(\w+)", request)[0]
 
 
-def test_after_an_acquire_without_an_answer_it_first_frees_what_it_may_have() -> None:
-    server = Silent([None, None, 200, 409, 200, None, 409])
+def test_an_unanswered_acquire_is_undone_before_the_retry() -> None:
+    server = StubServer([None, None, 200, 409, 200, None, 409])
     one = DistributedLock(f"http://127.0.0.1:{server.port}/lock", key="k", expire=7)
     assert one.acquire()
     one.release()
@@ -148,7 +148,7 @@ def test_after_an_acquire_without_an_answer_it_first_frees_what_it_may_have() ->
 
 
 @pytest.mark.parametrize("kind", [DistributedLock, DistributedTransaction])
-def test_what_is_interrupted_keeps_nothing(monkeypatch: pytest.MonkeyPatch, kind: Any) -> None:
+def test_an_interrupted_request_is_undone(monkeypatch: pytest.MonkeyPatch, kind: Any) -> None:
     exchange = Server._exchange
 
     def interrupted(*request: Any) -> None:
@@ -156,17 +156,17 @@ def test_what_is_interrupted_keeps_nothing(monkeypatch: pytest.MonkeyPatch, kind
         exchange(*request)  # the node executes it
         raise KeyboardInterrupt
 
-    with MemoryCluster() as made:
+    with MemoryCluster() as cluster:
         path = "/lock" if kind is DistributedLock else "/transaction"
         monkeypatch.setattr(Server, "_exchange", interrupted)
-        one = kind(f"http://{made.address}{path}", key="a/b")
+        one = kind(f"http://{cluster.address}{path}", key="a/b")
         with pytest.raises(KeyboardInterrupt):
             one.acquire() if kind is DistributedLock else one.prepare()
-        assert holders(made) == 0
-        assert DistributedTransaction(f"http://{made.address}/transaction", key="a/b").prepare()
+        assert holders(cluster) == 0
+        assert DistributedTransaction(f"http://{cluster.address}/transaction", key="a/b").prepare()
 
 
-def test_who_never_answers_is_an_error_in_the_end() -> None:
+def test_a_silent_server_raises_outcome_unknown() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/lock"
         with pytest.raises(OutcomeUnknown) as raised:
@@ -174,7 +174,7 @@ def test_who_never_answers_is_an_error_in_the_end() -> None:
     assert raised.value.blame == "unknown"
 
 
-def test_who_cannot_be_reached_is_an_error_in_the_end() -> None:
+def test_an_unreachable_server_raises_not_ready() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/lock"
     with pytest.raises(NotReady) as raised:
@@ -212,7 +212,9 @@ def test_who_cannot_be_reached_is_an_error_in_the_end() -> None:
     ],
 )
 @pytest.mark.parametrize("kind", [DistributedLock, DistributedTransaction])
-def test_what_cannot_work_is_refused_at_once(kind: Any, fields: dict[str, object]) -> None:
+def test_invalid_arguments_are_rejected_at_construction(
+    kind: Any, fields: dict[str, object]
+) -> None:
     with pytest.raises(Malformed) as raised:
         kind(**fields)
     assert raised.value.fields["field"] == next(iter(fields))
@@ -220,15 +222,15 @@ def test_what_cannot_work_is_refused_at_once(kind: Any, fields: dict[str, object
     raised.value.detail.encode()
 
 
-def test_a_key_that_is_no_name_is_refused_by_the_server() -> None:
-    with MemoryCluster() as made, pytest.raises(Malformed) as raised:
-        DistributedLock(f"http://{made.address}/lock", key="").acquire()
+def test_the_server_rejects_an_empty_key() -> None:
+    with MemoryCluster() as cluster, pytest.raises(Malformed) as raised:
+        DistributedLock(f"http://{cluster.address}/lock", key="").acquire()
     assert raised.value.fields["field"] == "key"
 
 
 def test_a_url_without_a_path_durations_and_pickles() -> None:
-    with MemoryCluster() as made:
-        base = f"http://{made.address}"
+    with MemoryCluster() as cluster:
+        base = f"http://{cluster.address}"
         one = DistributedLock(base, timedelta(seconds=9), "a", expire=timedelta(seconds=20))
         one.acquire()
         one.expire = timedelta(seconds=30)

@@ -13,19 +13,19 @@ from tests.client.proxy import LOST, FaultyProxy
 
 
 @pytest.fixture
-def made() -> Iterator[MemoryCluster]:
+def cluster() -> Iterator[MemoryCluster]:
     with MemoryCluster() as opened:
         yield opened
 
 
 @pytest.fixture
-def proxy(made: MemoryCluster) -> Iterator[FaultyProxy]:
-    with FaultyProxy(made.address) as opened:
+def proxy(cluster: MemoryCluster) -> Iterator[FaultyProxy]:
+    with FaultyProxy(cluster.address) as opened:
         yield opened
 
 
-def holders(made: MemoryCluster) -> int:
-    return len(made.do(lambda house: house.machine.locks.get("k").holders))
+def holders(cluster: MemoryCluster) -> int:
+    return len(cluster.do(lambda server: server.machine.locks.get("k").holders))
 
 
 def lock(proxy: FaultyProxy, timeout: float = 5) -> DistributedLock:
@@ -38,14 +38,16 @@ def transaction(proxy: FaultyProxy, timeout: float = 5) -> DistributedTransactio
 
 
 @pytest.mark.parametrize("fault", [*LOST, "unsent"])
-def test_what_is_done_is_reported_so(made: MemoryCluster, proxy: FaultyProxy, fault: str) -> None:
+def test_operations_succeed_despite_lost_responses(
+    cluster: MemoryCluster, proxy: FaultyProxy, fault: str
+) -> None:
     one, two = lock(proxy), transaction(proxy)
     proxy.fail_first(fault)
     assert one.acquire()
-    assert holders(made) == 1
+    assert holders(cluster) == 1
     proxy.fail_first(fault)
     one.release()
-    assert holders(made) == 0
+    assert holders(cluster) == 0
     for decide in (two.commit, two.rollback):
         proxy.fail_first(fault)
         assert two.prepare()
@@ -64,16 +66,16 @@ def test_nothing_that_may_be_done_is_reported_as_failed(proxy: FaultyProxy) -> N
 
 
 def test_a_get_that_a_proxy_sends_twice_takes_the_lock_once(
-    made: MemoryCluster, proxy: FaultyProxy
+    cluster: MemoryCluster, proxy: FaultyProxy
 ) -> None:
     """nginx does this if the first node does not respond."""
     proxy.twice = 1
     with lock(proxy):
-        assert holders(made) == 1
-    assert holders(made) == 0
+        assert holders(cluster) == 1
+    assert holders(cluster) == 0
 
 
-def test_a_refusal_is_read_in_the_nodes_words(proxy: FaultyProxy) -> None:
+def test_a_rejection_carries_the_nodes_message(proxy: FaultyProxy) -> None:
     proxy.host = "orders.example"
     for call in (lock(proxy).acquire, transaction(proxy).prepare):
         with pytest.raises(Forbidden, match="add it to"):

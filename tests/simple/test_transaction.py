@@ -7,16 +7,16 @@ import pytest
 from raftcoord.errors import NotPrepared, TransactionDecided
 from raftcoord.simple import DistributedTransaction
 from raftcoord.testing import MemoryCluster
-from tests.simple.stub import Silent
+from tests.simple.stub import StubServer
 
 
-def transaction(made: MemoryCluster, **fields: float) -> DistributedTransaction:
-    return DistributedTransaction(f"http://{made.address}/transaction", key="t", **fields)
+def transaction(cluster: MemoryCluster, **fields: float) -> DistributedTransaction:
+    return DistributedTransaction(f"http://{cluster.address}/transaction", key="t", **fields)
 
 
-def test_it_commits_and_the_contrary_raises() -> None:
-    with MemoryCluster() as made:
-        one = transaction(made)
+def test_rollback_after_commit_raises() -> None:
+    with MemoryCluster() as cluster:
+        one = transaction(cluster)
         assert one.prepare() is True
         one.commit()
         one.commit()
@@ -25,9 +25,9 @@ def test_it_commits_and_the_contrary_raises() -> None:
         assert raised.value.fields["state"] == "committed"
 
 
-def test_it_rolls_back_and_the_contrary_raises() -> None:
-    with MemoryCluster() as made:
-        one = transaction(made)
+def test_commit_after_rollback_raises() -> None:
+    with MemoryCluster() as cluster:
+        one = transaction(cluster)
         assert one.prepare()
         one.rollback()
         one.rollback()
@@ -36,8 +36,8 @@ def test_it_rolls_back_and_the_contrary_raises() -> None:
 
 
 def test_one_is_prepared_at_a_time() -> None:
-    with MemoryCluster() as made:
-        one, two = transaction(made), transaction(made)
+    with MemoryCluster() as cluster:
+        one, two = transaction(cluster), transaction(cluster)
         assert one.prepare()
         assert two.prepare() is False
         assert one.prepare() is False
@@ -54,19 +54,19 @@ def test_one_is_prepared_at_a_time() -> None:
         two.rollback()
 
 
-def test_time_aborts_it() -> None:
-    with MemoryCluster() as made:
-        one = transaction(made, expire=5)
+def test_an_expired_transaction_is_aborted() -> None:
+    with MemoryCluster() as cluster:
+        one = transaction(cluster, expire=5)
         assert one.prepare()
-        made.do(lambda house: house.node.advance(5_000))
+        cluster.do(lambda server: server.node.advance(5_000))
         with pytest.raises(TransactionDecided):
             one.commit()
         one.rollback()
 
 
 def test_a_new_prepare_of_the_same_object_is_a_new_transaction() -> None:
-    with MemoryCluster() as made:
-        one = transaction(made)
+    with MemoryCluster() as cluster:
+        one = transaction(cluster)
         for _ in range(3):
             assert one.prepare()
             one.commit()
@@ -75,24 +75,24 @@ def test_a_new_prepare_of_the_same_object_is_a_new_transaction() -> None:
 
 
 def test_answers_that_are_lost_change_nothing() -> None:
-    with MemoryCluster() as made:
-        one = transaction(made)
-        made.do(lambda house: house.node.faults.append("answer-lost"))
+    with MemoryCluster() as cluster:
+        one = transaction(cluster)
+        cluster.do(lambda server: server.node.faults.append("answer-lost"))
         assert one.prepare()
-        made.do(lambda house: house.node.faults.append("answer-lost"))
+        cluster.do(lambda server: server.node.faults.append("answer-lost"))
         one.commit()
 
 
-def test_after_a_prepare_without_an_answer_it_rolls_that_back_first() -> None:
-    server = Silent([None, None, 409, 200, None, 200])
+def test_an_unanswered_prepare_is_undone_before_the_retry() -> None:
+    server = StubServer([None, None, 409, 200, None, 200])
     one = DistributedTransaction(f"http://127.0.0.1:{server.port}/transaction", key="k", expire=7)
     assert one.prepare()
     one.commit()
-    asked = [json.loads(request.partition(" /transaction ")[2]) for request in server.requests]
-    first, second = asked[0]["value"], asked[3]["value"]
+    requests = [json.loads(request.partition(" /transaction ")[2]) for request in server.requests]
+    first, second = requests[0]["value"], requests[3]["value"]
     assert first != second
     rollback = {"key": "k", "expire": 0, "value": "0", "prepared": first}
     commit = {"key": "k", "expire": 0, "value": second}
-    assert asked[1:3] == [rollback, rollback]
-    assert asked[4:] == [commit, commit]
+    assert requests[1:3] == [rollback, rollback]
+    assert requests[4:] == [commit, commit]
     server.close()

@@ -20,7 +20,7 @@ from tests.house.runner import ROOT
 
 ENVIRONMENT = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 """An installed raftcoord would register the plugin a second time."""
-THEIRS = """
+USER_TESTS = """
 def test_one(raftcoord_client):
     with raftcoord_client.lock("a") as grant:
         assert grant.token == 1
@@ -34,7 +34,7 @@ def test_another_one_has_a_new_cluster(raftcoord_cluster):
 
 
 def test_fixtures_of_a_users_tests(tmp_path: Path) -> None:
-    (tmp_path / "test_theirs.py").write_text(THEIRS)
+    (tmp_path / "test_theirs.py").write_text(USER_TESTS)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "raftcoord.testing.plugin", str(tmp_path)],
         cwd=ROOT,
@@ -47,7 +47,7 @@ def test_fixtures_of_a_users_tests(tmp_path: Path) -> None:
     assert "LockLost" in done.stdout, "a lost lock is never silent"
 
 
-WITHOUT = """
+WITHOUT_POSIX = """
 import os, signal, sys
 
 for name in ("fcntl", "pwd", "resource"):  # Windows has none of them
@@ -56,10 +56,10 @@ del os.fork, os.register_at_fork, signal.SIGHUP, signal.SIGURG
 """
 
 
-def python(code: str, *words: str) -> str:
+def python(code: str, *args: str) -> str:
     """Return the output of a new interpreter. Fails unless that exits with 0."""
     done = subprocess.run(
-        [sys.executable, "-c", code, *words],
+        [sys.executable, "-c", code, *args],
         cwd=ROOT,
         env=ENVIRONMENT,
         capture_output=True,
@@ -76,18 +76,18 @@ def test_the_plugin_loads_no_server_in_runs_that_do_not_use_it(tmp_path: Path) -
         "def test_one():\n"
         "    print('loaded', sorted(each for each in sys.modules if each.startswith('raft')))\n"
     )
-    words = ("-qs", "-p", "no:cacheprovider", "-p", "raftcoord.testing.plugin", str(tmp_path))
-    told = python(f"{WITHOUT}\nimport pytest\nsys.exit(pytest.main(sys.argv[1:]))", *words)
+    args = ("-qs", "-p", "no:cacheprovider", "-p", "raftcoord.testing.plugin", str(tmp_path))
+    output = python(f"{WITHOUT_POSIX}\nimport pytest\nsys.exit(pytest.main(sys.argv[1:]))", *args)
     loaded = ["raftcoord", "raftcoord.errors", "raftcoord.testing", "raftcoord.testing.plugin"]
-    assert f"loaded {loaded}" in told
+    assert f"loaded {loaded}" in output
 
 
 def test_the_command_line_works_without_modules_of_posix() -> None:
-    told = python(f"{WITHOUT}\nfrom raftcoord.cli import main\nmain()", "status", "--help")
-    assert "--nodes" in told
+    output = python(f"{WITHOUT_POSIX}\nfrom raftcoord.cli import main\nmain()", "status", "--help")
+    assert "--nodes" in output
 
 
-def test_time_and_sessions_are_in_the_tests_hands() -> None:
+def test_advance_and_end_sessions_expire_locks() -> None:
     with MemoryCluster() as cluster, cluster.client() as client:
         grant = client.lock("a", ttl=10).acquire()
         cluster.end_sessions()
@@ -108,12 +108,12 @@ def test_without_a_leader_nothing_is_decided_and_nothing_lost() -> None:
     with MemoryCluster() as cluster, cluster.client() as client, ThreadPoolExecutor() as others:
         with client.lock("a") as grant:
             cluster.stop_leading()
-            asked = others.submit(client.lock("b").acquire)
+            pending = others.submit(client.lock("b").acquire)
             with pytest.raises(TimeoutError):
-                asked.result(0.3)
+                pending.result(0.3)
             grant.ensure_held()
             cluster.lead_again()
-            assert asked.result(60).token > grant.token
+            assert pending.result(60).token > grant.token
 
 
 def test_a_lost_answer_does_nothing_twice() -> None:
@@ -128,7 +128,7 @@ def test_a_lost_answer_does_nothing_twice() -> None:
 
         async def both() -> int:
             taking = asyncio.ensure_future(take())
-            while not cluster.do(lambda house: not house.node.faults):
+            while not cluster.do(lambda server: not server.node.faults):
                 await asyncio.sleep(0.01)
             cluster.hang_up()
             return await taking

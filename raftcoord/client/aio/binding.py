@@ -10,23 +10,23 @@ from typing import Any
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.cluster import ClusterConnection
 
 
-class Here:
+class LoopBinding:
     """A client's connections in the user's event loop. The background thread renews sessions."""
 
     def __init__(self, core: Core) -> None:
-        self._made_with = core
+        self._original_core = core
         self._entered: Core | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locker: Locker | None = None
-        self._telling: set[asyncio.Task[Any]] = set()
+        self._callback_tasks: set[asyncio.Task[Any]] = set()
 
     @property
     def core(self) -> Core:
         """The client's core in the current process."""
-        return self._made_with.here()
+        return self._original_core.for_process()
 
     def enter(self) -> None:
         """Bind the client to the running loop. Raises Misused if it is bound to another one."""
@@ -36,7 +36,7 @@ class Here:
             # After the loop is closed, no code can release the locks: let them expire.
             core.leases.is_wanted = lambda: not loop.is_closed()
         elif loop is not self._loop:
-            text = "the client belongs to another event loop; make one here"
+            text = "the client belongs to another event loop; create a new client in this loop"
             raise Misused(text, reason="other-loop")
 
     @property
@@ -44,15 +44,15 @@ class Here:
         """The locker of this event loop. Raises Misused in another loop."""
         self.enter()
         if self._locker is None:
-            self._locker = self.core.locker_for(self.core.new_caller())
+            self._locker = self.core.locker_for(self.core.new_connection())
         return self._locker
 
     @property
-    def caller(self) -> Caller:
+    def connection(self) -> ClusterConnection:
         """The cluster connection of this event loop."""
-        return self.locker.caller
+        return self.locker.connection
 
-    def soon(self, call: Callable[..., object], *args: Any) -> None:
+    def call_soon(self, call: Callable[..., object], *args: Any) -> None:
         """Schedule a function or coroutine function from any thread, unless the loop is closed."""
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._call, call, *args)
@@ -65,9 +65,9 @@ class Here:
         assert self._loop is not None
 
         async def done() -> None:
-            made = call(*args)
-            if asyncio.iscoroutine(made):
-                await made
+            result = call(*args)
+            if asyncio.iscoroutine(result):
+                await result
 
         running = done()
         try:
@@ -77,14 +77,14 @@ class Here:
             raise
 
     def _call(self, call: Callable[..., object], *args: Any) -> None:
-        made = call(*args)
-        if asyncio.iscoroutine(made):
-            task = asyncio.get_running_loop().create_task(made)
-            self._telling.add(task)
-            task.add_done_callback(self._telling.discard)
+        result = call(*args)
+        if asyncio.iscoroutine(result):
+            task = asyncio.get_running_loop().create_task(result)
+            self._callback_tasks.add(task)
+            task.add_done_callback(self._callback_tasks.discard)
 
     async def close(self) -> None:
         """Release everything the client holds, and close its connections."""
         if self._locker is not None:
-            await self._locker.caller.close()
+            await self._locker.connection.close()
         await asyncio.get_running_loop().run_in_executor(None, self.core.close)

@@ -9,21 +9,30 @@ from contextlib import AsyncExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.elections import AsyncElection
 from raftcoord.client.aio.locks import AsyncLock
 from raftcoord.client.aio.rings import AsyncRing
 from raftcoord.client.aio.transactions import AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
-from raftcoord.client.core import PATIENCE, Core
+from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.locks import elections
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
-from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
+from raftcoord.client.options import (
+    RETRY_TIMEOUT,
+    TTL,
+    Duration,
+    LockOptions,
+    TransactionFields,
+    WaitOptions,
+    parse_lock_options,
+    parse_retry_timeout,
+)
+from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import Deal, Guard, fetch_transaction
-from raftcoord.client.watches import Watching
+from raftcoord.client.transactions import Guard, TransactionHandle, fetch_transaction
+from raftcoord.client.watches import WatchStream
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,18 +68,20 @@ class AsyncClient(Handle):
         self,
         addresses: str | Iterable[str] | None = None,
         *,
-        patience: Duration = PATIENCE,
+        retry_timeout: Duration = RETRY_TIMEOUT,
+        patience: Duration = RETRY_TIMEOUT,
         ca: str | os.PathLike[str] | None = None,
         credential: str | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
     ) -> None:
-        self._here = Here(Core(addresses, patience, ca, credential, cert, key))
+        retry_timeout = parse_retry_timeout(retry_timeout, patience)
+        self._binding = LoopBinding(Core(addresses, retry_timeout, ca, credential, cert, key))
 
     def _label(self) -> str:
-        return ", ".join(self._here.core.urls)
+        return ", ".join(self._binding.core.urls)
 
-    def lock(self, *names: str, **how: Unpack[LockOptions]) -> AsyncLock:
+    def lock(self, *names: str, **options: Unpack[LockOptions]) -> AsyncLock:
         """Return a lock object. No request is sent until it is acquired.
 
         Example:
@@ -87,7 +98,7 @@ class AsyncClient(Handle):
             Malformed: a name or an option is invalid.
             TypeError: an option is unknown. `timeout=` is ambiguous: use `ttl=` or `wait=`.
         """
-        return AsyncLock(self._here, of_lock(names, how))
+        return AsyncLock(self._binding, parse_lock_options(names, options))
 
     @overload
     def synchronized(
@@ -95,16 +106,16 @@ class AsyncClient(Handle):
         name: str,
         *,
         if_locked: Literal["wait", "raise"] = "wait",
-        **how: Unpack[LockOptions],
+        **options: Unpack[LockOptions],
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]: ...
 
     @overload
     def synchronized(
-        self, name: str, *, if_locked: Literal["skip"], **how: Unpack[LockOptions]
+        self, name: str, *, if_locked: Literal["skip"], **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T | None]]]: ...
 
     def synchronized(
-        self, name: str, *, if_locked: IfLocked = "wait", **how: Unpack[LockOptions]
+        self, name: str, *, if_locked: IfLocked = "wait", **options: Unpack[LockOptions]
     ) -> Any:
         """Return a decorator that runs a coroutine function while holding a lock.
 
@@ -120,23 +131,27 @@ class AsyncClient(Handle):
             **options: see `LockOptions`.
         """
         check_decorator(name, if_locked)
-        if if_locked != "wait" and not how.keys() & Waiting.__annotations__:
-            how["wait"] = 0
-        of_lock((name,), how)  # Reject invalid options now rather than at the first call.
+        if if_locked != "wait" and not options.keys() & WaitOptions.__annotations__:
+            options["wait"] = 0
+        parse_lock_options(
+            (name,), options
+        )  # Reject invalid options now rather than at the first call.
 
         def wrap(
             function: Callable[P, Awaitable[T]], name_of: Callable[..., str]
         ) -> Callable[P, Coroutine[Any, Any, T | None]]:
             @functools.wraps(function)
-            async def locked(*given: P.args, **named: P.kwargs) -> T | None:
+            async def locked(*args: P.args, **kwargs: P.kwargs) -> T | None:
                 async with AsyncExitStack() as held:
                     try:
-                        await held.enter_async_context(self.lock(name_of(*given, **named), **how))
+                        await held.enter_async_context(
+                            self.lock(name_of(*args, **kwargs), **options)
+                        )
                     except LockTimeout:
                         if if_locked == "skip":
                             return None
                         raise
-                    return finished(function, await function(*given, **named))
+                    return ensure_finished(function, await function(*args, **kwargs))
 
             return locked
 
@@ -144,7 +159,7 @@ class AsyncClient(Handle):
 
     def election(self, name: str) -> AsyncElection:
         """Return the leader election with this name; see `AsyncElection`."""
-        return AsyncElection(self._here, name)
+        return AsyncElection(self._binding, name)
 
     async def once(
         self,
@@ -168,7 +183,7 @@ class AsyncClient(Handle):
             retention: seconds for which the cluster remembers the claim.
             meta: JSON object stored with the claim.
         """
-        return await elections.claim_slot(self._here.locker, name, slot, retention, meta)
+        return await elections.claim_slot(self._binding.locker, name, slot, retention, meta)
 
     def transaction(
         self,
@@ -191,10 +206,10 @@ class AsyncClient(Handle):
                 API.
         """
 
-        async def begin(locker: Locker) -> Deal:
-            return await Deal.begin(locker, participants, timeout, ttl, guards, fields)
+        async def begin(locker: Locker) -> TransactionHandle:
+            return await TransactionHandle.begin(locker, participants, timeout, ttl, guards, fields)
 
-        return AsyncTransaction(begin, self._here)
+        return AsyncTransaction(begin, self._binding)
 
     async def transaction_state(
         self, number: int, *, wait: Duration | None = 0.0
@@ -209,11 +224,11 @@ class AsyncClient(Handle):
             UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
-        return await fetch_transaction(self._here.caller, number, wait)
+        return await fetch_transaction(self._binding.connection, number, wait)
 
     def ring(self, name: str) -> AsyncRing:
         """Return the consistent-hash ring with this name; see `AsyncRing`."""
-        return AsyncRing(self._here, self._here.core.ring(arguments.name("name", name)))
+        return AsyncRing(self._binding, self._binding.core.ring(arguments.name("name", name)))
 
     def watch(self, prefix: str = "", *, since: int | None = None) -> AsyncWatch:
         """Return an iterator over the changes under a path; see `AsyncWatch`.
@@ -222,11 +237,11 @@ class AsyncClient(Handle):
             prefix: start of the paths to watch, such as `"locks/orders/"`. Empty for all paths.
             since: deliver the changes after this revision. None starts from now.
         """
-        return AsyncWatch(Watching(self._here.caller, prefix, since))
+        return AsyncWatch(WatchStream(self._binding.connection, prefix, since))
 
     async def close(self) -> None:
         """Release everything the client holds, and close its connections."""
-        await self._here.close()
+        await self._binding.close()
 
     async def __aenter__(self) -> Self:
         return self

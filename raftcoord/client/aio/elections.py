@@ -7,15 +7,15 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, Unpack
 
 from raftcoord import arguments
-from raftcoord.client.aio.binding import Here
-from raftcoord.client.aio.locks import AsyncGrant, AsyncTaking
+from raftcoord.client.aio.binding import LoopBinding
+from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import LockLost
 from raftcoord.client.locks import elections
-from raftcoord.client.options import LeadOptions, of_election
-from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.options import LeadOptions, parse_lead_options
+from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Watching
+from raftcoord.client.watches import WatchStream
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ class AsyncTerm(AsyncGrant):
         Raises:
             NotHolder: the term has ended.
         """
-        await elections.proclaim(self._locker.caller, self, value)
+        await elections.proclaim(self._locker.connection, self, value)
 
 
 class AsyncElection(Handle):
@@ -43,22 +43,24 @@ class AsyncElection(Handle):
             await term.proclaim({"address": "10.0.0.1:80"})
     """
 
-    def __init__(self, here: Here, name: str) -> None:
-        self._here = here
+    def __init__(self, binding: LoopBinding, name: str) -> None:
+        self._binding = binding
         self._name = arguments.name("name", name)
 
     def _label(self) -> str:
         return self._name
 
-    def lead(self, **how: Unpack[LeadOptions]) -> AsyncTaking[AsyncTerm]:
+    def lead(self, **options: Unpack[LeadOptions]) -> AsyncAcquirable[AsyncTerm]:
         """Return a context manager that waits for leadership and resigns on exit.
 
         Args:
             **options: see `LeadOptions`.
         """
-        return AsyncTaking(self._here, of_election(self._name, how), AsyncTerm)
+        return AsyncAcquirable(self._binding, parse_lead_options(self._name, options), AsyncTerm)
 
-    async def run(self, work: Callable[[AsyncTerm], Awaitable[T]], **how: Unpack[LeadOptions]) -> T:
+    async def run(
+        self, work: Callable[[AsyncTerm], Awaitable[T]], **options: Unpack[LeadOptions]
+    ) -> T:
         """Run a function as the leader and return its result.
 
         If leadership is lost, the function is cancelled and called again in the next term.
@@ -71,10 +73,10 @@ class AsyncElection(Handle):
         while True:
             term = None
             try:
-                async with self.lead(**how) as term:
+                async with self.lead(**options) as term:
                     done: Any = work(term)
                     result: T = await done if inspect.isawaitable(done) else done
-                    return finished(work, result)
+                    return ensure_finished(work, result)
             except LockLost:
                 if term is None or not term.lost.is_set():
                     raise
@@ -84,8 +86,8 @@ class AsyncElection(Handle):
 
         `leader` is None while the election has no leader.
         """
-        return await elections.fetch_state(self._here.caller, self._name)
+        return await elections.fetch_state(self._binding.connection, self._name)
 
     def watch(self) -> AsyncWatch:
         """Return a watch that reports each new leader, new value and vacancy, in order."""
-        return AsyncWatch(Watching(self._here.caller, f"elections/{self._name}", None))
+        return AsyncWatch(WatchStream(self._binding.connection, f"elections/{self._name}", None))

@@ -7,20 +7,20 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.locks import fast_path
-from raftcoord.client.locks.grants import Holding, Taken
-from raftcoord.client.locks.owners import Agents
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.options import Waiting, Wish, waiting
+from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.errors import RaftcoordError
 
 OnLost = Callable[[Any], object] | None
 
 
-class AsyncGrant(Holding):
+class AsyncGrant(BaseGrant):
     """An acquired lock, or several locks acquired together.
 
     Send `token` with every write to the protected resource, and let the resource reject tokens
@@ -33,20 +33,25 @@ class AsyncGrant(Holding):
     """
 
     def __init__(
-        self, held: Held, key: object, names: tuple[str, ...], here: Here, on_lost: OnLost
+        self,
+        held: HeldLock,
+        key: object,
+        names: tuple[str, ...],
+        binding: LoopBinding,
+        on_lost: OnLost,
     ) -> None:
         super().__init__(held, key, names)
         self.lost = asyncio.Event()
-        self._here = here
-        self._locker = here.locker
+        self._binding = binding
+        self._locker = binding.locker
         self._on_lost = on_lost
-        self._block: _Block | None = None
-        held.tell(self, lambda _: here.soon(self._lose))
+        self._scope: _CancelScope | None = None
+        held.add_listener(self, lambda _: binding.call_soon(self._handle_loss))
 
-    def _lose(self) -> Any:
+    def _handle_loss(self) -> Any:
         self.lost.set()
-        if self._block is not None and not self._is_over:
-            self._block.cancel()
+        if self._scope is not None and not self._is_released:
+            self._scope.cancel()
         return None if self._on_lost is None else self._on_lost(self)
 
     async def extend(self) -> float:
@@ -60,8 +65,8 @@ class AsyncGrant(Holding):
             Unavailable: the cluster cannot be reached.
         """
         self.ensure_held()
-        core = self._here.core
-        await asyncio.wrap_future(core.background.begin(core.leases.renew(self._held.lease)))
+        core = self._binding.core
+        await asyncio.wrap_future(core.background.submit(core.leases.renew(self._held.lease)))
         await self._locker.verify(self._held)
         self.ensure_held()
         return self.remaining()
@@ -71,12 +76,12 @@ class AsyncGrant(Holding):
 
         If the calling task is cancelled, the release still completes first.
         """
-        if not self._ends():
+        if not self._mark_released():
             return False
-        kept = await fast_path.release(self._locker, self._held, self._key)
-        if not kept:
+        was_held = await fast_path.release(self._locker, self._held, self._key)
+        if not was_held:
             self.lost.set()
-        return kept
+        return was_held
 
     async def __aenter__(self) -> Self:
         """Enter a block that releases the lock on exit: `async with await lock.acquire(wait=1):`.
@@ -84,28 +89,28 @@ class AsyncGrant(Holding):
         Raises LockLost if the lock is not held.
         """
         self.ensure_held()
-        self._block = _Block()
+        self._scope = _CancelScope()
         return self
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        assert self._block is not None
-        is_cancelled_by_loss = self._block.left() and isinstance(error, asyncio.CancelledError)
-        if error is None and self._is_over:
+        assert self._scope is not None
+        is_cancelled_by_loss = self._scope.exit() and isinstance(error, asyncio.CancelledError)
+        if error is None and self._is_released:
             return  # released inside the block
         try:
-            kept = await self.release()
+            was_held = await self.release()
         except RaftcoordError:
             if error is None:  # do not mask the block's own exception
                 raise
-            kept = False
-        if is_cancelled_by_loss or (error is None and not kept):
+            was_held = False
+        if is_cancelled_by_loss or (error is None and not was_held):
             raise self._held.error() from None
 
 
 G = TypeVar("G", bound=AsyncGrant)
 
 
-class AsyncTaking(Taken[G]):
+class AsyncAcquirable(BaseLock[G]):
     """A lock or a leadership, acquired by `async with` or by `acquire`.
 
     Each task is a separate holder, so tasks can share one object.
@@ -113,21 +118,21 @@ class AsyncTaking(Taken[G]):
 
     def __init__(
         self,
-        here: Here,
-        wish: Wish,
-        grant: Callable[[Held, object, tuple[str, ...], Here, OnLost], G],
+        binding: LoopBinding,
+        options: AcquireOptions,
+        grant: Callable[[HeldLock, object, tuple[str, ...], LoopBinding, OnLost], G],
     ) -> None:
-        super().__init__(wish.terms)
-        self._here = here
-        check_callback("on_lost", wish.on_lost, awaited=True)
-        self._wish = wish
-        self._grant = grant
+        super().__init__(options.spec)
+        self._binding = binding
+        check_callback("on_lost", options.on_lost, awaited=True)
+        self._options = options
+        self._grant_class = grant
 
     @property
-    def _agents(self) -> Agents:
-        return self._here.core.agents
+    def _owners(self) -> OwnerNames:
+        return self._binding.core.owners
 
-    async def acquire(self, **how: Unpack[Waiting]) -> G:
+    async def acquire(self, **options: Unpack[WaitOptions]) -> G:
         """Wait for the lock and return its grant.
 
         Args:
@@ -142,14 +147,14 @@ class AsyncTaking(Taken[G]):
             Unavailable: the cluster cannot be reached; nothing was executed.
             OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = waiting(how) if how else self._wish.wait
+        wait = parse_wait(options) if options else self._options.wait
         key = object()
-        locker, owner = self._here.locker, self._agents.name()
+        locker, owner = self._binding.locker, self._owners.current()
         held = await self._waits.watch(
-            self._terms.names[0], lambda: fast_path.acquire(locker, self._terms, owner, wait, key)
+            self._spec.names[0], lambda: fast_path.acquire(locker, self._spec, owner, wait, key)
         )
-        grant = self._grant(held, key, self._terms.names, self._here, self._wish.on_lost)
-        self._put(grant)
+        grant = self._grant_class(held, key, self._spec.names, self._binding, self._options.on_lost)
+        self._track(grant)
         return grant
 
     async def try_lock(self) -> G | None:
@@ -161,7 +166,7 @@ class AsyncTaking(Taken[G]):
 
     async def extend(self) -> float:
         """Renew the current task's grant; see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
-        return await self._own().extend()
+        return await self._current_grant().extend()
 
     async def release(self) -> bool:
         """Release the current task's grant. Return False if the lock was already lost.
@@ -169,19 +174,19 @@ class AsyncTaking(Taken[G]):
         Raises:
             NotHolder: this task has not acquired the lock.
         """
-        return await self._own().release()
+        return await self._current_grant().release()
 
     async def __aenter__(self) -> G:
         grant = await self.acquire()
-        grant._block = _Block()
-        self._entered.put(grant)
+        grant._scope = _CancelScope()
+        self._entered.push(grant)
         return grant
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        await self._left().__aexit__(kind, error, trace)
+        await self._pop_entered().__aexit__(kind, error, trace)
 
 
-class AsyncLock(AsyncTaking[AsyncGrant]):
+class AsyncLock(AsyncAcquirable[AsyncGrant]):
     """A distributed lock, or several that are acquired together. Created by `AsyncClient.lock`.
 
     Example:
@@ -191,8 +196,8 @@ class AsyncLock(AsyncTaking[AsyncGrant]):
                 await ship(token=grant.token)
     """
 
-    def __init__(self, here: Here, wish: Wish) -> None:
-        super().__init__(here, wish, AsyncGrant)
+    def __init__(self, binding: LoopBinding, options: AcquireOptions) -> None:
+        super().__init__(binding, options, AsyncGrant)
 
     async def contenders(self) -> dict[str, Any]:
         """Return the holders and the number of waiters of the (first) lock.
@@ -200,8 +205,8 @@ class AsyncLock(AsyncTaking[AsyncGrant]):
         Returns:
             `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
         """
-        target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
-        value: dict[str, Any] = (await self._here.caller.ask("GET", target)).value
+        target = f"/v1/locks/{quote(self._spec.names[0], safe='')}"
+        value: dict[str, Any] = (await self._binding.connection.request("GET", target)).value
         return value
 
     async def locked(self) -> bool:
@@ -209,7 +214,7 @@ class AsyncLock(AsyncTaking[AsyncGrant]):
         return bool((await self.contenders())["holders"])
 
 
-class _Block:
+class _CancelScope:
     """Cancel scope of an `async with` block, which is cancelled when its lock is lost."""
 
     def __init__(self) -> None:
@@ -217,18 +222,22 @@ class _Block:
         assert task is not None
         self._task = task
         self._cancelling = task.cancelling()
-        self._cancelled = self._over = False
+        self._cancelled = self._has_exited = False
 
     def cancel(self) -> None:
         """Cancel the task unless it has left the block."""
-        if not self._over:
+        if not self._has_exited:
             self._cancelled = self._task.cancel("the lock is lost")
 
-    def left(self) -> bool:
+    def exit(self) -> bool:
         """Leave the block. Return whether the lost lock was the only reason for a cancellation."""
-        if self._over:  # a nested block of the same grant has already ended
+        if self._has_exited:  # a nested block of the same grant has already ended
             return False
-        self._over = True
+        self._has_exited = True
         if not self._cancelled or asyncio.current_task() is not self._task:
             return False
         return self._task.uncancel() <= self._cancelling
+
+
+AsyncTaking = AsyncAcquirable
+"""Alias kept for compatibility."""

@@ -6,17 +6,17 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Self, Unpack
 
-from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import (
     MemberFields,
     MemberOptions,
     RingOptions,
     check_options,
-    of_member,
+    parse_member_options,
 )
-from raftcoord.client.rings.cache import Followed, Image
-from raftcoord.client.rings.membership import Hooks, Membership, Range, Ranges, Told
+from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.rings.membership import Hooks, Membership, Range, RangeHook, Ranges
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.runtime.handles import Handle
 
@@ -30,40 +30,46 @@ class AsyncMember(Handle):
         lost: event that is set if the member is removed or replaced before it leaves.
     """
 
-    def __init__(self, here: Here, followed: Followed, name: str, how: MemberOptions) -> None:
+    def __init__(
+        self, binding: LoopBinding, cache: RingCache, name: str, options: MemberOptions
+    ) -> None:
         self.lost = asyncio.Event()
-        self._here = here
-        self._ttl, fields, calls = of_member(how)
-        for option, call in calls.items():
+        self._binding = binding
+        self._ttl, fields, callbacks = parse_member_options(options)
+        for option, call in callbacks.items():
             check_callback(option, call, awaited=True)
-        self._on_lost = calls["on_lost"]
-        hooks = Hooks(self._told(calls["on_assigned"]), self._told(calls["on_revoked"]), self._lose)
+        self._on_lost = callbacks["on_lost"]
+        hooks = Hooks(
+            self._as_hook(callbacks["on_assigned"]),
+            self._as_hook(callbacks["on_revoked"]),
+            self._handle_loss,
+        )
 
         async def join() -> Membership:
-            core = here.core
-            made = Membership(core.caller, core.leases, followed, name, fields, hooks)
-            await made.join(self._ttl)
-            return made
+            core = binding.core
+            membership = Membership(core.connection, core.leases, cache, name, fields, hooks)
+            await membership.join(self._ttl)
+            return membership
 
         self._join = join
         self._membership: Membership | None = None
 
-    def _lose(self, _: str) -> None:
-        self._here.soon(self.lost.set)
+    def _handle_loss(self, _: str) -> None:
+        self._binding.call_soon(self.lost.set)
         if self._on_lost is not None:
-            self._here.soon(self._on_lost)
+            self._binding.call_soon(self._on_lost)
 
-    def _told(self, call: Callable[[Ranges], object] | None) -> Told:
-        async def tell(ranges: Ranges) -> None:
+    def _as_hook(self, call: Callable[[Ranges], object] | None) -> RangeHook:
+        async def notify(ranges: Ranges) -> None:
             if call is not None:
-                await asyncio.wrap_future(self._here.run(call, ranges))
+                await asyncio.wrap_future(self._binding.run(call, ranges))
 
-        return tell
+        return notify
 
     async def _joined(self) -> Self:
         if self._membership is None:
-            self._here.enter()
-            joining = self._here.core.background.begin(self._join())
+            self._binding.enter()
+            joining = self._binding.core.background.submit(self._join())
             self._membership = await asyncio.wrap_future(joining)
         return self
 
@@ -88,15 +94,15 @@ class AsyncMember(Handle):
         """
         check_options(fields, MemberFields)
         if self._membership is None:
-            text = "it has not joined yet: use `async with ring.join(...)`, or await it"
+            text = "the member has not joined yet: use `async with ring.join(...)`, or await it"
             raise Misused(text, reason="not-joined")
-        updating = self._here.core.background.begin(self._membership.update(fields))
+        updating = self._binding.core.background.submit(self._membership.update(fields))
         await asyncio.wrap_future(updating)
 
     async def leave(self) -> None:
         """Stop serving all ranges and leave the ring."""
         if self._membership is not None:
-            leaving = self._here.core.background.begin(self._membership.leave())
+            leaving = self._binding.core.background.submit(self._membership.leave())
             await asyncio.shield(asyncio.wrap_future(leaving))
 
     async def __aenter__(self) -> Self:
@@ -115,36 +121,38 @@ class AsyncRing(Handle):
             member = await ring.get("user:42")
     """
 
-    def __init__(self, here: Here, followed: Followed) -> None:
-        self._here = here
-        self._known = followed
+    def __init__(self, binding: LoopBinding, cache: RingCache) -> None:
+        self._binding = binding
+        self._last_cache = cache
 
     @property
-    def _followed(self) -> Followed:
-        self._known = self._here.core.ring(self._known.name)  # a forked child has its own cache
-        return self._known
+    def _cache(self) -> RingCache:
+        self._last_cache = self._binding.core.ring(
+            self._last_cache.name
+        )  # a forked child has its own cache
+        return self._last_cache
 
     def _label(self) -> str:
-        return self._followed.name
+        return self._cache.name
 
-    async def _image(self) -> Image:
-        if self._known.is_closed:
+    async def _snapshot(self) -> RingSnapshot:
+        if self._last_cache.is_closed:
             raise Misused("the client is closed", reason="closed")
-        image = self._known.image
-        if image is None:
-            background = self._here.core.background
-            await asyncio.wrap_future(background.begin(self._followed.load()))
-            image = self._known.image
-        assert image is not None
-        return image
+        snapshot = self._last_cache.snapshot
+        if snapshot is None:
+            background = self._binding.core.background
+            await asyncio.wrap_future(background.submit(self._cache.load()))
+            snapshot = self._last_cache.snapshot
+        assert snapshot is not None
+        return snapshot
 
     async def get(self, key: str) -> str | None:
         """Return the member that owns the key, or None if the ring is empty."""
-        return (await self._image()).owner(key)
+        return (await self._snapshot()).owner(key)
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, str | None]:
         """Return a mapping from each key to the member that owns it."""
-        return (await self._image()).owners(keys)
+        return (await self._snapshot()).owners(keys)
 
     async def replicas(self, key: str, count: int | None = None) -> list[str]:
         """Return the key's owner and the members that follow it, preferring different zones.
@@ -153,14 +161,14 @@ class AsyncRing(Handle):
             key: key to look up.
             count: number of members. Defaults to the ring's `replicas` setting.
         """
-        return (await self._image()).first(key, count)
+        return (await self._snapshot()).replicas(key, count)
 
     async def members(self) -> dict[str, dict[str, Any]]:
         """Return the members by id, with weight, state and, if set, zone, address, meta,
         session."""
-        return dict((await self._image()).members)
+        return dict((await self._snapshot()).members)
 
-    async def configure(self, **how: Unpack[RingOptions]) -> int:
+    async def configure(self, **options: Unpack[RingOptions]) -> int:
         """Create the ring or replace its settings, and return its version.
 
         Args:
@@ -168,18 +176,18 @@ class AsyncRing(Handle):
 
         Raises Malformed, RingInUse.
         """
-        self._here.enter()
-        configuring = self._here.core.background.begin(self._followed.configure(how))
+        self._binding.enter()
+        configuring = self._binding.core.background.submit(self._cache.configure(options))
         return await asyncio.wrap_future(configuring)
 
-    def join(self, member: str, **how: Unpack[MemberOptions]) -> AsyncMember:
+    def join(self, member: str, **options: Unpack[MemberOptions]) -> AsyncMember:
         """Join the ring. The membership is renewed in the background.
 
         Args:
             member: id of the new member.
             **options: see `MemberOptions`.
         """
-        return AsyncMember(self._here, self._followed, member, how)
+        return AsyncMember(self._binding, self._cache, member, options)
 
     async def watch(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> None:
         """Register a callback for new versions of the ring.
@@ -188,14 +196,14 @@ class AsyncRing(Handle):
             on_change: called with the result of `members()`, in the event loop.
         """
         check_callback("on_change", on_change, awaited=True)
-        self._here.enter()
-        image = await self._image()
-        self._followed.tell(lambda: self._here.soon(self._tell, on_change))
-        if self._followed.image is not image:  # the ring changed before the listener was added
-            self._here.soon(self._tell, on_change)
+        self._binding.enter()
+        snapshot = await self._snapshot()
+        self._cache.add_listener(lambda: self._binding.call_soon(self._notify, on_change))
+        if self._cache.snapshot is not snapshot:  # the ring changed before the listener was added
+            self._binding.call_soon(self._notify, on_change)
 
-    def _tell(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> object:
-        image = self._followed.image
-        if image is None or self._followed.is_closed:
+    def _notify(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> object:
+        snapshot = self._cache.snapshot
+        if snapshot is None or self._cache.is_closed:
             return None
-        return on_change(dict(image.members))
+        return on_change(dict(snapshot.members))

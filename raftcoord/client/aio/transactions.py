@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Self
 
-from raftcoord.client.aio.binding import Here
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import Deal
+from raftcoord.client.transactions import TransactionHandle
 
 
 class AsyncTransaction(Handle):
@@ -22,28 +22,33 @@ class AsyncTransaction(Handle):
             await transaction.vote("orders", "stock")
     """
 
-    def __init__(self, begin: Callable[[Locker], Awaitable[Deal]], here: Here) -> None:
-        self._here = here
+    def __init__(
+        self, begin: Callable[[Locker], Awaitable[TransactionHandle]], binding: LoopBinding
+    ) -> None:
+        self._binding = binding
         self._begin = begin
-        self._deal: Deal | None = None
+        self._handle: TransactionHandle | None = None
 
     @property
-    def deal(self) -> Deal:
+    def _active(self) -> TransactionHandle:
         """The running transaction. Raises Misused before the block is entered."""
-        if self._deal is None:
+        if self._handle is None:
             text = "a transaction begins with `async with client.transaction(...) as name:`"
             raise Misused(text, reason="not-begun")
-        return self._deal
+        return self._handle
+
+    deal = _active
+    """Alias kept for compatibility."""
 
     @property
     def id(self) -> int:
         """The id that the cluster assigned to the transaction."""
-        return self.deal.id
+        return self._active.id
 
     @property
     def decision(self) -> str | None:
         """`"commit"`, `"abort"`, or None while this client knows of no decision."""
-        return self.deal.decision
+        return self._active.decision
 
     async def vote(self, *participants: str, vote: str = "commit") -> None:
         """Record a vote for one or more participants.
@@ -56,7 +61,7 @@ class AsyncTransaction(Handle):
             TransactionDecided: the transaction is already decided.
             VoteConflict: a participant has already voted differently.
         """
-        await self.deal.vote(participants, vote)
+        await self._active.vote(participants, vote)
 
     async def commit(self) -> None:
         """Commit without waiting for the end of the block.
@@ -65,11 +70,11 @@ class AsyncTransaction(Handle):
             TransactionDecided: the transaction is aborted.
             VotesMissing: a participant has not voted.
         """
-        await self.deal.commit()
+        await self._active.commit()
 
     async def rollback(self) -> None:
         """Abort the transaction. Raises TransactionDecided if it is already committed."""
-        await self.deal.rollback()
+        await self._active.rollback()
 
     async def acknowledge(self, participant: str) -> None:
         """Report that a participant has applied the decision.
@@ -77,11 +82,11 @@ class AsyncTransaction(Handle):
         Raises:
             TransactionOpen: there is no decision yet.
         """
-        await self.deal.acknowledge(participant)
+        await self._active.acknowledge(participant)
 
     async def __aenter__(self) -> Self:
-        self._deal = await self._begin(self._here.locker)
+        self._handle = await self._begin(self._binding.locker)
         return self
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        await asyncio.shield(self.deal.finish(error))
+        await asyncio.shield(self._active.finish(error))

@@ -6,28 +6,28 @@ from typing import Any
 from urllib.parse import quote
 
 from raftcoord import arguments
-from raftcoord.client.locks.grants import Holding
+from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.release import path_of
 from raftcoord.client.options import Duration, check_fields
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import (
     SlotTaken,
 )
 
 
-async def proclaim(caller: Caller, term: Holding, value: Any) -> None:
+async def proclaim(connection: ClusterConnection, term: BaseGrant, value: Any) -> None:
     """Set an election's value, as its leader. Raises NotHolder, SessionGone."""
     check_fields({"value": value})
     held = term._held
     body = {"owner": held.owner, "token": term.token, "session": held.lease.id, "value": value}
-    await caller.ask("POST", path_of("elections", term.name, "proclaim"), body)
+    await connection.request("POST", path_of("elections", term.name, "proclaim"), body)
 
 
-async def fetch_state(caller: Caller, name: str) -> dict[str, Any]:
+async def fetch_state(connection: ClusterConnection, name: str) -> dict[str, Any]:
     """Return `{name, leader, last, value, value_token, value_ago, queue}` of an election."""
-    answer = await caller.ask("GET", f"/v1/elections/{quote(name, safe='')}")
-    value: dict[str, Any] = answer.value
+    response = await connection.request("GET", f"/v1/elections/{quote(name, safe='')}")
+    value: dict[str, Any] = response.value
     return value
 
 
@@ -37,14 +37,14 @@ async def claim_slot(
     """Return whether this call got the slot. Raises Malformed."""
     name, slot = arguments.name("name", name), arguments.name("slot", slot)
     # Each call uses a new owner, because the cluster treats a repeated owner as a retry.
-    owner = locker.agents.word()
+    owner = locker.owners.unique_id()
     body: dict[str, Any] = {"owner": owner, "retention": arguments.seconds("retention", retention)}
     if meta is not None:
         body["meta"] = meta
         check_fields(body)
     target = f"/v1/once/{quote(name, safe='')}/{quote(slot, safe='')}"
     try:
-        await locker.caller.ask("POST", target, body)
+        await locker.connection.request("POST", target, body)
     except SlotTaken:
         return False
     return True

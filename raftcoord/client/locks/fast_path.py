@@ -13,11 +13,11 @@ from typing import Any
 
 from raftcoord.client.leases import Lease
 from raftcoord.client.locks.locker import FirstRequest, Locker
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.locks.release import identity, path_of
-from raftcoord.client.options import Terms
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.locks.release import holder_fields, path_of
+from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.stream import Answer, Outcome, Sent, Stream, passed_on
+from raftcoord.client.transport.stream import Outcome, Response, SentRequest, Stream, trace_headers
 from raftcoord.errors import RaftcoordError
 
 
@@ -49,46 +49,46 @@ class FastAcquire:
     def __init__(
         self,
         locker: Locker,
-        args: tuple[Terms, str, float, object],
+        args: tuple[LockSpec, str, float, object],
         headers: dict[str, str],
         done: Callable[[], None],
     ) -> None:
-        self.held: Held | None = None
+        self.held: HeldLock | None = None
         self._locker = locker
         self._args = args
         self._headers = headers
         self._done = done
-        self._sent: Sent | None = None
+        self._sent: SentRequest | None = None
         self._lease: Lease | None = None
         self._stream: Stream
 
     def send(self) -> bool:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
-        (terms, owner, wait, _), locker = self._args, self._locker
-        stream = locker.caller.stream()
-        if stream is None or not terms.is_simple:
+        (spec, owner, wait, _), locker = self._args, self._locker
+        stream = locker.connection.stream()
+        if stream is None or not spec.is_simple:
             return False
-        paths = terms.paths
-        if not locker.book.begin_new(owner, paths[0]):
+        paths = spec.paths
+        if not locker.registry.claim_new(owner, paths[0]):
             return False
-        lease = locker.leases.find(terms.ttl, self)
+        lease = locker.leases.find(spec.ttl, self)
         if lease is None:
-            locker.book.end(owner, paths)
+            locker.registry.unclaim(owner, paths)
             return False
         self._stream, self._lease, self._began = stream, lease, now()
         try:
             self._number = stream.send(
                 "POST",
-                path_of("locks", terms.names[0], "acquire"),
-                terms.request(lease.id, owner, wait),
+                path_of("locks", spec.names[0], "acquire"),
+                spec.request_body(lease.id, owner, wait),
                 self._headers,
                 self._end,
-                timeout=locker.limit(wait),
+                timeout=locker.timeout_for(wait),
             )
-        except Exception:  # noqa: BLE001  # `Locker.acquire` meets it again, and raises it
-            lease.let_go(self)
+        except Exception:  # noqa: BLE001  # `Locker.acquire` will raise the same error
+            lease.detach(self)
             self._lease = None
-            locker.book.end(owner, paths)
+            locker.registry.unclaim(owner, paths)
             return False
         return True
 
@@ -97,19 +97,19 @@ class FastAcquire:
         assert lease is not None
         token = _fields(outcome).get("token")
         if token is not None:
-            (terms, owner, _, key), locker = self._args, self._locker
-            held = Held("locks", {terms.names[0]: token}, owner, lease, terms.way, None, key)
-            if lease.become(self, held, held.lose):
+            (spec, owner, _, key), locker = self._args, self._locker
+            held = HeldLock("locks", {spec.names[0]: token}, owner, lease, spec.sharing, None, key)
+            if lease.transfer(self, held, held.mark_lost):
                 self.held = held
-                locker.enter(held)
-                locker.book.end(owner, held.paths)
+                locker.register(held)
+                locker.registry.unclaim(owner, held.paths)
         if self.held is None:
-            self._sent = Sent(self._stream, outcome)
+            self._sent = SentRequest(self._stream, outcome)
         done = self._done
         del self._done  # break the reference cycle
         done()
 
-    def finish(self) -> Coroutine[Any, Any, Held]:
+    def finish(self) -> Coroutine[Any, Any, HeldLock]:
         """Continue on the slow path after a request that did not get the lock."""
         assert self._sent is not None
         assert self._lease is not None
@@ -118,15 +118,15 @@ class FastAcquire:
 
     def cancel(self) -> None:
         """Withdraw the request and release any grant it gets. Do not call this after `finish`."""
-        (terms, owner, _, key), sweeper = self._args, self._locker.sweeper
+        (spec, owner, _, key), sweeper = self._args, self._locker.sweeper
         if self._lease is None:  # it was not sent
             return
         if self.held is None:
             self._stream.cancel(self._number)
-            self._lease.let_go(self)
-            sweeper.clean(terms.kind, terms.names, owner, self._lease)
-        elif self.held.less(key):
-            sweeper.give_back(self.held, begun=False)
+            self._lease.detach(self)
+            sweeper.clean(spec.kind, spec.names, owner, self._lease)
+        elif self.held.remove_hold(key):
+            sweeper.retry_release(self.held, claimed=False)
 
 
 class FastRelease:
@@ -150,57 +150,57 @@ class FastRelease:
         "_sent",
         "_stream",
         "is_released",
-        "kept",
+        "was_held",
     )
 
     def __init__(
         self,
         locker: Locker,
-        held: Held,
+        held: HeldLock,
         key: object,
         headers: dict[str, str],
         done: Callable[[], None],
     ) -> None:
-        self.is_released = self.kept = False
+        self.is_released = self.was_held = False
         self._locker = locker
         self._held = held
         self._key = key
         self._headers = headers
         self._done = done
-        self._sent: Sent | None = None
+        self._sent: SentRequest | None = None
         self._stream: Stream
 
     def send(self) -> bool:
         """Send the request. Return False, without side effects, if the fast path does not apply."""
         held, locker = self._held, self._locker
-        stream = locker.caller.stream()
-        if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.over:
+        stream = locker.connection.stream()
+        if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.end_reason:
             return False
-        if not locker.book.begin(held.owner, held.paths):
+        if not locker.registry.claim(held.owner, held.paths):
             return False
-        self.kept = held.remaining() > 0
-        if not held.less(self._key):  # already released, or another hold remains
-            locker.book.end(held.owner, held.paths)
+        self.was_held = held.remaining() > 0
+        if not held.remove_hold(self._key):  # already released, or another hold remains
+            locker.registry.unclaim(held.owner, held.paths)
             return False
-        locker.book.remove(held)
+        locker.registry.remove(held)
         self._stream = stream
         ((name, token),) = held.tokens.items()
-        body = {**identity(held), "token": token}
+        body = {**holder_fields(held), "token": token}
         try:
             target = path_of("locks", name, "release")
             stream.send("POST", target, body, self._headers, self._end)
-        except Exception as error:  # noqa: BLE001  # `finish` raises it, and the sweeper goes on
+        except Exception as error:  # noqa: BLE001  # `finish` raises it, and the sweeper retries
             self._end(error)
         return True
 
     def _end(self, outcome: Outcome) -> None:
         held, fields = self._held, _fields(outcome)
         if fields and not fields.get("count"):
-            held.lease.let_go(held)
-            self._locker.book.end(held.owner, held.paths)
+            held.lease.detach(held)
+            self._locker.registry.unclaim(held.owner, held.paths)
             self.is_released = True
         else:
-            self._sent = Sent(self._stream, outcome)
+            self._sent = SentRequest(self._stream, outcome)
         done = self._done
         del self._done  # break the reference cycle
         done()
@@ -215,17 +215,17 @@ class FastRelease:
             self._done = lambda: ended.set_result(None)
             await ended
         if self._sent is None:
-            return self.kept
-        return await self._locker.release_after(self._held, self._sent, kept=self.kept)
+            return self.was_held
+        return await self._locker.release_after(self._held, self._sent, was_held=self.was_held)
 
 
 async def acquire(
-    locker: Locker, terms: Terms, owner: str, wait: float, key: object = None
-) -> Held:
+    locker: Locker, spec: LockSpec, owner: str, wait: float, key: object = None
+) -> HeldLock:
     """Acquire a lock like `Locker.acquire`, trying the fast path first."""
-    args = terms, owner, wait, key
+    args = spec, owner, wait, key
     ended, done = _future()
-    fast = FastAcquire(locker, args, passed_on(), done)
+    fast = FastAcquire(locker, args, trace_headers(), done)
     if not fast.send():
         return await locker.acquire(*args)
     try:
@@ -236,22 +236,22 @@ async def acquire(
     return fast.held or await fast.finish()
 
 
-async def release(locker: Locker, held: Held, key: object = None) -> bool:
+async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
     """Release a lock like `Locker.release`, even if the caller is cancelled meanwhile."""
     ended, done = _future()
-    fast = FastRelease(locker, held, key, passed_on(), done)
+    fast = FastRelease(locker, held, key, trace_headers(), done)
     if not fast.send():
-        return await _to_its_end(locker.release(held, key))
+        return await _shielded(locker.release(held, key))
     try:
         await ended
     except asyncio.CancelledError:
         with suppress(RaftcoordError):
-            await _to_its_end(fast.finish())
+            await _shielded(fast.finish())
         raise
-    return fast.kept if fast.is_released else await _to_its_end(fast.finish())
+    return fast.was_held if fast.is_released else await _shielded(fast.finish())
 
 
-async def _to_its_end(releasing: Coroutine[Any, Any, bool]) -> bool:
+async def _shielded(releasing: Coroutine[Any, Any, bool]) -> bool:
     """Await a release, delaying the caller's cancellation until it has completed."""
     task = asyncio.ensure_future(releasing)
     try:
@@ -265,7 +265,7 @@ async def _to_its_end(releasing: Coroutine[Any, Any, bool]) -> bool:
 
 def _fields(outcome: Outcome) -> dict[str, Any]:
     """Return the fields of a successful response, or an empty dict for any other outcome."""
-    if isinstance(outcome, Answer) and outcome.status < 300 and isinstance(outcome.value, dict):
+    if isinstance(outcome, Response) and outcome.status < 300 and isinstance(outcome.value, dict):
         return outcome.value
     return {}
 

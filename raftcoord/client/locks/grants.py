@@ -10,15 +10,15 @@ from typing import Any, Generic, TypeVar
 from weakref import ref
 
 from raftcoord.client.errors import LockLost
-from raftcoord.client.locks.owners import Agents
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.locks.waits import Waits
-from raftcoord.client.options import Terms
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.locks.waits import PendingWaits
+from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.errors import NotHolder
 
 
-class Holding(Handle):
+class BaseGrant(Handle):
     """One acquisition of a lock, or of several locks acquired together.
 
     Args:
@@ -27,14 +27,14 @@ class Holding(Handle):
         names: the names requested in this acquisition.
     """
 
-    def __init__(self, held: Held, key: object, names: tuple[str, ...]) -> None:
+    def __init__(self, held: HeldLock, key: object, names: tuple[str, ...]) -> None:
         self._held = held
         self._key = key
         self._names = names
         self._lock = threading.Lock()
-        self._is_over = False
+        self._is_released = False
         self._forget: Callable[[Any], None] = lambda _: None
-        self._taker = _running()
+        self._acquirer = _current_task_or_thread()
 
     @property
     def name(self) -> str:
@@ -65,7 +65,7 @@ class Holding(Handle):
 
         The result is 0 if the lock is lost or released.
         """
-        return 0.0 if self._is_over else self._held.remaining()
+        return 0.0 if self._is_released else self._held.remaining()
 
     def ensure_held(self) -> None:
         """Raise LockLost unless the lock is still guaranteed to be held."""
@@ -73,48 +73,48 @@ class Holding(Handle):
             raise self._error()
 
     def _error(self) -> LockLost:
-        return self._held.error("it was released" if self._is_over else None)
+        return self._held.error("it was released" if self._is_released else None)
 
-    def _ends(self) -> bool:
+    def _mark_released(self) -> bool:
         """Mark the grant as released. Return False if it already was."""
         with self._lock:
-            before, self._is_over = self._is_over, True
-        self._held.tell_no_more(self)
+            before, self._is_released = self._is_released, True
+        self._held.remove_listener(self)
         self._forget(self)
         return not before
 
-    def _is_left(self) -> bool:
+    def _is_orphaned(self) -> bool:
         """Return whether the task or thread that acquired the lock has ended."""
-        if isinstance(self._taker, threading.Thread):
-            return not self._taker.is_alive()
-        task = self._taker()
+        if isinstance(self._acquirer, threading.Thread):
+            return not self._acquirer.is_alive()
+        task = self._acquirer()
         return task is None or task.done()
 
     def __repr__(self) -> str:
         names = ", ".join(f"{name}: {token}" for name, token in self.tokens.items())
         left = self.remaining()
-        state = f"{left:.1f} s" if left else "released" if self._is_over else "lost"
+        state = f"{left:.1f} s" if left else "released" if self._is_released else "lost"
         return f"<{type(self).__name__} {names}, {state}>"
 
 
-def _running() -> threading.Thread | ref[asyncio.Task[Any]]:
+def _current_task_or_thread() -> threading.Thread | ref[asyncio.Task[Any]]:
     """Return a weak reference to the running task, or the current thread outside a task."""
     # Without a loop `current_task` raises an exception, which takes several times as long.
     task = None if asyncio._get_running_loop() is None else asyncio.current_task()
     return threading.current_thread() if task is None else ref(task)
 
 
-G = TypeVar("G", bound=Holding)
+G = TypeVar("G", bound=BaseGrant)
 
 
-class _Kept(Generic[G]):
+class _GrantStacks(Generic[G]):
     """A stack of grants for each owner."""
 
     def __init__(self) -> None:
         self._all: dict[str, list[G]] = {}
         self._lock = threading.Lock()
 
-    def put(self, grant: G) -> None:
+    def push(self, grant: G) -> None:
         with self._lock:
             self._all.setdefault(grant.owner, []).append(grant)
 
@@ -135,31 +135,31 @@ class _Kept(Generic[G]):
             grants = self._all.get(owner)
             if grants:
                 return grants[-1]
-            left = (each[-1] for each in self._all.values() if each[-1]._is_left())
+            left = (each[-1] for each in self._all.values() if each[-1]._is_orphaned())
             return next(left, None)
 
-    def of_anybody(self) -> G | None:
+    def last_of_any_owner(self) -> G | None:
         """Return the latest grant of the most recently added owner."""
         with self._lock:
             return next(reversed(self._all.values()))[-1] if self._all else None
 
 
-class Taken(Handle, Generic[G]):
+class BaseLock(Handle, Generic[G]):
     """A lock object, which tracks the grants of each thread or task that uses it."""
 
-    def __init__(self, wanted: Terms) -> None:
-        self._terms = wanted
-        self._grants: _Kept[G] = _Kept()
-        self._entered: _Kept[G] = _Kept()
-        self._waits = Waits()
+    def __init__(self, spec: LockSpec) -> None:
+        self._spec = spec
+        self._grants: _GrantStacks[G] = _GrantStacks()
+        self._entered: _GrantStacks[G] = _GrantStacks()
+        self._waits = PendingWaits()
 
     @property
     @abstractmethod
-    def _agents(self) -> Agents:
+    def _owners(self) -> OwnerNames:
         """The owner names of the current process."""
 
     def _label(self) -> str:
-        return ", ".join(self._terms.names)
+        return ", ".join(self._spec.names)
 
     def cancel(self) -> bool:
         """Make every acquire waiting on this object raise `WaitCancelled`.
@@ -169,31 +169,31 @@ class Taken(Handle, Generic[G]):
         Returns:
             Whether an acquire was waiting.
         """
-        return self._waits.call_off()
+        return self._waits.interrupt()
 
-    def _put(self, grant: G) -> None:
+    def _track(self, grant: G) -> None:
         grant._forget = self._grants.drop
-        self._grants.put(grant)
+        self._grants.push(grant)
 
-    def _own(self) -> G:
+    def _current_grant(self) -> G:
         """Return the latest grant of the current thread or task. Raises NotHolder."""
-        owner = self._agents.name()
+        owner = self._owners.current()
         grant = self._grants.last(owner)
         if grant is None:
-            name = self._terms.names[0]
+            name = self._spec.names[0]
             raise NotHolder(
-                f"{owner} did not take {name}: whoever did may release it, or grant.release() may",
+                f"{owner} has not acquired {name}; use grant.release() for another owner",
                 name=name,
             )
         return grant
 
-    def _left(self) -> G:
+    def _pop_entered(self) -> G:
         """Remove and return the grant of the `with` block that is ending.
 
         Falls back to another owner's grant, because a block may end in a different thread or task.
         """
-        grant = self._entered.last(self._agents.name()) or self._entered.of_anybody()
-        assert grant is not None, "the end of a block that did not begin"
+        grant = self._entered.last(self._owners.current()) or self._entered.last_of_any_owner()
+        assert grant is not None, "__exit__ without __enter__"
         self._entered.drop(grant)
         return grant
 
@@ -203,11 +203,11 @@ class Taken(Handle, Generic[G]):
 
     def remaining(self) -> float:
         """Return `remaining()` of the current thread's or task's grant, or 0 if it has none."""
-        grant = self._grants.last(self._agents.name())
+        grant = self._grants.last(self._owners.current())
         return 0.0 if grant is None else grant.remaining()
 
     @property
     def token(self) -> int | None:
         """The fencing token of the current thread or task, or None if it does not hold the lock."""
-        grant = self._grants.last(self._agents.name())
+        grant = self._grants.last(self._owners.current())
         return grant.token if grant is not None and grant.remaining() > 0 else None

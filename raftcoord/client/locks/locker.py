@@ -18,16 +18,16 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from raftcoord.client.errors import LockTimeout, Unavailable
-from raftcoord.client.leases import Lease, Leases, unheard
-from raftcoord.client.locks.owners import Agents
-from raftcoord.client.locks.registry import Book, Held, ends_at
-from raftcoord.client.locks.release import found, path_of, release
+from raftcoord.client.leases import Lease, LeaseManager, ignore_loss
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock, LockRegistry, expiry_time
+from raftcoord.client.locks.release import grant_from_error, path_of, release
 from raftcoord.client.locks.sweeper import Sweeper
-from raftcoord.client.options import Terms
+from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller
-from raftcoord.client.transport.retries import Pause
-from raftcoord.client.transport.stream import Sent
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.retries import Backoff
+from raftcoord.client.transport.stream import SentRequest
 from raftcoord.errors import (
     AlreadyHeld,
     LockHeld,
@@ -41,7 +41,7 @@ from raftcoord.errors import (
 
 GRACE: Final = 5.0
 """Seconds that an operation may take in addition to `wait` and the retry timeout."""
-ASIDE: Final = 0.01
+CLAIM_POLL_INTERVAL: Final = 0.01
 """Seconds between attempts to get a registry claim."""
 
 
@@ -57,30 +57,35 @@ class FirstRequest(NamedTuple):
 
     began: float
     lease: Lease
-    thing: object
-    sent: Sent
+    resource: object
+    sent: SentRequest
 
 
 class Locker:
     """Lock operations for the event loop that `connection` belongs to."""
 
     def __init__(
-        self, caller: Caller, agents: Agents, leases: Leases, book: Book, sweeper: Sweeper
+        self,
+        connection: ClusterConnection,
+        owners: OwnerNames,
+        leases: LeaseManager,
+        registry: LockRegistry,
+        sweeper: Sweeper,
     ) -> None:
-        self.caller = caller
-        self.agents = agents
+        self.connection = connection
+        self.owners = owners
         self.leases = leases
-        self.book = book
+        self.registry = registry
         self.sweeper = sweeper
 
     async def acquire(
         self,
-        terms: Terms,
+        spec: LockSpec,
         owner: str,
         wait: float,
         key: object = None,
         first: FirstRequest | None = None,
-    ) -> Held:
+    ) -> HeldLock:
         """Acquire all locks of the spec, or none.
 
         Args:
@@ -96,71 +101,71 @@ class Locker:
             Deadlock, ModeConflict, LimitMismatch, LimitReached, Malformed: the request was
                 rejected.
         """
-        paths, limit = terms.paths, self.limit(wait)
+        paths, timeout = spec.paths, self.timeout_for(wait)
         if first is None:
-            await self._begin(owner, paths, limit)
+            await self._claim(owner, paths, timeout)
         else:
-            limit -= now() - first.began
-        attempt = _Acquire(self, terms, owner, wait, key, first)
+            timeout -= now() - first.began
+        attempt = _Acquire(self, spec, owner, wait, key, first)
         try:
-            async with asyncio.timeout(None if limit == math.inf else limit):
-                held = None if first else await self._again(terms, owner, key)
+            async with asyncio.timeout(None if timeout == math.inf else timeout):
+                held = None if first else await self._reenter(spec, owner, key)
                 held = held or await attempt.run()
         except BaseException as error:
-            lease, late = attempt.lease, isinstance(error, TimeoutError)
+            lease, timed_out = attempt.lease, isinstance(error, TimeoutError)
             if lease is None or not (
-                attempt.unsure or late or isinstance(error, asyncio.CancelledError)
+                attempt.unsure or timed_out or isinstance(error, asyncio.CancelledError)
             ):
-                self.book.end(owner, paths)
+                self.registry.unclaim(owner, paths)
             else:  # the sweeper keeps the claim, so the next acquire finds no stray grant
-                self.sweeper.clean(terms.kind, terms.names, owner, lease)
-            if late:
-                text = f"nobody could say in time who has {terms.names[0]}; it is undone"
+                self.sweeper.clean(spec.kind, spec.names, owner, lease)
+            if timed_out:
+                text = f"no response in time for {spec.names[0]}; any late grant will be released"
                 raise OutcomeUnknown(text, reason="no-answer", idempotency_key=None) from None
             raise
-        self.book.end(owner, paths)
+        self.registry.unclaim(owner, paths)
         return held
 
-    def limit(self, wait: float) -> float:
+    def timeout_for(self, wait: float) -> float:
         """Return the overall timeout, in seconds, of an acquire with this `wait`."""
-        return wait + self.caller.patience + GRACE
+        return wait + self.connection.retry_timeout + GRACE
 
-    async def _begin(self, owner: str, paths: Iterable[str], limit: float) -> None:
+    async def _claim(self, owner: str, paths: Iterable[str], timeout: float) -> None:
         # The sweeper may be releasing a stray grant in another thread.
-        until = now() + limit
-        while not self.book.begin(owner, paths):
+        until = now() + timeout
+        while not self.registry.claim(owner, paths):
             if now() > until:
-                raise self.caller.unavailable("what was released before is not given back yet")
-            await asyncio.sleep(ASIDE)
+                raise self.connection.unavailable("an earlier release is still pending")
+            await asyncio.sleep(CLAIM_POLL_INTERVAL)
 
-    async def _again(self, terms: Terms, owner: str, key: object) -> Held | None:
+    async def _reenter(self, spec: LockSpec, owner: str, key: object) -> HeldLock | None:
         """Add a hold if the owner already has the lock; otherwise return None."""
-        for name, path in zip(terms.names, terms.paths, strict=True):
-            held = self.book.held(owner, path)
+        for name, path in zip(spec.names, spec.paths, strict=True):
+            held = self.registry.get(owner, path)
             if held is None:
                 continue
             if held.remaining() <= 0:  # expired locally, but perhaps not yet in the cluster
-                if held.lease.over is None:
-                    await release(self.caller, held)
-                self.book.remove(held)
-                held.lease.let_go(held)
+                if held.lease.end_reason is None:
+                    await release(self.connection, held)
+                self.registry.remove(held)
+                held.lease.detach(held)
                 continue
-            if not terms.reentrant:
-                raise _already(held, name)
-            if held.how != terms.way:
-                mode = held.how[0]
-                raise ModeConflict(f"{owner} has {name} as {mode} already", name=name, mode=mode)
-            if held.again(key):
+            if not spec.reentrant:
+                raise _already_held(held, name)
+            if held.sharing != spec.sharing:
+                mode = held.sharing[0]
+                raise ModeConflict(f"{owner} already holds {name} as {mode}", name=name, mode=mode)
+            if held.add_hold(key):
                 return held
         return None
 
-    def enter(self, held: Held) -> None:
+    def register(self, held: HeldLock) -> None:
         """Keep a grant in the registry until it is released or lost."""
-        self.book.add(held)
-        held.tell(self.book, lambda _: self.book.remove(held))
-        self.sweeper.watch_end(held)
+        self.registry.add(held)
+        held.add_listener(self.registry, lambda _: self.registry.remove(held))
+        self.sweeper.watch_expiry(held)
 
-    async def release(self, held: Held, key: object = None) -> bool:
+    async def release(self, held: HeldLock, key: object = None) -> bool:
         """Remove the hold `key`, and release the lock if it was the last. Idempotent for each key.
 
         Returns:
@@ -170,10 +175,10 @@ class Locker:
             Unavailable, OutcomeUnknown: the sweeper keeps trying, and this owner's next acquire of
                 the lock waits for it.
         """
-        kept = held.remaining() > 0
-        return await self._release(held, kept, None) if held.less(key) else kept
+        was_held = held.remaining() > 0
+        return await self._release(held, was_held, None) if held.remove_hold(key) else was_held
 
-    async def release_after(self, held: Held, sent: Sent, *, kept: bool) -> bool:
+    async def release_after(self, held: HeldLock, sent: SentRequest, *, was_held: bool) -> bool:
         """Continue a release that failed on the fast path; see `release`.
 
         The caller hands over its registry claim.
@@ -181,48 +186,50 @@ class Locker:
         Args:
             was_held: whether the lock was held when the first request was sent.
         """
-        return await self._release(held, kept, sent)
+        return await self._release(held, was_held, sent)
 
-    async def _release(self, held: Held, kept: bool, sent: Sent | None) -> bool:
-        begun = sent is not None
+    async def _release(self, held: HeldLock, was_held: bool, sent: SentRequest | None) -> bool:
+        claimed = sent is not None
         try:
-            if not begun:
-                await self._begin(held.owner, held.paths, self.caller.patience + GRACE)
-                begun = True
-                self.book.remove(held)
-            if sent is not None or held.lease.over is None:
-                kept = await release(self.caller, held, sent) and kept
+            if not claimed:
+                await self._claim(held.owner, held.paths, self.connection.retry_timeout + GRACE)
+                claimed = True
+                self.registry.remove(held)
+            if sent is not None or held.lease.end_reason is None:
+                was_held = await release(self.connection, held, sent) and was_held
         except BaseException:
-            self.sweeper.give_back(held, begun=begun)
+            self.sweeper.retry_release(held, claimed=claimed)
             raise
-        held.lease.let_go(held)
-        self.book.end(held.owner, held.paths)
-        return kept
+        held.lease.detach(held)
+        self.registry.unclaim(held.owner, held.paths)
+        return was_held
 
-    async def verify(self, held: Held) -> None:
+    async def verify(self, held: HeldLock) -> None:
         """Check with the cluster that the locks are still held, and mark them lost otherwise.
 
         Raises as `ClusterConnection.request`.
         """
         for name, token in held.tokens.items():
             if held.kind == "locks":
-                said = await self.caller.ask(
+                checked = await self.connection.request(
                     "POST", path_of("locks", name, "check"), {"token": token}
                 )
-                holds = said.value["holds"]
+                holds = checked.value["holds"]
             else:
-                said = await self.caller.ask("GET", f"/v1/elections/{quote(name, safe='')}")
-                holds = (said.value["leader"] or {}).get("token") == token
+                checked = await self.connection.request(
+                    "GET", f"/v1/elections/{quote(name, safe='')}"
+                )
+                holds = (checked.value["leader"] or {}).get("token") == token
             if holds:
                 continue
-            if held.ends is not None and held.remaining() <= 0:
-                held.lose("it was held for as long as it may be")
+            if held.expires_at is not None and held.remaining() <= 0:
+                held.mark_lost("its max_hold expired")
             else:
                 held.revoke(None)
 
-    async def drop(self, terms: Terms, owner: str, key: object) -> None:
+    async def drop(self, spec: LockSpec, owner: str, key: object) -> None:
         """Release the owner's hold `key`, if it exists."""
-        held = self.book.held(owner, terms.paths[0])
+        held = self.registry.get(owner, spec.paths[0])
         if held is not None:
             await self.release(held, key)
 
@@ -238,46 +245,46 @@ class _Acquire:
     def __init__(
         self,
         locker: Locker,
-        terms: Terms,
+        spec: LockSpec,
         owner: str,
         wait: float,
-        held_by: object,
+        hold_key: object,
         first: FirstRequest | None,
     ) -> None:
         self.lease: Lease | None = None
         self.unsure = False
         self._locker = locker
-        self._terms = terms
+        self._spec = spec
         self._owner = owner
         self._wait = wait
-        self._held_by = held_by
+        self._hold_key = hold_key
         self._first = first
         if first is not None:
             self.lease = first.lease
-            first.lease.become(first.thing, self, unheard)
+            first.lease.transfer(first.resource, self, ignore_loss)
         self._until = (now() if first is None else first.began) + wait
         # An unlimited wait also outlasts any outage of the cluster.
-        self._asking = math.inf if wait == math.inf else locker.caller.patience
-        self._patience: float | None = None
-        self._pause = Pause()
-        self._keyed = terms.kind != "locks" or len(terms.names) > 1
+        self._retry_timeout = math.inf if wait == math.inf else locker.connection.retry_timeout
+        self._retry_until: float | None = None
+        self._backoff = Backoff()
+        self._keyed = spec.kind != "locks" or len(spec.names) > 1
         self._body: dict[str, Any] = {}
         self._key: str | None = None
 
-    async def run(self) -> Held:
+    async def run(self) -> HeldLock:
         """See `Locker.acquire`."""
         try:
             while True:
-                lease = self.lease = await self._living()
+                lease = self.lease = await self._live_lease()
                 sent = now()
                 try:
-                    value = await self._ask(lease)
+                    value = await self._request(lease)
                 except SessionGone:
                     lease.end("the cluster ended its session")
                 except RateLimited as error:
-                    await self._wait_for_turn(error)
+                    await self._wait_out_rate_limit(error)
                 except (OutcomeUnknown, AlreadyHeld) as error:
-                    await self._doubt(error, lease, sent)
+                    await self._back_off_unsure(error, lease, sent)
                 except LockHeld as error:
                     self.unsure = self.unsure or error.repeated
                     self._key = None
@@ -285,31 +292,31 @@ class _Acquire:
                         raise LockTimeout(error.detail, **error.fields) from None
                 else:
                     held = await self._granted(lease, value, sent)
-                    if held is not None and lease.become(self, held, held.lose):
-                        self._locker.enter(held)
+                    if held is not None and lease.transfer(self, held, held.mark_lost):
+                        self._locker.register(held)
                         return held
         finally:
             if self.lease is not None:
-                self.lease.let_go(self)
+                self.lease.detach(self)
 
-    async def _living(self) -> Lease:
+    async def _live_lease(self) -> Lease:
         """Return a live lease, preferring the previous one, to which the lock may be granted."""
         lease = self.lease
         if lease is not None:
             if self._first is not None or lease.remaining() > 0:
                 return lease
-            lease.let_go(self)
+            lease.detach(self)
         while True:
             try:
-                return await self._locker.leases.get(self._terms.ttl, self, len(self._terms.names))
+                return await self._locker.leases.get(self._spec.ttl, self, len(self._spec.names))
             except RateLimited as error:
-                await self._wait_for_turn(error)
+                await self._wait_out_rate_limit(error)
             except Unavailable:
-                if self._asking != math.inf:
+                if self._retry_timeout != math.inf:
                     raise
-                await self._pause.rest(math.inf)
+                await self._backoff.sleep(math.inf)
 
-    async def _wait_for_turn(self, error: RateLimited) -> None:
+    async def _wait_out_rate_limit(self, error: RateLimited) -> None:
         """Sleep for the delay that a rate-limiting node requested.
 
         The retry timeout does not apply, because the node is reachable. Raises `error` if the wait
@@ -317,82 +324,86 @@ class _Acquire:
         """
         if now() >= self._until:
             raise error
-        await self._pause.rest(self._until, rest_wanted(error))
+        await self._backoff.sleep(self._until, rest_wanted(error))
 
-    async def _ask(self, lease: Lease) -> dict[str, Any]:
-        terms = self._terms
+    async def _request(self, lease: Lease) -> dict[str, Any]:
+        spec = self._spec
         # An idempotency key requires an identical request, including the session.
-        is_other = self._body.get("session") != lease.id
-        if not self._keyed or self._key is None or is_other:
+        is_new_session = self._body.get("session") != lease.id
+        if not self._keyed or self._key is None or is_new_session:
             left = self._until - now() if self._wait else 0.0
-            self._body = terms.request(lease.id, self._owner, left)
+            self._body = spec.request_body(lease.id, self._owner, left)
             if self._keyed:
-                self._key = self._locker.agents.word()
+                self._key = self._locker.owners.unique_id()
             else:
                 self._body["reentrant"] = self.unsure
-        target = path_of(terms.kind, terms.names[0], "acquire")
-        if terms.kind == "elections":
-            target = path_of(terms.kind, terms.names[0], "campaign")
+        target = path_of(spec.kind, spec.names[0], "acquire")
+        if spec.kind == "elections":
+            target = path_of(spec.kind, spec.names[0], "campaign")
         elif self._keyed:
-            target, self._body["names"] = "/v1/locks:acquire", terms.names
+            target, self._body["names"] = "/v1/locks:acquire", spec.names
         first, self._first = self._first, None
-        answer = await self._locker.caller.ask(
+        response = await self._locker.connection.request(
             "POST",
             target,
             self._body,
             key=self._key,
             once=not self._keyed,
-            patience=self._asking,
+            retry_timeout=self._retry_timeout,
             wait=self._body.get("wait", 0.0),
             sent=first and first.sent,
         )
-        value: dict[str, Any] = answer.value
+        value: dict[str, Any] = response.value
         return value
 
-    async def _doubt(self, error: RaftcoordError, lease: Lease, sent: float) -> None:
+    async def _back_off_unsure(self, error: RaftcoordError, lease: Lease, sent: float) -> None:
         """Back off after a request that may have been granted. Raises `error` once time runs out.
 
         If the request had been waiting for a while, a proxy's timeout ended it. That does not
         indicate a failure, so the retry timeout starts again.
         """
         self.unsure = True
-        if self._patience is None or (now() - sent > GRACE and now() < self._until):
-            self._patience = now() + self._asking
-        if now() > self._patience:
+        if self._retry_until is None or (now() - sent > GRACE and now() < self._until):
+            self._retry_until = now() + self._retry_timeout
+        if now() > self._retry_until:
             raise error
-        await self._pause.rest(self._patience, rest_wanted(error))
+        await self._backoff.sleep(self._retry_until, rest_wanted(error))
         if isinstance(error, AlreadyHeld) and self._keyed:
             # The grant is not in the registry, so no caller is using it.
-            await release(self._locker.caller, found(self._terms.kind, error, lease))
+            await release(self._locker.connection, grant_from_error(self._spec.kind, error, lease))
             self._key = None
 
-    async def _granted(self, lease: Lease, value: dict[str, Any], sent: float) -> Held | None:
+    async def _granted(self, lease: Lease, value: dict[str, Any], sent: float) -> HeldLock | None:
         """Return the grant in a response, or None if it has already expired."""
-        terms, ends = self._terms, None
-        tokens = value.get("tokens") or {terms.names[0]: value["token"]}
-        longest = terms.how.get("max_hold")
-        if longest is not None:
+        spec, expires_at = self._spec, None
+        tokens = value.get("tokens") or {spec.names[0]: value["token"]}
+        max_hold = spec.fields.get("max_hold")
+        if max_hold is not None:
             if self._wait or self.unsure:  # the grant's age is unknown, and it may have expired
                 self.unsure = True
                 name, token = next(iter(tokens.items()))
-                target, sent = path_of(terms.kind, name, "check"), now()
-                said = (await self._locker.caller.ask("POST", target, {"token": token})).value
-                if not said["holds"]:
+                target, sent = path_of(spec.kind, name, "check"), now()
+                checked = (
+                    await self._locker.connection.request("POST", target, {"token": token})
+                ).value
+                if not checked["holds"]:
                     return None
-                sent -= said["holder"]["held_for"]
-            ends = ends_at(sent, longest)
-        held = Held(terms.kind, tokens, self._owner, lease, terms.way, ends, self._held_by)
+                sent -= checked["holder"]["held_for"]
+            expires_at = expiry_time(sent, max_hold)
+        held = HeldLock(
+            spec.kind, tokens, self._owner, lease, spec.sharing, expires_at, self._hold_key
+        )
         if self.unsure and held.remaining() <= 0:  # an earlier grant that is about to expire
-            await release(self._locker.caller, held)
+            await release(self._locker.connection, held)
             self.unsure, self._key = False, None
             return None
         return held
 
 
-def _already(held: Held, name: str) -> AlreadyHeld:
+def _already_held(held: HeldLock, name: str) -> AlreadyHeld:
     token = held.tokens[name]
     return AlreadyHeld(
-        f"{held.owner} holds {name} already (token {token}); with reentrant=True it could again",
+        f"{held.owner} already holds {name} (token {token}); pass reentrant=True to acquire again",
         name=name,
         grant={"token": token, "owner": held.owner, "session": held.lease.id},
     )

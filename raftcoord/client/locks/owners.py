@@ -9,10 +9,10 @@ import threading
 from typing import Any
 from weakref import WeakKeyDictionary
 
-MOST_OF_A_NAME = 100
+MAX_HOSTNAME = 100
 
 
-class Agents:
+class OwnerNames:
     """Cluster-wide unique names for the threads and tasks that use one client.
 
     Args:
@@ -21,25 +21,25 @@ class Agents:
 
     def __init__(self, prefix: str | None = None) -> None:
         if prefix is None:
-            host = socket.gethostname()[:MOST_OF_A_NAME]
+            host = socket.gethostname()[:MAX_HOSTNAME]
             prefix = f"{host}/{os.getpid()}/{secrets.token_hex(4)}"
         self._prefix = prefix
         self._numbers = itertools.count(1)
-        self._here = threading.local()
+        self._local = threading.local()
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
 
-    def word(self) -> str:
+    def unique_id(self) -> str:
         """Return a new unique string, for an idempotency key or the owner of a slot."""
         return f"{self._prefix}:{next(self._numbers)}"
 
-    def name(self) -> str:
+    def current(self) -> str:
         """Return the name of the running task, or of the current thread outside a task."""
         # Without a loop `current_task` raises an exception, which takes several times as long.
         task = None if asyncio._get_running_loop() is None else asyncio.current_task()
         if task is None:
-            name: str | None = getattr(self._here, "name", None)
+            name: str | None = getattr(self._local, "name", None)
             if name is None:
-                name = self._here.name = f"{self._prefix}/{next(self._numbers)}"
+                name = self._local.name = f"{self._prefix}/{next(self._numbers)}"
             return name
         known = self._tasks.get(task)
         if known is None:
@@ -53,6 +53,6 @@ class Agents:
         return next((task for task, known in self._tasks.items() if known == name), None)
 
 
-def where() -> dict[str, Any]:
+def process_meta() -> dict[str, Any]:
     """Return the session metadata that identifies this process to other clients."""
-    return {"host": socket.gethostname()[:MOST_OF_A_NAME], "pid": os.getpid()}
+    return {"host": socket.gethostname()[:MAX_HOSTNAME], "pid": os.getpid()}

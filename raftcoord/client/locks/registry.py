@@ -14,7 +14,7 @@ Key = tuple[str, str]
 """Owner and path of a held lock. The path is `locks/NAME` or `elections/NAME`."""
 
 
-class Held:
+class HeldLock:
     """One owner's grant of a lock, or of several locks acquired together.
 
     Reentrant holds are counted here; the cluster sees a single grant.
@@ -37,8 +37,8 @@ class Held:
         tokens: Mapping[str, int],
         owner: str,
         lease: Lease,
-        how: tuple[Any, ...] = (),
-        ends: float | None = None,
+        sharing: tuple[Any, ...] = (),
+        expires_at: float | None = None,
         key: object = None,
     ) -> None:
         self.kind = kind
@@ -46,75 +46,81 @@ class Held:
         self.paths = [f"{kind}/{name}" for name in tokens]
         self.owner = owner
         self.lease = lease
-        self.how = how
-        self.ends = ends
+        self.sharing = sharing
+        self.expires_at = expires_at
         self.lost: str | None = None
         self._keys = {key}
         self._lock = threading.Lock()
-        self._told: dict[object, Callable[[str], None]] = {}
+        self._listeners: dict[object, Callable[[str], None]] = {}
 
     def remaining(self) -> float:
         """Return the seconds for which the lock is guaranteed without further renewals."""
         if self.lost is not None or not self._keys:
             return 0.0
         left = self.lease.remaining()
-        return left if self.ends is None else min(left, max(self.ends - MARGIN - now(), 0.0))
+        return (
+            left
+            if self.expires_at is None
+            else min(left, max(self.expires_at - MARGIN - now(), 0.0))
+        )
 
-    def again(self, key: object) -> bool:
+    def add_hold(self, key: object) -> bool:
         """Add a reentrant hold. Return False if the lock has just been released."""
         with self._lock:
             if self._keys:
                 self._keys.add(key)
             return bool(self._keys)
 
-    def less(self, key: object) -> bool:
+    def remove_hold(self, key: object) -> bool:
         """Remove a hold. Return whether this call removed the last one."""
         with self._lock:
             had = key in self._keys
             self._keys.discard(key)
             return had and not self._keys
 
-    def error(self, why: str | None = None) -> LockLost:
+    def error(self, reason: str | None = None) -> LockLost:
         """Return the LockLost error for this grant."""
         name, token = next(iter(self.tokens.items()))
-        why = why or self.lost or "its lease was not renewed in time"
-        text = f"{self.owner} does not hold {', '.join(self.tokens)} any more: {why}"
-        return LockLost(text, name=name, token=token, reason=why)
+        reason = reason or self.lost or "its lease was not renewed in time"
+        text = f"{self.owner} does not hold {', '.join(self.tokens)} any more: {reason}"
+        return LockLost(text, name=name, token=token, reason=reason)
 
-    def lose(self, why: str) -> None:
+    def mark_lost(self, reason: str) -> None:
         """Mark the lock as lost and notify the listeners, once."""
         with self._lock:
             if self.lost is not None:
                 return
-            self.lost = why
-            told, self._told = self._told, {}
-        for tell in told.values():
-            tell(why)
+            self.lost = reason
+            listeners, self._listeners = self._listeners, {}
+        for listener in listeners.values():
+            listener(reason)
 
     def revoke(self, by: str | None) -> None:
         """Mark the lock as lost because an operator released it by force."""
-        how = "the leader was deposed" if self.kind == "elections" else "it was released by force"
-        self.lose(f"{how} by {by}" if by else how)
+        reason = (
+            "the leader was deposed" if self.kind == "elections" else "it was released by force"
+        )
+        self.mark_lost(f"{reason} by {by}" if by else reason)
 
-    def tell(self, grant: object, tell: Callable[[str], None]) -> None:
+    def add_listener(self, grant: object, listener: Callable[[str], None]) -> None:
         """Call `listener`, from any thread, when the lock is lost; at once if it already is."""
         with self._lock:
             if self.lost is None:
-                self._told[grant] = tell
+                self._listeners[grant] = listener
                 return
-        tell(self.lost)
+        listener(self.lost)
 
-    def tell_no_more(self, grant: object) -> None:
+    def remove_listener(self, grant: object) -> None:
         with self._lock:
-            self._told.pop(grant, None)
+            self._listeners.pop(grant, None)
 
 
-def ends_at(since: float, longest: float) -> float:
+def expiry_time(since: float, max_hold: float) -> float:
     """Return the local time at which a grant with `max_hold` must be treated as expired."""
-    return since + longest * (1 - RATE_ERROR)
+    return since + max_hold * (1 - RATE_ERROR)
 
 
-class Book:
+class LockRegistry:
     """Held locks of all owners of a client, and the claims on them.
 
     A claim is a local mutex on (owner, path). It keeps an acquire, a release and the sweeper from
@@ -123,42 +129,42 @@ class Book:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._held: dict[Key, Held] = {}
-        self._at_work: set[Key] = set()
+        self._held: dict[Key, HeldLock] = {}
+        self._claims: set[Key] = set()
 
-    def held(self, owner: str, path: str) -> Held | None:
+    def get(self, owner: str, path: str) -> HeldLock | None:
         """Return the owner's lock at this path, if any."""
         return self._held.get((owner, path))
 
-    def add(self, held: Held) -> None:
+    def add(self, held: HeldLock) -> None:
         with self._lock:
             self._held.update({(held.owner, path): held for path in held.paths})
 
-    def remove(self, held: Held) -> None:
+    def remove(self, held: HeldLock) -> None:
         with self._lock:
             for path in held.paths:
                 if self._held.get((held.owner, path)) is held:
                     del self._held[held.owner, path]
-        held.tell_no_more(self)
+        held.remove_listener(self)
 
-    def begin(self, owner: str, paths: Iterable[str]) -> bool:
+    def claim(self, owner: str, paths: Iterable[str]) -> bool:
         """Claim all paths until `unclaim`. Return False if one is already claimed."""
         keys = {(owner, path) for path in paths}
         with self._lock:
-            if not self._at_work.isdisjoint(keys):
+            if not self._claims.isdisjoint(keys):
                 return False
-            self._at_work |= keys
+            self._claims |= keys
             return True
 
-    def begin_new(self, owner: str, path: str) -> bool:
+    def claim_new(self, owner: str, path: str) -> bool:
         """Claim one path. Return False if it is already claimed or the owner holds it."""
         key = owner, path
         with self._lock:
-            if key in self._at_work or key in self._held:
+            if key in self._claims or key in self._held:
                 return False
-            self._at_work.add(key)
+            self._claims.add(key)
             return True
 
-    def end(self, owner: str, paths: Iterable[str]) -> None:
+    def unclaim(self, owner: str, paths: Iterable[str]) -> None:
         with self._lock:
-            self._at_work.difference_update([(owner, path) for path in paths])
+            self._claims.difference_update([(owner, path) for path in paths])

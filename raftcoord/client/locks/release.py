@@ -7,14 +7,14 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from raftcoord.client.leases import Lease
-from raftcoord.client.locks.registry import Held
+from raftcoord.client.locks.registry import HeldLock
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller
-from raftcoord.client.transport.retries import Pause, rest_after
-from raftcoord.client.transport.stream import Sent
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.retries import Backoff, requested_delay
+from raftcoord.client.transport.stream import SentRequest
 from raftcoord.errors import AlreadyHeld, NotHolder, OutcomeUnknown, RateLimited, SessionGone
 
-TURN: Final = 30.0
+RATE_LIMIT_TIMEOUT: Final = 30.0
 """Seconds for which a rate-limited release is retried, since other clients wait for the lock."""
 
 
@@ -28,12 +28,14 @@ def _quoted(name: str) -> str:
     return quote(name, safe="")
 
 
-def identity(held: Held) -> dict[str, Any]:
+def holder_fields(held: HeldLock) -> dict[str, Any]:
     """Return the fields that name a holder."""
     return {"session": held.lease.id, "owner": held.owner}
 
 
-async def release(caller: Caller, held: Held, sent: Sent | None = None) -> bool:
+async def release(
+    connection: ClusterConnection, held: HeldLock, sent: SentRequest | None = None
+) -> bool:
     """Release a grant until its hold count is zero: a retried acquire may have counted twice.
 
     Args:
@@ -45,24 +47,29 @@ async def release(caller: Caller, held: Held, sent: Sent | None = None) -> bool:
     Raises Unavailable, OutcomeUnknown.
     """
     unsure = False
-    who = identity(held)
+    holder = holder_fields(held)
     if len(held.tokens) > 1:
-        found = await _once(caller, "/v1/locks:release", {**who, "tokens": held.tokens})
-        if found == 0:
+        count = await _release_once(
+            connection, "/v1/locks:release", {**holder, "tokens": held.tokens}
+        )
+        if count == 0:
             return True
         # The request is all-or-nothing. One lock was lost, so release the others one by one.
-        unsure = found is not None
-    verb, kept = "resign" if held.kind == "elections" else "release", True
+        unsure = count is not None
+    verb, was_held = "resign" if held.kind == "elections" else "release", True
     for name, token in held.tokens.items():
-        target, body = path_of(held.kind, name, verb), {**who, "token": token}
-        while left := await _once(caller, target, body, sent):
+        target, body = path_of(held.kind, name, verb), {**holder, "token": token}
+        while left := await _release_once(connection, target, body, sent):
             sent = None
-        kept = kept and left is not None
-    return kept or unsure
+        was_held = was_held and left is not None
+    return was_held or unsure
 
 
-async def _once(
-    caller: Caller, target: str, body: dict[str, Any], sent: Sent | None = None
+async def _release_once(
+    connection: ClusterConnection,
+    target: str,
+    body: dict[str, Any],
+    sent: SentRequest | None = None,
 ) -> int | None:
     """Release one hold.
 
@@ -70,30 +77,30 @@ async def _once(
         The remaining hold count; None if the lock was not held; -1 if the outcome of a multi-lock
             release is unknown.
     """
-    unsure, until, pause, begun = False, 0.0, Pause(), now()
+    unsure, until, backoff, started = False, 0.0, Backoff(), now()
     while True:
         first, sent = sent, None
         try:
-            answer = await caller.ask("POST", target, body, once=True, sent=first)
+            response = await connection.request("POST", target, body, once=True, sent=first)
         except (NotHolder, SessionGone):
             if not unsure:
                 return None
             return 0 if "token" in body else -1  # the unanswered request released it
         except RateLimited as error:
-            if now() > begun + TURN:
+            if now() > started + RATE_LIMIT_TIMEOUT:
                 raise
-            await pause.rest(begun + TURN, rest_after(error))
+            await backoff.sleep(started + RATE_LIMIT_TIMEOUT, requested_delay(error))
         except OutcomeUnknown:
-            until = until or now() + caller.patience
+            until = until or now() + connection.retry_timeout
             if now() > until:
                 raise
             unsure = True
-            await pause.rest(until)
+            await backoff.sleep(until)
         else:
-            return int(answer.value.get("count", 0))
+            return int(response.value.get("count", 0))
 
 
-def found(kind: str, error: AlreadyHeld, lease: Lease) -> Held:
+def grant_from_error(kind: str, error: AlreadyHeld, lease: Lease) -> HeldLock:
     """Return the grant that an AlreadyHeld error describes."""
     name, grant = error.fields["name"], error.fields["grant"]
-    return Held(kind, {name: grant["token"]}, grant["owner"], lease)
+    return HeldLock(kind, {name: grant["token"]}, grant["owner"], lease)

@@ -9,15 +9,15 @@ from typing import Any, Final
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import Lease
-from raftcoord.client.locks.registry import Book, Held
-from raftcoord.client.locks.release import found, path_of, release
+from raftcoord.client.locks.registry import HeldLock, LockRegistry
+from raftcoord.client.locks.release import grant_from_error, path_of, release
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import AlreadyHeld, RaftcoordError, SessionGone
 
-LOOKS: Final = (0.0, 1.0, 5.0, 30.0)
+CHECK_DELAYS: Final = (0.0, 1.0, 5.0, 30.0)
 """Seconds between checks for a grant to a lost request. A node abandons a request after 5 s."""
-AGAIN: Final = 1.0
+RETRY_DELAY: Final = 1.0
 """Seconds before a failed check or release is retried."""
 
 
@@ -29,11 +29,14 @@ class Sweeper:
     """
 
     def __init__(
-        self, caller: Caller, book: Book, begin: Callable[[Coroutine[Any, Any, None]], object]
+        self,
+        connection: ClusterConnection,
+        registry: LockRegistry,
+        submit: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
-        self._caller = caller
-        self._book = book
-        self._begin = begin
+        self._connection = connection
+        self._registry = registry
+        self._submit = submit
 
     def clean(self, kind: str, names: Iterable[str], owner: str, lease: Lease) -> None:
         """Release any grant that the owner's lost requests got, or get in the next half minute.
@@ -42,42 +45,42 @@ class Sweeper:
         """
         paths = [f"{kind}/{name}" for name in names]
         try:
-            self._begin(self._clean(kind, tuple(names), owner, lease, paths))
+            self._submit(self._clean(kind, tuple(names), owner, lease, paths))
         except Misused:  # the client is closed, and so is the session
-            self._book.end(owner, paths)
+            self._registry.unclaim(owner, paths)
 
     async def _clean(
         self, kind: str, names: tuple[str, ...], owner: str, lease: Lease, paths: list[str]
     ) -> None:
-        begun = True
-        for pause in LOOKS:
-            await asyncio.sleep(pause)
+        claimed = True
+        for delay in CHECK_DELAYS:
+            await asyncio.sleep(delay)
             # Repeat a check until it gets a response. Skip it if a new acquire has the claim: that
             # acquire adopts the grant or starts its own cleanup.
-            while lease.over is None and (begun or self._book.begin(owner, paths)):
+            while lease.end_reason is None and (claimed or self._registry.claim(owner, paths)):
                 try:
-                    looks = [
-                        await self._look(kind, name, owner, lease)
+                    results = [
+                        await self._check(kind, name, owner, lease)
                         for name, path in zip(names, paths, strict=True)
-                        if self._book.held(owner, path) is None
+                        if self._registry.get(owner, path) is None
                     ]
                 finally:
-                    begun = False
-                    self._book.end(owner, paths)
-                if all(looks):
+                    claimed = False
+                    self._registry.unclaim(owner, paths)
+                if all(results):
                     break
-                await asyncio.sleep(AGAIN)
-        if begun:
-            self._book.end(owner, paths)
+                await asyncio.sleep(RETRY_DELAY)
+        if claimed:
+            self._registry.unclaim(owner, paths)
 
-    async def _look(self, kind: str, name: str, owner: str, lease: Lease) -> bool:
+    async def _check(self, kind: str, name: str, owner: str, lease: Lease) -> bool:
         """Withdraw the owner's wait or release its grant. Return whether neither is left."""
         body = {"session": lease.id, "owner": owner}
         try:
-            await self._caller.ask("POST", path_of(kind, name, "cancel"), body)
+            await self._connection.request("POST", path_of(kind, name, "cancel"), body)
         except AlreadyHeld as error:
             with suppress(RaftcoordError):
-                await release(self._caller, found(kind, error, lease))
+                await release(self._connection, grant_from_error(kind, error, lease))
                 return True
             return False
         except SessionGone:
@@ -86,42 +89,42 @@ class Sweeper:
             return False
         return True
 
-    def give_back(self, held: Held, *, begun: bool) -> None:
+    def retry_release(self, held: HeldLock, *, claimed: bool) -> None:
         """Retry a release until it succeeds or the lease ends.
 
         Args:
             claimed: whether the caller hands over a registry claim.
         """
         try:
-            self._begin(self._give_back(held, begun))
+            self._submit(self._retry_release(held, claimed))
         except Misused:  # the client is closed, and so is the session
-            if begun:
-                self._book.end(held.owner, held.paths)
+            if claimed:
+                self._registry.unclaim(held.owner, held.paths)
 
-    async def _give_back(self, held: Held, begun: bool) -> None:
+    async def _retry_release(self, held: HeldLock, claimed: bool) -> None:
         try:
-            while held.lease.over is None:
-                begun = begun or self._book.begin(held.owner, held.paths)
-                if begun:
+            while held.lease.end_reason is None:
+                claimed = claimed or self._registry.claim(held.owner, held.paths)
+                if claimed:
                     with suppress(RaftcoordError):
-                        await release(self._caller, held)
+                        await release(self._connection, held)
                         return
-                await asyncio.sleep(AGAIN)
+                await asyncio.sleep(RETRY_DELAY)
         finally:
-            held.lease.let_go(held)
-            self._book.remove(held)
-            if begun:
-                self._book.end(held.owner, held.paths)
+            held.lease.detach(held)
+            self._registry.remove(held)
+            if claimed:
+                self._registry.unclaim(held.owner, held.paths)
 
-    def watch_end(self, held: Held) -> None:
+    def watch_expiry(self, held: HeldLock) -> None:
         """Mark the lock as lost when its `max_hold` expires."""
-        if held.ends is not None:
+        if held.expires_at is not None:
             with suppress(Misused):
-                self._begin(self._watch_end(held, held.ends))
+                self._submit(self._watch_expiry(held, held.expires_at))
 
-    async def _watch_end(self, held: Held, ends: float) -> None:
+    async def _watch_expiry(self, held: HeldLock, expires_at: float) -> None:
         while held.remaining() > 0:  # noqa: ASYNC110  # it may be released, or lost earlier
-            await asyncio.sleep(min(max(ends - now(), 0.01), AGAIN))
-        if now() >= ends - AGAIN:
-            held.lose("it was held for as long as it may be")
-            held.lease.let_go(held)
+            await asyncio.sleep(min(max(expires_at - now(), 0.01), RETRY_DELAY))
+        if now() >= expires_at - RETRY_DELAY:
+            held.mark_lost("its max_hold expired")
+            held.lease.detach(held)

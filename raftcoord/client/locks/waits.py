@@ -16,13 +16,13 @@ class Wait(Protocol):
 
     loop: asyncio.AbstractEventLoop
 
-    def call_off(self) -> None:
+    def interrupt(self) -> None:
         """End the wait with WaitCancelled, if it has not ended."""
 
 
-def called_off(name: str) -> WaitCancelled:
+def cancelled_error(name: str) -> WaitCancelled:
     """Return the error for an interrupted wait."""
-    return WaitCancelled(f"the wait for {name} was called off", name=name)
+    return WaitCancelled(f"the wait for {name} was cancelled", name=name)
 
 
 class _TaskWait:
@@ -34,21 +34,21 @@ class _TaskWait:
         self.loop = asyncio.get_running_loop()
         self._task = task
         self._before = task.cancelling()
-        self._is_off = self._is_over = False
+        self._is_interrupted = self._is_over = False
 
-    def call_off(self) -> None:
-        if not self._is_over and not self._is_off:
-            self._is_off = self._task.cancel("the wait was called off")
+    def interrupt(self) -> None:
+        if not self._is_over and not self._is_interrupted:
+            self._is_interrupted = self._task.cancel("the wait was cancelled")
 
     def ended(self) -> bool:
         """End the wait. Return whether `interrupt` was the only reason for a cancellation."""
         if self._is_over:
             return False
         self._is_over = True
-        return self._is_off and self._task.uncancel() <= self._before
+        return self._is_interrupted and self._task.uncancel() <= self._before
 
 
-class Waits:
+class PendingWaits:
     """The waiting acquires of one lock object."""
 
     def __init__(self) -> None:
@@ -68,16 +68,16 @@ class Waits:
             return await acquire()
         except asyncio.CancelledError:
             if wait.ended():
-                raise called_off(name) from None
+                raise cancelled_error(name) from None
             raise
         finally:
             wait.ended()
             self.discard(wait)
 
-    def call_off(self) -> bool:
+    def interrupt(self) -> bool:
         """Interrupt all waits, from any thread. Return whether there were any."""
         waits = list(self._all)
         for wait in waits:
             if not wait.loop.is_closed():
-                wait.loop.call_soon_threadsafe(wait.call_off)
+                wait.loop.call_soon_threadsafe(wait.interrupt)
         return bool(waits)

@@ -18,14 +18,14 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from raftcoord import arguments
-from raftcoord.client.leases import Lease, Leases
+from raftcoord.client.leases import Lease, LeaseManager
 from raftcoord.client.options import check_fields
-from raftcoord.client.rings.cache import Followed, Image
-from raftcoord.client.transport.cluster import Caller
+from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, UnknownRing
 from raftcoord.hashring import position
 
-AGAIN: Final = 1.0
+RETRY_DELAY: Final = 1.0
 """Seconds before a failed request or callback is retried."""
 _log = logging.getLogger("raftcoord.client")
 
@@ -45,7 +45,7 @@ class Range(NamedTuple):
 
 
 Ranges = tuple[Range, ...]
-Told = Callable[[Ranges], Awaitable[None]]
+RangeHook = Callable[[Ranges], Awaitable[None]]
 
 
 class Hooks(NamedTuple):
@@ -57,8 +57,8 @@ class Hooks(NamedTuple):
         lost: receives the reason why the membership ended.
     """
 
-    assigned: Told
-    revoked: Told
+    assigned: RangeHook
+    revoked: RangeHook
     lost: Callable[[str], None]
 
 
@@ -74,37 +74,37 @@ class Membership:
 
     def __init__(
         self,
-        caller: Caller,
-        leases: Leases,
-        followed: Followed,
+        connection: ClusterConnection,
+        leases: LeaseManager,
+        cache: RingCache,
         member: str,
         fields: Mapping[str, Any],
         hooks: Hooks,
     ) -> None:
         self.lost: str | None = None
-        self._caller = caller
+        self._connection = connection
         self._leases = leases
-        self._followed = followed
+        self._cache = cache
         self._member = arguments.name("member", member)
         self._fields = dict(fields)
         self._updating = asyncio.Lock()  # each PUT sends all fields, so updates must not overlap
         self._hooks = hooks
-        self._target = f"/v1/rings/{quote(followed.name, safe='')}"
+        self._target = f"/v1/rings/{quote(cache.name, safe='')}"
         self._ttl = 0.0
         self._lease: Lease | None = None
         self._ranges: Ranges = ()
         self._acknowledged = 0
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def range_of(self, key: str) -> Range | None:
         """Return the key's range if the member may serve it now, or None. Thread-safe."""
-        ranges, image, lease = self._ranges, self._followed.image, self._lease
-        if not ranges or image is None or lease is None or lease.remaining() <= 0:
+        ranges, snapshot, lease = self._ranges, self._cache.snapshot, self._lease
+        if not ranges or snapshot is None or lease is None or lease.remaining() <= 0:
             return None
-        where = position(key, image.ring.algorithm.id)
-        found = ranges[bisect_right(ranges, where, key=_first) - 1]
-        return found if found.first <= where <= found.last else None
+        point = position(key, snapshot.ring.algorithm.id)
+        found = ranges[bisect_right(ranges, point, key=_first) - 1]
+        return found if found.first <= point <= found.last else None
 
     async def join(self, ttl: float) -> None:
         """Join the ring, and wait until the local copy contains the member.
@@ -114,13 +114,13 @@ class Membership:
         self._ttl = ttl
         version = await self._enter()
         try:
-            await self._followed.load()
-            await self._followed.reach(version)
+            await self._cache.load()
+            await self._cache.catch_up(version)
         except BaseException:
             await self.leave()
             raise
-        self._followed.tell(self._news.set)
-        self._news.set()
+        self._cache.add_listener(self._changed.set)
+        self._changed.set()
         self._task = asyncio.get_running_loop().create_task(self._follow())
 
     async def update(self, fields: Mapping[str, Any]) -> None:
@@ -131,11 +131,13 @@ class Membership:
             check_fields(changed)
             lease = self._lease
             if self.lost is not None or lease is None:
-                text = f"{self._member} is no member of {self._followed.name}: {self.lost}"
-                raise UnknownMember(text, ring=self._followed.name, member=self._member)
-            answer = await self._caller.ask("PUT", self._path, {**changed, "session": lease.id})
+                text = f"{self._member} is not a member of {self._cache.name}: {self.lost}"
+                raise UnknownMember(text, ring=self._cache.name, member=self._member)
+            response = await self._connection.request(
+                "PUT", self._path, {**changed, "session": lease.id}
+            )
             self._fields = changed
-        await self._followed.reach(answer.value["version"])
+        await self._cache.catch_up(response.value["version"])
 
     async def _enter(self) -> int:
         """Join under a live session. Returns the ring's version."""
@@ -143,23 +145,23 @@ class Membership:
         self._acknowledged = 0
 
         def ended(_: str) -> None:
-            loop.call_soon_threadsafe(self._news.set)
+            loop.call_soon_threadsafe(self._changed.set)
 
         while True:
             lease = await self._leases.get(self._ttl, self)
             try:
                 body = {**self._fields, "session": lease.id}
-                answer = await self._caller.ask("PUT", self._path, body)
+                response = await self._connection.request("PUT", self._path, body)
             except SessionGone:
-                lease.let_go(self)
+                lease.detach(self)
                 lease.end("the cluster ended its session")
                 continue
             except BaseException:
-                lease.let_go(self)
+                lease.detach(self)
                 raise
-            if lease.become(self, (self, "joined"), ended):
+            if lease.transfer(self, (self, "joined"), ended):
                 self._lease = lease
-                return int(answer.value["version"])
+                return int(response.value["version"])
 
     @property
     def _path(self) -> str:
@@ -167,85 +169,85 @@ class Membership:
 
     async def _follow(self) -> None:
         while self.lost is None:
-            await self._news.wait()
-            self._news.clear()
+            await self._changed.wait()
+            self._changed.clear()
             try:
-                if self._lease is not None and self._lease.over is not None:
-                    await self._return()
+                if self._lease is not None and self._lease.end_reason is not None:
+                    await self._rejoin()
                 if self.lost is None:
-                    await self._look()
+                    await self._reconcile()
             except RaftcoordError as error:
-                _log.warning("member %s cannot see its ranges for now: %s", self._member, error)
-                await asyncio.sleep(AGAIN)
-                self._news.set()
+                _log.warning("member %s cannot fetch its ranges, retrying: %s", self._member, error)
+                await asyncio.sleep(RETRY_DELAY)
+                self._changed.set()
 
-    async def _return(self) -> None:
+    async def _rejoin(self) -> None:
         """Revoke all ranges after the session ended, and rejoin unless the name is taken."""
-        lease, (gone, self._ranges) = self._lease, (self._ranges, ())
+        lease, (revoked, self._ranges) = self._lease, (self._ranges, ())
         assert lease is not None
-        if gone:
-            await self._say(self._hooks.revoked, gone)
+        if revoked:
+            await self._call_hook(self._hooks.revoked, revoked)
         members = await self._sessions()
         if members.get(self._member, lease.id) != lease.id:
-            self._lose("somebody else has its name in the ring")
+            self._mark_lost("another client joined under its name")
         else:
             await self._enter()
 
     async def _sessions(self) -> dict[str, int | None]:
         """Fetch the session id of each member of the ring."""
         try:
-            members = (await self._caller.ask("GET", self._target)).value["members"]
+            members = (await self._connection.request("GET", self._target)).value["members"]
         except UnknownRing:
             return {}
         return {each["id"]: each.get("session") for each in members}
 
-    async def _is_in(self, lease: Lease) -> bool:
+    async def _is_member(self, lease: Lease) -> bool:
         return (await self._sessions()).get(self._member) == lease.id
 
-    async def _look(self) -> None:
+    async def _reconcile(self) -> None:
         """Fetch the member's ranges, then revoke, acknowledge and assign, in that order."""
-        image, lease = self._followed.image, self._lease
-        assert image is not None
+        snapshot, lease = self._cache.snapshot, self._lease
+        assert snapshot is not None
         assert lease is not None
         # A member can also be missing because the snapshot predates it or its session has ended.
-        seen = image.members.get(self._member, {}).get("session") == lease.id
-        if not seen and not await self._is_in(lease):
+        seen = snapshot.members.get(self._member, {}).get("session") == lease.id
+        if not seen and not await self._is_member(lease):
             await self._leases.renew(lease)
-            if lease.over is None:
-                self._lose("somebody took it out of the ring, or its name")
-            self._news.set()
+            if lease.end_reason is None:
+                self._mark_lost("it was removed from the ring or replaced")
+            self._changed.set()
             return
-        version, now = await self._fetch(image)
+        version, current = await self._fetch(snapshot)
         before = self._ranges
-        self._ranges = _common(before, now)
-        gone = _without(before, now)
-        if gone:
-            await self._say(self._hooks.revoked, gone)
-        if image.hands_over and version > self._acknowledged:
+        self._ranges = _intersect(before, current)
+        revoked = _subtract(before, current)
+        if revoked:
+            await self._call_hook(self._hooks.revoked, revoked)
+        if snapshot.handoff and version > self._acknowledged:
             await self._acknowledge(lease, version)
-        self._ranges = now
-        come = _without(now, before)
-        if come:
-            await self._say(self._hooks.assigned, come)
+        self._ranges = current
+        assigned = _subtract(current, before)
+        if assigned:
+            await self._call_hook(self._hooks.assigned, assigned)
 
     async def _acknowledge(self, lease: Lease, version: int) -> None:
         body = {"version": version, "session": lease.id}
-        await self._caller.ask("POST", f"{self._path}/ack", body)
+        await self._connection.request("POST", f"{self._path}/ack", body)
         self._acknowledged = version
 
-    async def _fetch(self, image: Image) -> tuple[int, Ranges]:
+    async def _fetch(self, snapshot: RingSnapshot) -> tuple[int, Ranges]:
         """Return the ring's version and the ranges that this member may serve in it."""
         while True:
             found: list[Range] = []
             versions, after = set[int](), ""
             while True:
                 target = f"{self._target}/ranges?member={quote(self._member, safe='')}&limit=1000"
-                page = (await self._caller.ask("GET", target + after)).value
+                page = (await self._connection.request("GET", target + after)).value
                 versions.add(page["version"])
                 found += [
                     Range(int(each["first"], 16), int(each["last"], 16), each.get("token"))
                     for each in page["ranges"]
-                    if each.get("settled", not image.hands_over)
+                    if each.get("settled", not snapshot.handoff)
                 ]
                 if page["next"] is None:
                     break
@@ -253,24 +255,24 @@ class Membership:
             if len(versions) == 1:  # otherwise the ring changed between two pages
                 return versions.pop(), tuple(found)
 
-    async def _say(self, hook: Told, ranges: Ranges) -> None:
+    async def _call_hook(self, hook: RangeHook, ranges: Ranges) -> None:
         """Call a hook until it succeeds: after a failure, the member may still be serving."""
         while self.lost is None:
             try:
                 await hook(ranges)
-            except Exception:  # noqa: BLE001  # it is the user's
-                _log.exception("member %s was told of its ranges, and failed", self._member)
-                await asyncio.sleep(AGAIN)
+            except Exception:  # noqa: BLE001  # user code may raise anything
+                _log.exception("a range callback of member %s failed, retrying", self._member)
+                await asyncio.sleep(RETRY_DELAY)
             else:
                 return
 
-    def _lose(self, why: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         if self.lost is None:
-            self.lost, self._ranges = why, ()
+            self.lost, self._ranges = reason, ()
             if self._lease is not None:
-                self._lease.let_go((self, "joined"))
-            self._news.set()
-            self._hooks.lost(why)
+                self._lease.detach((self, "joined"))
+            self._changed.set()
+            self._hooks.lost(reason)
 
     async def leave(self) -> None:
         """Stop serving all ranges and leave the ring."""
@@ -279,29 +281,29 @@ class Membership:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        gone, self._ranges = self._ranges, ()
+        revoked, self._ranges = self._ranges, ()
         lease, self.lost = self._lease, "it left"
-        if gone:
+        if revoked:
             try:  # no retry: the member leaves even if the callback fails
-                await self._hooks.revoked(gone)
-            except Exception:  # noqa: BLE001  # it is the user's
-                _log.exception("member %s was told that it leaves, and failed", self._member)
+                await self._hooks.revoked(revoked)
+            except Exception:  # noqa: BLE001  # user code may raise anything
+                _log.exception("on_revoked of leaving member %s failed", self._member)
         try:
-            left = (await self._caller.ask("DELETE", self._path)).value
-            if self._followed.image is not None and self._followed.image.hands_over:
+            left = (await self._connection.request("DELETE", self._path)).value
+            if self._cache.snapshot is not None and self._cache.snapshot.handoff:
                 await self._acknowledge(lease, left["version"])
-            await self._followed.reach(left["version"])
+            await self._cache.catch_up(left["version"])
         finally:
-            lease.let_go((self, "joined"))
+            lease.detach((self, "joined"))
 
 
 def _first(each: Range) -> int:
     return each.first
 
 
-def _without(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
+def _subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
     """Return the parts of `ranges` not in `others` with the same token. Both must be sorted."""
-    found, kept = [], iter(_common(ranges, others))
+    found, kept = [], iter(_intersect(ranges, others))
     piece = next(kept, None)
     for each in ranges:
         first = each.first
@@ -314,17 +316,17 @@ def _without(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
     return tuple(found)
 
 
-def _common(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
+def _intersect(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
     """Return the parts that both sequences contain with the same token."""
     mine, theirs = list(ranges), list(others)
-    found, at, on = [], 0, 0
-    while at < len(mine) and on < len(theirs):
-        one, other = mine[at], theirs[on]
+    found, i, j = [], 0, 0
+    while i < len(mine) and j < len(theirs):
+        one, other = mine[i], theirs[j]
         first, last = max(one.first, other.first), min(one.last, other.last)
         if first <= last and one.token == other.token:
             found.append(Range(first, last, one.token))
         if one.last < other.last:
-            at += 1
+            i += 1
         else:
-            on += 1
+            j += 1
     return tuple(found)

@@ -93,7 +93,7 @@ class Job(Generic[T]):
             value = await coroutine
         except asyncio.CancelledError:
             raise
-        except BaseException as error:  # noqa: BLE001  # it is raised where it is waited for
+        except BaseException as error:  # noqa: BLE001  # re-raised in the waiting thread
             self.fail(error)
             return
         if not self.is_cancelled:
@@ -103,7 +103,7 @@ class Job(Generic[T]):
 
     def _stopped(self) -> None:
         """End the job if its task was cancelled, perhaps before its first step."""
-        self.fail(Misused("the client was closed meanwhile", reason="closed"))
+        self.fail(Misused("the client was closed during the call", reason="closed"))
 
     def cancel(self) -> None:
         """Stop or undo the work, because its thread has stopped waiting."""
@@ -114,7 +114,7 @@ class Job(Generic[T]):
         elif not self._is_over:
             loop.call_soon(self._task.cancel)  # after its first step: it may have to clean up
         elif self.error is None and self._undo is not None:
-            _keep(loop.create_task(_quietly(self._undo(self._value))))
+            _keep(loop.create_task(_ignore_errors(self._undo(self._value))))
 
 
 class _CoroutineJob(Job[T]):
@@ -164,7 +164,7 @@ def _keep(task: asyncio.Task[None]) -> None:
     task.add_done_callback(_tasks.discard)
 
 
-async def _quietly(undoing: Coroutine[Any, Any, object]) -> None:
+async def _ignore_errors(undoing: Coroutine[Any, Any, object]) -> None:
     with suppress(RaftcoordError):
         await undoing
 
@@ -222,10 +222,10 @@ class Background:
         self._thread: threading.Thread | None = None
         self._jobs: deque[Job[Any]] = deque()
         self._woken_at = -math.inf
-        self._closed = self._ends = self._is_over = False
+        self._closed = self._is_exiting = self._is_over = False
 
     @property
-    def is_ours(self) -> bool:
+    def is_own_process(self) -> bool:
         """Whether this process created the object. A forked child inherits it without the
         thread."""
         return os.getpid() == self._process
@@ -236,11 +236,11 @@ class Background:
         return self._closed
 
     @property
-    def is_begun(self) -> bool:
+    def is_running(self) -> bool:
         """Whether the thread is running in this process."""
-        return self._loop is not None and self.is_ours and not self._closed
+        return self._loop is not None and self.is_own_process and not self._closed
 
-    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine. Raises Misused after `stop` and in a forked child."""
         job = _FutureJob(coroutine)
         self._send(job)
@@ -254,11 +254,11 @@ class Background:
         """
         return self.call(_CoroutineJob(coroutine, undo))
 
-    def finish(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run_shielded(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine like `run`, but let it finish if the calling thread is interrupted."""
         self._stop_daemons()
         try:
-            return self.begin(coroutine).result()
+            return self.submit(coroutine).result()
         finally:
             self._stop_daemons()
 
@@ -269,7 +269,7 @@ class Background:
         """
         if threading.current_thread() is self._thread:
             job.discard()
-            text = "this runs in the client's own thread, which cannot wait for itself"
+            text = "a blocking call in the client's background thread would deadlock"
             raise Misused(text, reason="own-thread")
         self._stop_daemons()
         try:
@@ -290,11 +290,11 @@ class Background:
         The interpreter does not wait for such threads, but their locks are released before it
         stops them. An exception would only add a traceback to each normal exit.
         """
-        self._ends = True
+        self._is_exiting = True
 
     def _stop_daemons(self) -> None:
         # Only used in calls that block anyway: garbage collection may call `submit` in any thread.
-        if self._ends:
+        if self._is_exiting:
             thread = threading.current_thread()
             if thread.daemon and thread is not self._thread:
                 threading.Event().wait()
@@ -303,18 +303,18 @@ class Background:
         """Queue a job for the loop. A burst of jobs causes a single wake-up."""
         try:
             # Checked without the lock: the thread that held it at the fork is gone in the child.
-            if not self.is_ours:
-                text = "this belongs to the parent of this forked process; make a new one here"
+            if not self.is_own_process:
+                text = "the object belongs to the parent of this forked process; create a new one"
                 raise Misused(text, reason="forked")
             if threading.current_thread() is self._thread:
                 # Avoid the lock: the main thread may hold it while its signal handler closes the
                 # client and waits for this thread.
-                self._running().call_soon(self._start, job)
+                self._ensure_loop().call_soon(self._start, job)
                 return
             loop = self._loop
             if loop is None or self._closed:
                 with self._lock:
-                    loop = self._running()
+                    loop = self._ensure_loop()
         except Misused as error:
             job.discard()
             job.error = error
@@ -327,13 +327,13 @@ class Background:
             self._woken_at = time
             self._wake(loop, self._start_all)
         if self._is_over:
-            self._refuse_all()
+            self._reject_all()
 
     def _wake(self, loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
         try:
             loop.call_soon_threadsafe(call)
         except RuntimeError:  # the loop is closed
-            self._refuse_all()
+            self._reject_all()
 
     def _start_all(self) -> None:
         self._woken_at = -math.inf  # reset first, so that a job queued later wakes the loop
@@ -345,16 +345,16 @@ class Background:
             return
         try:
             job.start()
-        except Exception as error:  # noqa: BLE001  # it is raised where it is waited for
+        except Exception as error:  # noqa: BLE001  # re-raised in the waiting thread
             job.fail(error)
 
-    def _refuse_all(self) -> None:
+    def _reject_all(self) -> None:
         """Fail the jobs that were queued after the loop stopped."""
         with suppress(IndexError):
             while True:
                 job = self._jobs.popleft()
                 job.discard()
-                job.fail(Misused("the client was closed meanwhile", reason="closed"))
+                job.fail(Misused("the client was closed during the call", reason="closed"))
 
     def _cancel(self, job: Job[Any]) -> None:
         if self._loop is None:
@@ -363,7 +363,7 @@ class Background:
             self._wake(self._loop, self._start_all)
             self._wake(self._loop, job.cancel)
 
-    def _running(self) -> asyncio.AbstractEventLoop:
+    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
         if self._closed:
             raise Misused("the client is closed", reason="closed")
         if self._loop is None:
@@ -386,13 +386,13 @@ class Background:
             loop.close()
             self._running_loop.swap()
             self._is_over = True
-            self._refuse_all()
+            self._reject_all()
 
     def stop(self) -> None:
         """Stop the thread and cancel its remaining tasks."""
-        if not self.is_ours:
+        if not self.is_own_process:
             return
         with self._lock:
-            begun, self._closed = self.is_begun, True
-            if begun and self._loop is not None:
+            was_running, self._closed = self.is_running, True
+            if was_running and self._loop is not None:
                 self._loop.call_soon_threadsafe(self._loop.stop)

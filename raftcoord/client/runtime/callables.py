@@ -26,7 +26,7 @@ _MANAGERS: Final = (
     contextlib._GeneratorContextManager,
     contextlib._AsyncGeneratorContextManager,
 )
-_TAKES: Final = "Client takes plain functions, AsyncClient takes coroutine functions"
+_ACCEPTED: Final = "Client takes plain functions, AsyncClient takes coroutine functions"
 
 
 def decorate(
@@ -52,15 +52,23 @@ def decorate(
         inner = decorate(template, function.__func__, wrap, awaited=awaited)
         return type(function)(inner)
     if not callable(function) or inspect.isclass(function):
-        what = f"class {title(function)}" if inspect.isclass(function) else type(function).__name__
-        text = f"synchronized decorates a function, not a {what}: decorate the function inside it"
-        raise WrongType(text, field="function", allowed=_TAKES)
+        subject = (
+            f"class {display_name(function)}"
+            if inspect.isclass(function)
+            else type(function).__name__
+        )
+        text = (
+            f"synchronized decorates a function, not a {subject}: decorate the function inside it"
+        )
+        raise WrongType(text, field="function", allowed=_ACCEPTED)
     kind = _kind(function)
     if awaited and kind is None and _kind(_innermost(function)) == COROUTINE:
         kind = COROUTINE  # a plain wrapper around a coroutine function returns its coroutine
     if kind != (COROUTINE if awaited else None):
-        raise _refused(title(function), f"is {f'a {kind}' if kind else f'no {COROUTINE}'}")
-    return wrap(function, name_for(template, function))
+        raise _unprotected(
+            display_name(function), f"is {f'a {kind}' if kind else f'not a {COROUTINE}'}"
+        )
+    return wrap(function, name_formatter(template, function))
 
 
 def check_callback(option: str, function: Any, *, awaited: bool) -> None:
@@ -77,32 +85,32 @@ def check_callback(option: str, function: Any, *, awaited: bool) -> None:
         raise WrongType(text, field=option, allowed="a function")
     kind = _kind(function)
     if kind is not None and not (awaited and kind == COROUTINE):
-        raise _refused(f"{option}={title(function)}", f"is a {kind}", field=option)
+        raise _unprotected(f"{option}={display_name(function)}", f"is a {kind}", field=option)
 
 
-def finished(function: Callable[..., Any], result: T) -> T:
+def ensure_finished(function: Callable[..., Any], result: T) -> T:
     """Return the result of a function. Raises WrongType if its body has not run yet."""
     if isinstance(result, Coroutine):
         result.close()
-        raise _refused(title(function), "returned a coroutine")
+        raise _unprotected(display_name(function), "returned a coroutine")
     is_expression = getattr(result, "__name__", None) == "<genexpr>"  # the body has already run
     if isinstance(result, Generator) and not is_expression:
         result.close()
-        raise _refused(title(function), "returned a generator")
+        raise _unprotected(display_name(function), "returned a generator")
     if isinstance(result, AsyncGenerator):
-        raise _refused(title(function), "returned an async generator")
+        raise _unprotected(display_name(function), "returned an async generator")
     if isinstance(result, _MANAGERS):
         text = "returned a context manager: take the lock inside it"
-        raise _refused(title(function), text)
+        raise _unprotected(display_name(function), text)
     return result
 
 
-def _refused(what: str, why: str, field: str = "function") -> WrongType:
-    text = f"{what} {why}; its body would run without the lock. {_TAKES}"
-    return WrongType(text, field=field, allowed=_TAKES)
+def _unprotected(subject: str, reason: str, field: str = "function") -> WrongType:
+    text = f"{subject} {reason}; its body would run without the lock. {_ACCEPTED}"
+    return WrongType(text, field=field, allowed=_ACCEPTED)
 
 
-def title(function: Any) -> str:
+def display_name(function: Any) -> str:
     """Return a function's name, or the class name of a callable object."""
     while isinstance(function, functools.partial):
         function = function.func
@@ -112,7 +120,7 @@ def title(function: Any) -> str:
 
 def _kind(function: Any) -> str | None:
     """Return the kind of a function that runs its body later; None for a plain function."""
-    for each in (function, getattr(function, "__call__", None)):  # noqa: B004  # that of an object
+    for each in (function, getattr(function, "__call__", None)):  # noqa: B004  # callable objects
         if inspect.iscoroutinefunction(each):
             return COROUTINE
         if inspect.isgeneratorfunction(each):
@@ -129,7 +137,7 @@ def _innermost(function: Any) -> Any:
     return function
 
 
-def name_for(template: str, function: Callable[..., Any]) -> Callable[..., str]:
+def name_formatter(template: str, function: Callable[..., Any]) -> Callable[..., str]:
     """Return a function that formats the lock's name from the arguments of a call.
 
     Args:
@@ -144,30 +152,33 @@ def name_for(template: str, function: Callable[..., Any]) -> Callable[..., str]:
     except ValueError as error:
         text = f"name {template!r} has unbalanced braces: {error}"
         raise Malformed(text, field="name", allowed="{parameter}, or {{ for a brace") from error
-    words = {field.partition(".")[0].partition("[")[0] for field in fields if field is not None}
-    known = {FUNCTION: title(function)}
-    if words <= known.keys():
+    parameters = {
+        field.partition(".")[0].partition("[")[0] for field in fields if field is not None
+    }
+    known = {FUNCTION: display_name(function)}
+    if parameters <= known.keys():
         fixed = template.format(**known)
-        return lambda *given, **named: fixed
+        return lambda *args, **kwargs: fixed
     signature = inspect.signature(function)
-    for word in sorted(words - known.keys()):
-        if word not in signature.parameters:
-            text = f"{known[FUNCTION]} has no parameter {word!r}, which {template!r} names"
+    for parameter in sorted(parameters - known.keys()):
+        if parameter not in signature.parameters:
+            text = f"{known[FUNCTION]} has no parameter {parameter!r}, which {template!r} names"
             allowed = ", ".join((FUNCTION, *signature.parameters))
             raise Malformed(text, field="name", allowed=allowed)
 
-    def named_after(*given: Any, **named: Any) -> str:
-        said = signature.bind(*given, **named)
-        said.apply_defaults()
-        return template.format(**{**known, **said.arguments})
+    def format_name(*args: Any, **kwargs: Any) -> str:
+        bound = signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return template.format(**{**known, **bound.arguments})
 
-    return named_after
+    return format_name
 
 
 def check_decorator(template: Any, if_locked: str) -> None:
     """Raise WrongType for `@client.synchronized` without a name, Malformed for `if_locked`."""
     if callable(template):
-        text = f'synchronized needs a name for the lock: @client.synchronized("{title(template)}")'
+        example = f'@client.synchronized("{display_name(template)}")'
+        text = f"synchronized needs a name for the lock: {example}"
         raise WrongType(text, field="name", allowed="a str")
     if if_locked not in CHOICES:
         text = f"if_locked is {if_locked!r}"

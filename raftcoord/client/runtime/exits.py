@@ -22,11 +22,11 @@ from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
 
-LONGEST: Final = 1.5
+RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
 _SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
 """Windows has no SIGHUP."""
-_HARMLESS: Final[Any] = getattr(signal, "SIGURG", None)
+_WAKE_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 """Ignored by default; None on Windows."""
 _AFTER_CHILDREN: Final = -100
 """multiprocessing calls finalizers with a negative priority after it has joined all children."""
@@ -55,7 +55,7 @@ def add(holder: Holder) -> None:
 
         _workers.add(os.getpid())
         Finalize(None, _at_end_of_worker, exitpriority=_AFTER_CHILDREN)
-    if any(map(_is_free, _SIGNALS)):
+    if any(map(_is_unhandled, _SIGNALS)):
         try:
             _handle_signals()
         except ValueError:  # only the main thread may do that
@@ -69,7 +69,7 @@ def holders() -> list[Any]:
 
 def release_all() -> None:
     """Close the sessions of all clients, waiting at most `RELEASE_TIMEOUT`."""
-    wait(_releases(), LONGEST)
+    wait(_releases(), RELEASE_TIMEOUT)
 
 
 def _releases() -> list[Future[Any]]:
@@ -114,11 +114,11 @@ def _other_threads() -> list[threading.Thread]:
 
 
 def _handle_signals() -> None:
-    for number in filter(_is_free, _SIGNALS):
+    for number in filter(_is_unhandled, _SIGNALS):
         signal.signal(number, _terminated)
 
 
-def _is_free(number: signal.Signals) -> bool:
+def _is_unhandled(number: signal.Signals) -> bool:
     """Return whether the signal still has its default action."""
     if signal.getsignal(number) is not signal.SIG_DFL:
         return False
@@ -134,16 +134,16 @@ def _is_free(number: signal.Signals) -> bool:
 def _terminated(number: int, frame: object) -> None:
     releases = _releases()
     if not releases or isinstance(_thread.start_new_thread, BuiltinFunctionType):
-        _end_by(number, releases)
+        _exit_by_signal(number, releases)
     else:
         # gevent or eventlet has patched `_thread`. They may call signal handlers between two
         # greenlets, when blocking is impossible.
-        _thread.start_new_thread(_end_by, (number, releases))
+        _thread.start_new_thread(_exit_by_signal, (number, releases))
 
 
-def _end_by(number: int, releases: list[Future[Any]]) -> None:
+def _exit_by_signal(number: int, releases: list[Future[Any]]) -> None:
     """Wait for the releases, then end the process as the signal would have."""
-    wait(releases, LONGEST)
+    wait(releases, RELEASE_TIMEOUT)
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     # For PID 1 of a container the kernel ignores a signal without a handler: the program would
@@ -169,7 +169,7 @@ def _call_in_main_thread(call: Callable[[], None]) -> None:
     def run(_: object) -> int:
         call()
         if interrupts:
-            signal.signal(_HARMLESS, signal.SIG_DFL)
+            signal.signal(_WAKE_SIGNAL, signal.SIG_DFL)
         return 0
 
     main = threading.main_thread().ident
@@ -177,14 +177,14 @@ def _call_in_main_thread(call: Callable[[], None]) -> None:
     waits = (
         frame is not None and frame.f_code.co_filename == threading.Thread.join.__code__.co_filename
     )
-    interrupts = waits and _HARMLESS is not None and _is_free(_HARMLESS)
+    interrupts = waits and _WAKE_SIGNAL is not None and _is_unhandled(_WAKE_SIGNAL)
     _pending.append(PYFUNCTYPE(c_int, c_void_p)(run))
     pythonapi.Py_AddPendingCall(_pending[-1], None)
     if interrupts and main is not None:
         # A signal interrupts a wait only if it has a handler: any C function that does nothing.
         nothing = cast(CDLL(None).abs, c_void_p)
-        pythonapi.PyOS_setsig(c_int(_HARMLESS), nothing)
-        signal.pthread_kill(main, _HARMLESS)
+        pythonapi.PyOS_setsig(c_int(_WAKE_SIGNAL), nothing)
+        signal.pthread_kill(main, _WAKE_SIGNAL)
 
 
 # Registered at import rather than with the first client: atexit runs functions in reverse order,

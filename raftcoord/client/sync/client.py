@@ -9,18 +9,27 @@ from contextlib import ExitStack
 from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 from raftcoord import arguments
-from raftcoord.client.core import PATIENCE, Core, Forkable
+from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.locks import elections
-from raftcoord.client.options import TTL, Duration, LockOptions, TransactionFields, Waiting, of_lock
-from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, finished
+from raftcoord.client.options import (
+    RETRY_TIMEOUT,
+    TTL,
+    Duration,
+    LockOptions,
+    TransactionFields,
+    WaitOptions,
+    parse_lock_options,
+    parse_retry_timeout,
+)
+from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.elections import Election
 from raftcoord.client.sync.locks import Lock
 from raftcoord.client.sync.rings import Ring
 from raftcoord.client.sync.transactions import Transaction
 from raftcoord.client.sync.watches import Watch
-from raftcoord.client.transactions import Deal, Guard, fetch_transaction
+from raftcoord.client.transactions import Guard, TransactionHandle, fetch_transaction
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,18 +65,20 @@ class Client(Forkable, Handle):
         self,
         addresses: str | Iterable[str] | None = None,
         *,
-        patience: Duration = PATIENCE,
+        retry_timeout: Duration = RETRY_TIMEOUT,
+        patience: Duration = RETRY_TIMEOUT,
         ca: str | os.PathLike[str] | None = None,
         credential: str | None = None,
         cert: str | os.PathLike[str] | None = None,
         key: str | os.PathLike[str] | None = None,
     ) -> None:
-        self._core = Core(addresses, patience, ca, credential, cert, key)
+        retry_timeout = parse_retry_timeout(retry_timeout, patience)
+        self._core = Core(addresses, retry_timeout, ca, credential, cert, key)
 
     def _label(self) -> str:
         return ", ".join(self._core.urls)
 
-    def lock(self, *names: str, **how: Unpack[LockOptions]) -> Lock:
+    def lock(self, *names: str, **options: Unpack[LockOptions]) -> Lock:
         """Return a lock object. No request is sent until it is acquired.
 
         Example:
@@ -84,7 +95,7 @@ class Client(Forkable, Handle):
             Malformed: a name or an option is invalid.
             TypeError: an option is unknown. `timeout=` is ambiguous: use `ttl=` or `wait=`.
         """
-        return Lock(self._core, of_lock(names, how))
+        return Lock(self._core, parse_lock_options(names, options))
 
     @overload
     def synchronized(
@@ -92,16 +103,16 @@ class Client(Forkable, Handle):
         name: str,
         *,
         if_locked: Literal["wait", "raise"] = "wait",
-        **how: Unpack[LockOptions],
+        **options: Unpack[LockOptions],
     ) -> Callable[[Callable[P, T]], Callable[P, T]]: ...
 
     @overload
     def synchronized(
-        self, name: str, *, if_locked: Literal["skip"], **how: Unpack[LockOptions]
+        self, name: str, *, if_locked: Literal["skip"], **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, T]], Callable[P, T | None]]: ...
 
     def synchronized(
-        self, name: str, *, if_locked: IfLocked = "wait", **how: Unpack[LockOptions]
+        self, name: str, *, if_locked: IfLocked = "wait", **options: Unpack[LockOptions]
     ) -> Any:
         """Return a decorator that runs a function while holding a lock.
 
@@ -117,21 +128,23 @@ class Client(Forkable, Handle):
             **options: see `LockOptions`.
         """
         check_decorator(name, if_locked)
-        if if_locked != "wait" and not how.keys() & Waiting.__annotations__:
-            how["wait"] = 0
-        of_lock((name,), how)  # Reject invalid options now rather than at the first call.
+        if if_locked != "wait" and not options.keys() & WaitOptions.__annotations__:
+            options["wait"] = 0
+        parse_lock_options(
+            (name,), options
+        )  # Reject invalid options now rather than at the first call.
 
         def wrap(function: Callable[P, T], name_of: Callable[..., str]) -> Callable[P, T | None]:
             @functools.wraps(function)
-            def locked(*given: P.args, **named: P.kwargs) -> T | None:
+            def locked(*args: P.args, **kwargs: P.kwargs) -> T | None:
                 with ExitStack() as held:
                     try:
-                        held.enter_context(self.lock(name_of(*given, **named), **how))
+                        held.enter_context(self.lock(name_of(*args, **kwargs), **options))
                     except LockTimeout:
                         if if_locked == "skip":
                             return None
                         raise
-                    return finished(function, function(*given, **named))
+                    return ensure_finished(function, function(*args, **kwargs))
 
             return locked
 
@@ -187,9 +200,9 @@ class Client(Forkable, Handle):
                 API.
         """
 
-        async def begin() -> Deal:
+        async def begin() -> TransactionHandle:
             locker = self._core.locker
-            return await Deal.begin(locker, participants, timeout, ttl, guards, fields)
+            return await TransactionHandle.begin(locker, participants, timeout, ttl, guards, fields)
 
         return Transaction(self._core, begin)
 
@@ -204,7 +217,7 @@ class Client(Forkable, Handle):
             UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
-        return self._core.background.run(fetch_transaction(self._core.caller, number, wait))
+        return self._core.background.run(fetch_transaction(self._core.connection, number, wait))
 
     def ring(self, name: str) -> Ring:
         """Return the consistent-hash ring with this name; see `Ring`."""

@@ -9,10 +9,10 @@ from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockLost
 from raftcoord.client.locks import elections
-from raftcoord.client.options import LeadOptions, of_election
-from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.options import LeadOptions, parse_lead_options
+from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.sync.locks import Grant, Taking
+from raftcoord.client.sync.locks import Acquirable, Grant
 from raftcoord.client.sync.watches import Watch
 
 T = TypeVar("T")
@@ -30,7 +30,7 @@ class Term(Grant):
         Raises:
             NotHolder: the term has ended.
         """
-        self._core.background.run(elections.proclaim(self._core.caller, self, value))
+        self._core.background.run(elections.proclaim(self._core.connection, self, value))
 
 
 class Election(Forkable, Handle):
@@ -48,15 +48,15 @@ class Election(Forkable, Handle):
     def _label(self) -> str:
         return self._name
 
-    def lead(self, **how: Unpack[LeadOptions]) -> Taking[Term]:
+    def lead(self, **options: Unpack[LeadOptions]) -> Acquirable[Term]:
         """Return a context manager that waits for leadership and resigns on exit.
 
         Args:
             **options: see `LeadOptions`.
         """
-        return Taking(self._core, of_election(self._name, how), Term)
+        return Acquirable(self._core, parse_lead_options(self._name, options), Term)
 
-    def run(self, work: Callable[[Term], T], **how: Unpack[LeadOptions]) -> T:
+    def run(self, work: Callable[[Term], T], **options: Unpack[LeadOptions]) -> T:
         """Run a function as the leader and return its result.
 
         If leadership is lost, `term.lost` is set. Once the function has ended, it is called again
@@ -70,8 +70,8 @@ class Election(Forkable, Handle):
         while True:
             term = None
             try:
-                with self.lead(**how) as term:
-                    return finished(work, work(term))
+                with self.lead(**options) as term:
+                    return ensure_finished(work, work(term))
             except LockLost:
                 if term is None or not term.lost.is_set():
                     raise
@@ -81,7 +81,7 @@ class Election(Forkable, Handle):
 
         `leader` is None while the election has no leader.
         """
-        return self._core.background.run(elections.fetch_state(self._core.caller, self._name))
+        return self._core.background.run(elections.fetch_state(self._core.connection, self._name))
 
     def watch(self) -> Watch:
         """Return a watch that reports each new leader, new value and vacancy, in order."""

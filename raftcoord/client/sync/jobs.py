@@ -6,58 +6,64 @@ import asyncio
 
 from raftcoord.client.locks.fast_path import FastAcquire, FastRelease
 from raftcoord.client.locks.locker import Locker
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.locks.waits import Waits, called_off
-from raftcoord.client.options import Terms
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.locks.waits import PendingWaits, cancelled_error
+from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.background import Job
-from raftcoord.client.transport.stream import passed_on
+from raftcoord.client.transport.stream import trace_headers
 
 
-class AcquireJob(Job[Held]):
+class AcquireJob(Job[HeldLock]):
     """A blocking acquire, which `waits` can interrupt. See `Locker.acquire` for the arguments."""
 
     def __init__(
-        self, locker: Locker, terms: Terms, owner: str, wait: float, key: object, waits: Waits
+        self,
+        locker: Locker,
+        spec: LockSpec,
+        owner: str,
+        wait: float,
+        key: object,
+        waits: PendingWaits,
     ) -> None:
         super().__init__()
         self.loop: asyncio.AbstractEventLoop
         self._locker = locker
-        self._args = terms, owner, wait, key
+        self._args = spec, owner, wait, key
         self._waits = waits
-        self._is_called_off = False
-        self._fast = FastAcquire(locker, self._args, passed_on(), self._ended)
+        self._is_interrupted = False
+        self._fast = FastAcquire(locker, self._args, trace_headers(), self._ended)
 
     def start(self) -> None:
         self.loop = asyncio.get_running_loop()
         self._waits.add(self)
         if not self._fast.send():
-            self.run(self._locker.acquire(*self._args), self._give_back)
+            self.run(self._locker.acquire(*self._args), self._undo_acquire)
 
     def _ended(self) -> None:
         if self._fast.held is None:
-            self.run(self._fast.finish(), self._give_back)
+            self.run(self._fast.finish(), self._undo_acquire)
         else:
             self.succeed(self._fast.held)
 
-    async def _give_back(self, held: Held) -> None:
+    async def _undo_acquire(self, held: HeldLock) -> None:
         await self._locker.release(held, self._args[-1])
 
     def _end(self) -> None:
         self._waits.discard(self)
         super()._end()
 
-    def call_off(self) -> None:
+    def interrupt(self) -> None:
         """See `Wait`."""
         if self._is_over:
             return
-        self._is_called_off = True
+        self._is_interrupted = True
         self.cancel()
         if self._task is None:
             self._stopped()
 
     def _stopped(self) -> None:
-        if self._is_called_off:
-            self.fail(called_off(self._args[0].names[0]))
+        if self._is_interrupted:
+            self.fail(cancelled_error(self._args[0].names[0]))
         else:
             super()._stopped()
 
@@ -72,12 +78,12 @@ class AcquireJob(Job[Held]):
 class ReleaseJob(Job[bool]):
     """A blocking `Locker.release`, which continues if its thread is interrupted."""
 
-    def __init__(self, locker: Locker, held: Held, key: object) -> None:
+    def __init__(self, locker: Locker, held: HeldLock, key: object) -> None:
         super().__init__()
         self._locker = locker
         self._held = held
         self._key = key
-        self._fast = FastRelease(locker, held, key, passed_on(), self._ended)
+        self._fast = FastRelease(locker, held, key, trace_headers(), self._ended)
 
     def start(self) -> None:
         if not self._fast.send():
@@ -85,7 +91,7 @@ class ReleaseJob(Job[bool]):
 
     def _ended(self) -> None:
         if self._fast.is_released:
-            self.succeed(self._fast.kept)
+            self.succeed(self._fast.was_held)
         else:
             self.run(self._fast.finish())
 

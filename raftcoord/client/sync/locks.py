@@ -12,10 +12,10 @@ from urllib.parse import quote
 
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout, Misused, Unavailable
-from raftcoord.client.locks.grants import Holding, Taken
-from raftcoord.client.locks.owners import Agents
-from raftcoord.client.locks.registry import Held
-from raftcoord.client.options import Waiting, Wish, waiting
+from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
@@ -24,7 +24,7 @@ from raftcoord.errors import RaftcoordError, RateLimited
 OnLost = Callable[[Any], object] | None
 
 
-class Grant(Holding):
+class Grant(BaseGrant):
     """An acquired lock, or several locks acquired together.
 
     Send `token` with every write to the protected resource, and let the resource reject tokens
@@ -32,14 +32,14 @@ class Grant(Holding):
     """
 
     def __init__(
-        self, held: Held, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
+        self, held: HeldLock, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
     ) -> None:
         super().__init__(held, key, names)
         self._is_lost = False
         self._lost: threading.Event | None = None
         self._core = core
         self._on_lost = on_lost
-        held.tell(self, self._lose)
+        held.add_listener(self, self._handle_loss)
 
     @property
     def lost(self) -> threading.Event:
@@ -57,7 +57,7 @@ class Grant(Holding):
         if self._lost is not None:
             self._lost.set()
 
-    def _lose(self, _: str) -> None:
+    def _handle_loss(self, _: str) -> None:
         self._set_lost()
         if self._on_lost is not None:
             # The current thread renews leases, so a slow callback must not block it.
@@ -85,20 +85,20 @@ class Grant(Holding):
 
     def release(self) -> bool:
         """Release the lock. Return False if it was already lost or released."""
-        if not self._ends():
+        if not self._mark_released():
             return False
         background, locker = self._core.background, self._core.locker
         try:
-            kept = background.call(ReleaseJob(locker, self._held, self._key))
+            was_held = background.call(ReleaseJob(locker, self._held, self._key))
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler, perhaps before the request was sent
             with suppress(Misused):  # the handler closed the client, which releases all locks
-                background.begin(locker.release(self._held, self._key))
+                background.submit(locker.release(self._held, self._key))
             raise
-        if not kept:
+        if not was_held:
             self._set_lost()
-        return kept
+        return was_held
 
     def __enter__(self) -> Self:
         """Enter a block that releases the lock on exit: `with lock.acquire(wait=1):`.
@@ -109,22 +109,22 @@ class Grant(Holding):
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        if self._is_over:
+        if self._is_released:
             return  # released inside the block
         try:
-            kept = self.release()
+            was_held = self.release()
         except RaftcoordError:
             if error is None:  # do not mask the block's own exception
                 raise
             return
-        if not kept and error is None:
+        if not was_held and error is None:
             raise self._held.error()
 
 
 G = TypeVar("G", bound=Grant)
 
 
-class Taking(Forkable, Taken[G]):
+class Acquirable(Forkable, BaseLock[G]):
     """A lock or a leadership, acquired by `with` or by `acquire`.
 
     Each thread is a separate holder, so threads can share one object.
@@ -133,20 +133,20 @@ class Taking(Forkable, Taken[G]):
     def __init__(
         self,
         core: Core,
-        wish: Wish,
-        grant: Callable[[Held, object, tuple[str, ...], Core, OnLost], G],
+        options: AcquireOptions,
+        grant: Callable[[HeldLock, object, tuple[str, ...], Core, OnLost], G],
     ) -> None:
-        super().__init__(wish.terms)
+        super().__init__(options.spec)
         self._core = core
-        check_callback("on_lost", wish.on_lost, awaited=False)
-        self._wish = wish
-        self._grant = grant
+        check_callback("on_lost", options.on_lost, awaited=False)
+        self._options = options
+        self._grant_class = grant
 
     @property
-    def _agents(self) -> Agents:
-        return self._core.agents
+    def _owners(self) -> OwnerNames:
+        return self._core.owners
 
-    def acquire(self, **how: Unpack[Waiting]) -> G:
+    def acquire(self, **options: Unpack[WaitOptions]) -> G:
         """Wait for the lock and return its grant.
 
         Args:
@@ -161,29 +161,29 @@ class Taking(Forkable, Taken[G]):
             Unavailable: the cluster cannot be reached; nothing was executed.
             OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = waiting(how) if how else self._wish.wait
-        if wait and is_in_event_loop():
+        wait = parse_wait(options) if options else self._options.wait
+        if wait and _is_in_event_loop():
             try:
                 return self.acquire(wait=0)
-            except LockTimeout as refusal:
-                refuse_endless_wait(refusal)
+            except LockTimeout as rejection:
+                _reject_endless_wait(rejection)
             except RateLimited:
                 pass  # the acquire below waits out rate limits
             except Unavailable:
                 if wait != math.inf:
                     raise
-        core, terms, key = self._core, self._terms, object()
-        owner = core.agents.name()
+        core, spec, key = self._core, self._spec, object()
+        owner = core.owners.current()
         try:
-            job = AcquireJob(core.locker, terms, owner, wait, key, self._waits)
+            job = AcquireJob(core.locker, spec, owner, wait, key, self._waits)
             held = core.background.call(job)
-            grant = self._grant(held, key, terms.names, core, self._wish.on_lost)
-            self._put(grant)
+            grant = self._grant_class(held, key, spec.names, core, self._options.on_lost)
+            self._track(grant)
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler
             with suppress(Misused):  # the handler closed the client, which releases all locks
-                core.background.begin(core.locker.drop(terms, owner, key))
+                core.background.submit(core.locker.drop(spec, owner, key))
             raise
         return grant
 
@@ -196,7 +196,7 @@ class Taking(Forkable, Taken[G]):
 
     def extend(self) -> float:
         """Renew the current thread's grant; see `Grant.extend`. Raises NotHolder, LockLost."""
-        return self._own().extend()
+        return self._current_grant().extend()
 
     def release(self) -> bool:
         """Release the current thread's grant. Return False if the lock was already lost.
@@ -204,22 +204,22 @@ class Taking(Forkable, Taken[G]):
         Raises:
             NotHolder: this thread has not acquired the lock.
         """
-        return self._own().release()
+        return self._current_grant().release()
 
     def __enter__(self) -> G:
         grant = self.acquire()
         try:
-            self._entered.put(grant)
+            self._entered.push(grant)
         except BaseException:  # KeyboardInterrupt
             grant.release()
             raise
         return grant
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        self._left().__exit__(kind, error, trace)
+        self._pop_entered().__exit__(kind, error, trace)
 
 
-class Lock(Taking[Grant]):
+class Lock(Acquirable[Grant]):
     """A distributed lock, or several that are acquired together. Created by `Client.lock`.
 
     Example:
@@ -229,8 +229,8 @@ class Lock(Taking[Grant]):
                 ship(token=grant.token)
     """
 
-    def __init__(self, core: Core, wish: Wish) -> None:
-        super().__init__(core, wish, Grant)
+    def __init__(self, core: Core, options: AcquireOptions) -> None:
+        super().__init__(core, options, Grant)
 
     def contenders(self) -> dict[str, Any]:
         """Return the holders and the number of waiters of the (first) lock.
@@ -238,8 +238,8 @@ class Lock(Taking[Grant]):
         Returns:
             `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
         """
-        target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
-        value: dict[str, Any] = self._core.ask("GET", target).value
+        target = f"/v1/locks/{quote(self._spec.names[0], safe='')}"
+        value: dict[str, Any] = self._core.request("GET", target).value
         return value
 
     def locked(self) -> bool:
@@ -247,12 +247,12 @@ class Lock(Taking[Grant]):
         return bool(self.contenders()["holders"])
 
 
-def is_in_event_loop() -> bool:
+def _is_in_event_loop() -> bool:
     """Return whether the caller runs in an event loop."""
     return asyncio._get_running_loop() is not None
 
 
-def refuse_endless_wait(refusal: LockTimeout) -> None:
+def _reject_endless_wait(rejection: LockTimeout) -> None:
     """Raise Misused if only tasks of the running event loop could release the lock.
 
     A blocking call in a coroutine stops all tasks of the loop. That is harmless if the call does
@@ -261,22 +261,26 @@ def refuse_endless_wait(refusal: LockTimeout) -> None:
     Args:
         rejection: error of an acquire that did not wait; it lists the holders.
     """
-    name, holders = refusal.fields["name"], refusal.fields["holders"]
-    if holders and all(_is_stopped(holder["owner"], name) for holder in holders):
+    name, holders = rejection.fields["name"], rejection.fields["holders"]
+    if holders and all(_is_suspended(holder["owner"], name) for holder in holders):
         text = (
             f"{name} is held by another task of this event loop, which cannot release it while"
             " this call blocks the loop: use AsyncClient in coroutines"
         )
-        raise Misused(text, reason="blocked-loop") from refusal
+        raise Misused(text, reason="blocked-loop") from rejection
 
 
-def _is_stopped(owner: str, name: str) -> bool:
+def _is_suspended(owner: str, name: str) -> bool:
     """Return whether the owner is a suspended task of this loop and its lock cannot expire."""
     for core in exits.holders():
-        task = core.agents.task(owner) if isinstance(core, Core) else None
+        task = core.owners.task(owner) if isinstance(core, Core) else None
         if task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop():
-            held = core.book.held(owner, f"locks/{name}") or core.book.held(
+            held = core.registry.get(owner, f"locks/{name}") or core.registry.get(
                 owner, f"elections/{name}"
             )
-            return held is None or held.ends is None
+            return held is None or held.expires_at is None
     return False
+
+
+Taking = Acquirable
+"""Alias kept for compatibility."""

@@ -15,11 +15,11 @@ from raftcoord.client.options import (
     MemberOptions,
     RingOptions,
     check_options,
-    of_member,
+    parse_member_options,
 )
-from raftcoord.client.rings.cache import Followed, Image
-from raftcoord.client.rings.membership import Hooks, Membership, Range, Ranges, Told
-from raftcoord.client.runtime.callables import check_callback, finished
+from raftcoord.client.rings.cache import RingCache, RingSnapshot
+from raftcoord.client.rings.membership import Hooks, Membership, Range, RangeHook, Ranges
+from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 
 _log = logging.getLogger("raftcoord.client")
@@ -34,23 +34,25 @@ class Member(Handle):
         lost: event that is set if the member is removed or replaced before it leaves.
     """
 
-    def __init__(self, core: Core, followed: Followed, name: str, how: MemberOptions) -> None:
+    def __init__(self, core: Core, cache: RingCache, name: str, options: MemberOptions) -> None:
         self.lost = threading.Event()
         self._core = core
-        ttl, fields, calls = of_member(how)
-        for option, call in calls.items():
+        ttl, fields, callbacks = parse_member_options(options)
+        for option, call in callbacks.items():
             check_callback(option, call, awaited=False)
-        self._on_lost = calls["on_lost"]
-        hooks = Hooks(_told(calls["on_assigned"]), _told(calls["on_revoked"]), self._lose)
+        self._on_lost = callbacks["on_lost"]
+        hooks = Hooks(
+            _as_hook(callbacks["on_assigned"]), _as_hook(callbacks["on_revoked"]), self._handle_loss
+        )
 
         async def join() -> Membership:
-            made = Membership(core.caller, core.leases, followed, name, fields, hooks)
-            await made.join(ttl)
-            return made
+            membership = Membership(core.connection, core.leases, cache, name, fields, hooks)
+            await membership.join(ttl)
+            return membership
 
         self._membership = core.background.run(join(), Membership.leave)
 
-    def _lose(self, _: str) -> None:
+    def _handle_loss(self, _: str) -> None:
         self.lost.set()
         if self._on_lost is not None:
             threading.Thread(target=self._on_lost, name="raftcoord-lost", daemon=True).start()
@@ -76,7 +78,7 @@ class Member(Handle):
 
     def leave(self) -> None:
         """Stop serving all ranges and leave the ring."""
-        self._core.background.finish(self._membership.leave())
+        self._core.background.run_shielded(self._membership.leave())
 
     def __enter__(self) -> Self:
         return self
@@ -85,13 +87,13 @@ class Member(Handle):
         self.leave()
 
 
-def _told(call: Callable[[Ranges], object] | None) -> Told:
-    async def tell(ranges: Ranges) -> None:
+def _as_hook(call: Callable[[Ranges], object] | None) -> RangeHook:
+    async def notify(ranges: Ranges) -> None:
         if call is not None:  # run it in another thread: this one renews leases
             loop = asyncio.get_running_loop()
-            finished(call, await loop.run_in_executor(None, call, ranges))
+            ensure_finished(call, await loop.run_in_executor(None, call, ranges))
 
-    return tell
+    return notify
 
 
 class Ring(Forkable, Handle):
@@ -103,35 +105,37 @@ class Ring(Forkable, Handle):
             member = ring.get("user:42")
     """
 
-    def __init__(self, core: Core, followed: Followed) -> None:
+    def __init__(self, core: Core, cache: RingCache) -> None:
         self._core = core
-        self._known = followed
+        self._last_cache = cache
 
     @property
-    def _followed(self) -> Followed:
-        self._known = self._core.ring(self._known.name)  # a forked child has its own cache
-        return self._known
+    def _cache(self) -> RingCache:
+        self._last_cache = self._core.ring(
+            self._last_cache.name
+        )  # a forked child has its own cache
+        return self._last_cache
 
     def _label(self) -> str:
-        return self._followed.name
+        return self._cache.name
 
-    def _image(self) -> Image:
-        if self._known.is_closed:
+    def _snapshot(self) -> RingSnapshot:
+        if self._last_cache.is_closed:
             raise Misused("the client is closed", reason="closed")
-        image = self._known.image
-        if image is None:
-            self._core.background.run(self._followed.load())
-            image = self._known.image
-        assert image is not None
-        return image
+        snapshot = self._last_cache.snapshot
+        if snapshot is None:
+            self._core.background.run(self._cache.load())
+            snapshot = self._last_cache.snapshot
+        assert snapshot is not None
+        return snapshot
 
     def get(self, key: str) -> str | None:
         """Return the member that owns the key, or None if the ring is empty."""
-        return self._image().owner(key)
+        return self._snapshot().owner(key)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, str | None]:
         """Return a mapping from each key to the member that owns it."""
-        return self._image().owners(keys)
+        return self._snapshot().owners(keys)
 
     def replicas(self, key: str, count: int | None = None) -> list[str]:
         """Return the key's owner and the members that follow it, preferring different zones.
@@ -140,14 +144,14 @@ class Ring(Forkable, Handle):
             key: key to look up.
             count: number of members. Defaults to the ring's `replicas` setting.
         """
-        return self._image().first(key, count)
+        return self._snapshot().replicas(key, count)
 
     def members(self) -> dict[str, dict[str, Any]]:
         """Return the members by id, with weight, state and, if set, zone, address, meta,
         session."""
-        return dict(self._image().members)
+        return dict(self._snapshot().members)
 
-    def configure(self, **how: Unpack[RingOptions]) -> int:
+    def configure(self, **options: Unpack[RingOptions]) -> int:
         """Create the ring or replace its settings, and return its version.
 
         Args:
@@ -155,16 +159,16 @@ class Ring(Forkable, Handle):
 
         Raises Malformed, RingInUse.
         """
-        return self._core.background.run(self._followed.configure(how))
+        return self._core.background.run(self._cache.configure(options))
 
-    def join(self, member: str, **how: Unpack[MemberOptions]) -> Member:
+    def join(self, member: str, **options: Unpack[MemberOptions]) -> Member:
         """Join the ring. The membership is renewed in the background.
 
         Args:
             member: id of the new member.
             **options: see `MemberOptions`.
         """
-        return Member(self._core, self._followed, member, how)
+        return Member(self._core, self._cache, member, options)
 
     def watch(self, on_change: Callable[[dict[str, dict[str, Any]]], object]) -> None:
         """Register a callback for new versions of the ring.
@@ -174,20 +178,20 @@ class Ring(Forkable, Handle):
                 may skip versions, but always gets the latest.
         """
         check_callback("on_change", on_change, awaited=False)
-        image, news = self._image(), threading.Event()
+        snapshot, changed = self._snapshot(), threading.Event()
 
-        def tell() -> None:
+        def notify() -> None:
             while True:
-                news.wait()
-                news.clear()
-                if self._followed.is_closed:
+                changed.wait()
+                changed.clear()
+                if self._cache.is_closed:
                     return
                 try:
-                    finished(on_change, on_change(self.members()))
-                except Exception:  # noqa: BLE001  # the next version is to be told all the same
-                    _log.exception("whoever was told of ring %s failed", self._followed.name)
+                    ensure_finished(on_change, on_change(self.members()))
+                except Exception:  # noqa: BLE001  # keep reporting later versions
+                    _log.exception("on_change of ring %s failed", self._cache.name)
 
-        threading.Thread(target=tell, name="raftcoord-ring", daemon=True).start()
-        self._followed.tell(news.set)
-        if self._followed.image is not image:  # the ring changed before the listener was added
-            news.set()
+        threading.Thread(target=notify, name="raftcoord-ring", daemon=True).start()
+        self._cache.add_listener(changed.set)
+        if self._cache.snapshot is not snapshot:  # the ring changed before the listener was added
+            changed.set()

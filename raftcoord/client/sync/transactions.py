@@ -8,7 +8,7 @@ from typing import Any, Self
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.transactions import Deal
+from raftcoord.client.transactions import TransactionHandle
 
 
 class Transaction(Handle):
@@ -20,28 +20,33 @@ class Transaction(Handle):
             transaction.vote("orders", "stock")
     """
 
-    def __init__(self, core: Core, begin: Callable[[], Coroutine[Any, Any, Deal]]) -> None:
+    def __init__(
+        self, core: Core, begin: Callable[[], Coroutine[Any, Any, TransactionHandle]]
+    ) -> None:
         self._core = core
         self._begin = begin
-        self._deal: Deal | None = None
+        self._handle: TransactionHandle | None = None
 
     @property
-    def deal(self) -> Deal:
+    def _active(self) -> TransactionHandle:
         """The running transaction. Raises Misused before the block is entered."""
-        if self._deal is None:
+        if self._handle is None:
             text = "the transaction begins with `with client.transaction(...) as transaction:`"
             raise Misused(text, reason="not-begun")
-        return self._deal
+        return self._handle
+
+    deal = _active
+    """Alias kept for compatibility."""
 
     @property
     def id(self) -> int:
         """The id that the cluster assigned to the transaction."""
-        return self.deal.id
+        return self._active.id
 
     @property
     def decision(self) -> str | None:
         """`"commit"`, `"abort"`, or None while this client knows of no decision."""
-        return self.deal.decision
+        return self._active.decision
 
     def vote(self, *participants: str, vote: str = "commit") -> None:
         """Record a vote for one or more participants.
@@ -54,7 +59,7 @@ class Transaction(Handle):
             TransactionDecided: the transaction is already decided.
             VoteConflict: a participant has already voted differently.
         """
-        self._core.background.run(self.deal.vote(participants, vote))
+        self._core.background.run(self._active.vote(participants, vote))
 
     def commit(self) -> None:
         """Commit without waiting for the end of the block.
@@ -63,11 +68,11 @@ class Transaction(Handle):
             TransactionDecided: the transaction is aborted.
             VotesMissing: a participant has not voted.
         """
-        self._core.background.run(self.deal.commit())
+        self._core.background.run(self._active.commit())
 
     def rollback(self) -> None:
         """Abort the transaction. Raises TransactionDecided if it is already committed."""
-        self._core.background.run(self.deal.rollback())
+        self._core.background.run(self._active.rollback())
 
     def acknowledge(self, participant: str) -> None:
         """Report that a participant has applied the decision.
@@ -75,11 +80,11 @@ class Transaction(Handle):
         Raises:
             TransactionOpen: there is no decision yet.
         """
-        self._core.background.run(self.deal.acknowledge(participant))
+        self._core.background.run(self._active.acknowledge(participant))
 
     def __enter__(self) -> Self:
-        self._deal = self._core.background.run(self._begin())
+        self._handle = self._core.background.run(self._begin())
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        self._core.background.finish(self.deal.finish(error))
+        self._core.background.run_shielded(self._active.finish(error))

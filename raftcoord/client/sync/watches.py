@@ -7,7 +7,7 @@ from typing import Self
 
 from raftcoord.client.core import Core
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.client.watches import Change, Watching
+from raftcoord.client.watches import Change, WatchStream
 
 
 class Watch(Handle):
@@ -21,25 +21,25 @@ class Watch(Handle):
     def __init__(self, core: Core, prefix: str, since: int | None) -> None:
         self._core = core
 
-        async def made() -> Watching:
-            return Watching(core.caller, prefix, since)
+        async def create() -> WatchStream:
+            return WatchStream(core.connection, prefix, since)
 
-        self._watching = core.background.run(made())
+        self._stream = core.background.run(create())
 
     def ready(self) -> Self:
         """Wait until the watch is established, so that no later change is missed. Return self."""
-        self._core.background.run(self._watching.ready())
+        self._core.background.run(self._stream.ready())
         return self
 
     def __iter__(self) -> Iterator[Change]:
         return self
 
     def __next__(self) -> Change:
-        change = self._core.background.run(self._watching.next())
+        change = self._core.background.run(self._stream.next())
         if change is None:
             raise StopIteration
         return change
 
     def close(self) -> None:
         """Stop watching and end the iteration."""
-        self._core.background.run(self._watching.close())
+        self._core.background.run(self._stream.close())

@@ -22,23 +22,23 @@ CREDENTIAL = "RAFTCOORD_CREDENTIAL"
 """Environment variable with the default credential."""
 DEFAULT = f"http://127.0.0.1:{PORT}"
 _SCHEMES = {"raftcoord": "http", "http": "http", "https": "https"}
-ALLOWED = "host:port or http(s)://host:port, several with commas between, or a list of them"
+ALLOWED = "host:port or http(s)://host:port, comma-separated or as a list"
 
 File = str | os.PathLike[str] | None
-Tls = Callable[[], ssl.SSLContext | None]
+TlsProvider = Callable[[], ssl.SSLContext | None]
 """Returns the TLS context for a new connection, or None for the system default."""
 _log: Final = logging.getLogger("raftcoord.client")
 
 
-def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
+def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
     """Return the node URLs in the given order, without duplicates.
 
     Raises:
-        Malformed: there is no address, or one is invalid.
+        Malformed: there is not a valid address, or one is invalid.
     """
-    wrong: Any = addresses
-    if isinstance(wrong, bytes) or not isinstance(wrong, Iterable):
-        raise TypeError(f"addresses are {ALLOWED}; not {type(wrong).__name__}")
+    untyped: Any = addresses
+    if isinstance(untyped, bytes) or not isinstance(untyped, Iterable):
+        raise TypeError(f"addresses must be {ALLOWED}; got {type(untyped).__name__}")
     given = addresses.split(",") if isinstance(addresses, str) else list(addresses)
     given = [arguments.name("addresses", address) for address in given]
     scheme, urls = "raftcoord", dict[str, None]()
@@ -46,7 +46,7 @@ def urls_of(addresses: str | Iterable[str]) -> tuple[str, ...]:
         scheme, url = _url(address.strip(), scheme)  # in https://a:1,b:2 both use https
         urls[url] = None
     if not urls:
-        raise Malformed("there is no address of a node", field="addresses", allowed=ALLOWED)
+        raise Malformed("no node address was given", field="addresses", allowed=ALLOWED)
     return tuple(urls)
 
 
@@ -57,7 +57,7 @@ def check_path(option: str, path: Any) -> None:
         raise arguments.WrongType(text, field=option, allowed="a path")
 
 
-def trust(
+def create_tls_context(
     ca: File, urls: tuple[str, ...], cert: File = None, key: File = None
 ) -> ssl.SSLContext | None:
     """Return the TLS context for https:// addresses, or None for the system default.
@@ -76,7 +76,7 @@ def trust(
     plain = [url for url in urls if not url.startswith("https://")]
     for given, file in (("ca", ca), ("cert", cert)):
         if file is not None and plain:
-            text = f"{given} is given, and {plain[0]} is not encrypted: say https://"
+            text = f"{given} is given, but {plain[0]} is not encrypted: use https://"
             raise Malformed(text, field="addresses", allowed="https://host:port")
     if key is not None and cert is None:
         raise Malformed("key is given without cert", field="key", allowed="both, or cert alone")
@@ -85,25 +85,27 @@ def trust(
     file = os.environ.get(CA) if ca is None else ca
     if not (file or cert) or len(plain) == len(urls):
         return None
-    context = _trusting(file)
+    context = _load_ca(file)
     if cert:
         try:
             context.load_cert_chain(cert, key or None, password="")
         except OSError as error:
-            unfit = isinstance(error, ssl.SSLError)
-            why = "this is no certificate with its key, in PEM" if unfit else error.strerror
-            text = f"the certificate {os.fspath(cert)} cannot be used: {why}"
+            is_invalid = isinstance(error, ssl.SSLError)
+            reason = "expected a PEM certificate and its key" if is_invalid else error.strerror
+            text = f"the certificate {os.fspath(cert)} cannot be used: {reason}"
             raise Malformed(text, field="cert", allowed="PEM files, without a password") from error
     return context
 
 
-def _trusting(file: File) -> ssl.SSLContext:
+def _load_ca(file: File) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=file or None)
     except OSError as error:
         assert file is not None
-        why = "holds no certificate in PEM" if isinstance(error, ssl.SSLError) else error.strerror
-        text = f"the file of authorities {os.fspath(file)} cannot be used: {why}"
+        reason = (
+            "it contains no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        )
+        text = f"the CA file {os.fspath(file)} cannot be used: {reason}"
         raise Malformed(text, field="ca", allowed="a PEM file") from error
 
 
@@ -115,23 +117,23 @@ def _url(address: str, scheme: str) -> tuple[str, str]:
         host, port = None, None
     extra = parts.path.strip("/") or parts.query or parts.fragment or parts.username
     if not host or port == 0 or extra or parts.scheme not in _SCHEMES:
-        raise Malformed(f"{address!r} is no address", field="addresses", allowed=ALLOWED)
+        raise Malformed(f"{address!r} is not a valid address", field="addresses", allowed=ALLOWED)
     name = f"[{host}]" if ":" in host else host
     return parts.scheme, f"{_SCHEMES[parts.scheme]}://{name}:{port or PORT}"
 
 
-def checked(credential: str | None) -> str | None:
+def check_credential(credential: str | None) -> str | None:
     """Return the stripped credential, or None. Raises Malformed if a header cannot carry it."""
     if not credential:
         return None
-    shown = arguments.text("credential", credential).strip()
-    if not (shown.isascii() and shown.isprintable() and " " not in shown):
-        text = "the credential has characters that none has"  # never echo the secret
-        raise Malformed(text, field="credential", allowed="as the cluster gave it")
-    return shown
+    stripped = arguments.text("credential", credential).strip()
+    if not (stripped.isascii() and stripped.isprintable() and " " not in stripped):
+        text = "the credential contains invalid characters"  # never echo the secret
+        raise Malformed(text, field="credential", allowed="the credential as issued")
+    return stripped
 
 
-class Trust:
+class ReloadingTls:
     """A `TlsProvider` that reloads its files when they change, so certificates can be rotated.
 
     Arguments and errors are those of `create_tls_context`. If a reload fails, the previous context
@@ -145,16 +147,16 @@ class Trust:
         own = (cert, key) if cert is not None else (os.environ.get(CERT), os.environ.get(KEY))
         self._files = [file for file in (ca or os.environ.get(CA), *own) if file]
         self._seen = self._state()
-        self._context = trust(*self._args)
+        self._context = create_tls_context(*self._args)
 
     def __call__(self) -> ssl.SSLContext | None:
         """Return the context for a new connection."""
         if self._context is not None and (seen := self._state()) != self._seen:
             self._seen = seen
             try:
-                self._context = trust(*self._args)
+                self._context = create_tls_context(*self._args)
             except Malformed as error:
-                _log.warning("%s; the one before stays in use", error.detail)
+                _log.warning("%s; keeping the previous TLS settings", error.detail)
         return self._context
 
     def _state(self) -> list[tuple[int, ...]]:

@@ -24,27 +24,33 @@ import aiohttp
 
 from raftcoord.client.errors import Misused, Unavailable
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.addresses import Tls
-from raftcoord.client.transport.dialer import CONNECTING, UNREACHABLE, Dialer, Found, OtherCluster
+from raftcoord.client.transport.addresses import TlsProvider
+from raftcoord.client.transport.dialer import (
+    CONNECT_TIMEOUT,
+    UNREACHABLE,
+    Connected,
+    Dialer,
+    OtherCluster,
+)
 from raftcoord.client.transport.http_connection import HttpConnection
 from raftcoord.client.transport.retries import (
-    Pause,
-    _is_cut_off,
-    _is_final,
-    _is_timeout,
-    _passes,
-    rest_after,
+    Backoff,
+    is_node_specific,
+    is_permanent,
+    is_timeout,
+    is_transient,
+    requested_delay,
 )
 from raftcoord.client.transport.stream import (
-    MOST,
-    Answer,
-    ConnectionOver,
-    Sent,
+    MAX_IN_FLIGHT,
+    NodeConnection,
+    NoResponse,
+    OnPartial,
+    Response,
+    SentRequest,
     Stream,
-    Told,
-    Wire,
     error_of,
-    passed_on,
+    trace_headers,
 )
 from raftcoord.errors import (
     ClusterError,
@@ -60,12 +66,12 @@ from raftcoord.errors import (
     Unauthenticated,
 )
 
-LOOK: Final = 10.0
+LEADER_CHECK_INTERVAL: Final = 10.0
 """Seconds between checks for a new leader. A request to a follower takes an extra hop."""
-AVOIDED: Final = 5.0
+AVOID_FOR: Final = 5.0
 """Seconds for which a failed node is not used, even if it is reported as the leader."""
 _log = logging.getLogger("raftcoord.client")
-_HARMLESS: Final = ("/check", "/lookup", "/keepalive", "/v1/sessions")
+_REPEATABLE: Final = ("/check", "/lookup", "/keepalive", "/v1/sessions")
 """Path suffixes for which a POST is safe to repeat: reads, renewals, and new sessions, which expire
 if no client uses them.
 """
@@ -75,7 +81,7 @@ _REVOCABLE: Final = (Unauthenticated, Forbidden, ClusterError)
 """Errors that a retry may get although an earlier attempt was executed."""
 
 
-class Caller:
+class ClusterConnection:
     """Connections from one event loop to a cluster, with failover and retries.
 
     Args:
@@ -89,31 +95,31 @@ class Caller:
     def __init__(
         self,
         urls: tuple[str, ...],
-        patience: float,
+        retry_timeout: float,
         connector: Callable[[], aiohttp.BaseConnector] | None = None,
-        tls: Tls = lambda: None,
+        tls: TlsProvider = lambda: None,
         credential: str | None = None,
     ) -> None:
-        self.patience = patience
+        self.retry_timeout = retry_timeout
         self._urls = urls
-        self._first: str | None = None
-        self._last: str | None = None
+        self._leader_url: str | None = None
+        self._failed_url: str | None = None
         self._avoided_until = 0.0
         self._left_until: dict[str, float] = {}
         self._dialer = Dialer(connector, tls, credential)
-        self._wires: list[Wire] = []
+        self._connections: list[NodeConnection] = []
         self._connecting = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
-        self._why: RaftcoordError | None = None
-        self._followed: Wire | None = None
+        self._connect_error: RaftcoordError | None = None
+        self._monitored: NodeConnection | None = None
 
     @property
     def cluster(self) -> str | None:
         """The name of the cluster; None until a node has responded."""
         return self._dialer.cluster
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -121,11 +127,11 @@ class Caller:
         *,
         key: str | None = None,
         once: bool = False,
-        patience: float | None = None,
+        retry_timeout: float | None = None,
         wait: float = 0.0,
         version: int | None = None,
-        sent: Sent | None = None,
-    ) -> Answer:
+        sent: SentRequest | None = None,
+    ) -> Response:
         """Send a request, retrying if that is safe, and return its successful response.
 
         Args:
@@ -145,50 +151,50 @@ class Caller:
             OutcomeUnknown: no response arrived, and retries were unsafe or failed.
             RaftcoordError: the node responded with this error.
         """
-        headers, harmless = passed_on(), method == "GET" or target.endswith(_HARMLESS)
-        key = key or (None if once else _own_key(method, target))
+        headers, repeatable = trace_headers(), method == "GET" or target.endswith(_REPEATABLE)
+        key = key or (None if once else _default_key(method, target))
         if key is not None:
             headers["Idempotency-Key"] = key
         if version is not None:
             headers["If-Match"] = f'"{version}"'
-        patience = self.patience if patience is None else patience
-        until, pause, unsure = 0.0, Pause(), False
+        retry_timeout = self.retry_timeout if retry_timeout is None else retry_timeout
+        until, backoff, unsure = 0.0, Backoff(), False
         failure: Exception | None = None
         while True:
             first, sent = sent, None
             try:
-                wire = first.wire if first else self._free()
-                wire = wire or await self._connect(until or now() + patience)
+                connection = first.connection if first else self._available()
+                connection = connection or await self._connect(until or now() + retry_timeout)
             except RaftcoordError as error:
                 if self._closed:
                     raise
                 self._give_up(error, failure, unsure=unsure)
             try:
-                answer = (
-                    first.answer()
+                response = (
+                    first.response()
                     if first
-                    else await wire.ask(method, target, body, headers, wait=wait)
+                    else await connection.request(method, target, body, headers, wait=wait)
                 )
-            except ConnectionOver as error:
-                unsure = unsure or (error.sent and not harmless)
+            except NoResponse as error:
+                unsure = unsure or (error.sent and not repeatable)
                 failure = error
             else:
-                if answer.status < 300:
-                    return answer
-                failure = error_of(answer)
-                unsure = unsure or (isinstance(failure, OutcomeUnknown) and not harmless)
-                if not _passes(failure):
+                if response.status < 300:
+                    return response
+                failure = error_of(response)
+                unsure = unsure or (isinstance(failure, OutcomeUnknown) and not repeatable)
+                if not is_transient(failure):
                     failure.repeated = unsure
                     revoked = isinstance(failure, _REVOCABLE)
                     self._give_up(failure, unsure=unsure and revoked)
                 if isinstance(failure, NotLeader):
-                    await self._go_over(wire, failure)
-                elif _is_cut_off(failure) and len(self._urls) > 1:
-                    self.leave(wire)  # another node may reach the leader
-            until = until or now() + patience
+                    await self._switch_to_leader(connection, failure)
+                elif is_node_specific(failure) and len(self._urls) > 1:
+                    self.fail_over(connection)  # another node may reach the leader
+            until = until or now() + retry_timeout
             if (unsure and once and key is None) or now() >= until:
                 self._give_up(failure, unsure=unsure)
-            await pause.rest(until, rest_after(failure))
+            await backoff.sleep(until, requested_delay(failure))
 
     def _give_up(
         self, failure: Exception, earlier: Exception | None = None, *, unsure: bool
@@ -201,30 +207,30 @@ class Caller:
         """
         if earlier is not None and isinstance(failure, Unavailable):
             failure = earlier
-        error = self._final(failure, unsure=unsure)
+        error = self._final_error(failure, unsure=unsure)
         # Programs follow `__cause__` to its end, so an error must not be its own cause.
         raise error from (None if error is failure else failure)
 
-    def _final(self, failure: Exception, *, unsure: bool) -> Exception:
+    def _final_error(self, failure: Exception, *, unsure: bool) -> Exception:
         if unsure:
             text = (
                 f"the request was sent, and no node answered; it may have been executed: {failure}"
             )
-            fields = {"retry_after": rest} if (rest := rest_after(failure)) else {}
+            fields = {"retry_after": delay} if (delay := requested_delay(failure)) else {}
             return OutcomeUnknown(text, reason="no-answer", idempotency_key=None, **fields)
         if isinstance(failure, NoLeader):
-            text = f"{', '.join(self._urls)} could do nothing for now: {failure}"
+            text = f"{', '.join(self._urls)} cannot serve requests at the moment: {failure}"
             return Unavailable(text, reason=failure.slug, addresses=list(self._urls))
         if isinstance(failure, RaftcoordError) and not isinstance(failure, OutcomeUnknown):
             return failure
         return self.unavailable(str(failure))
 
-    def unavailable(self, why: str) -> Unavailable:
+    def unavailable(self, reason: str) -> Unavailable:
         """Return the error for a cluster in which no node responds."""
-        text = f"no node of {', '.join(self._urls)} answers: {why}"
+        text = f"no node of {', '.join(self._urls)} answers: {reason}"
         return Unavailable(text, reason="unreachable", addresses=list(self._urls))
 
-    async def listen(self, target: str, told: Told, headers: dict[str, str]) -> Answer:
+    async def listen(self, target: str, on_partial: OnPartial, headers: dict[str, str]) -> Response:
         """Run a watch request until it ends, and return its final response.
 
         Args:
@@ -232,27 +238,27 @@ class Caller:
 
         Raises NoResponse, Unavailable.
         """
-        wire = self._free() or await self._connect(now() + self.patience)
-        answer = await wire.ask("GET", target, None, headers, more=told)
-        if isinstance(error_of(answer), NotReady | NoLeader):
-            self.leave(wire)
-        return answer
+        connection = self._available() or await self._connect(now() + self.retry_timeout)
+        response = await connection.request("GET", target, None, headers, on_partial=on_partial)
+        if isinstance(error_of(response), NotReady | NoLeader):
+            self.fail_over(connection)
+        return response
 
     # Connections.
 
     def stream(self) -> Stream | None:
         """Return a WebSocket with capacity for another request, or None."""
-        wire = self._free()
-        return wire if isinstance(wire, Stream) else None
+        connection = self._available()
+        return connection if isinstance(connection, Stream) else None
 
-    def _free(self) -> Wire | None:
+    def _available(self) -> NodeConnection | None:
         """Return an open connection with capacity for another request, or None."""
-        for wire in self._wires:
-            if wire.is_open and wire.load < MOST:
-                return wire
+        for connection in self._connections:
+            if connection.is_open and connection.load < MAX_IN_FLIGHT:
+                return connection
         return None
 
-    async def _connect(self, until: float) -> Wire:
+    async def _connect(self, until: float) -> NodeConnection:
         """Return a connection to a node, the leader if possible.
 
         Raises:
@@ -260,33 +266,37 @@ class Caller:
             RaftcoordError: the nodes rejected the connection with this error.
         """
         async with self._connecting:
-            pause = Pause()
+            backoff = Backoff()
             while True:
                 if self._closed:
                     raise Misused("the client is closed", reason="closed")
-                free = self._free()
+                free = self._available()
                 if free is not None:
                     return free
                 if now() >= until:  # other requests have tried while this one waited for the lock
-                    raise copy(self._why) or self.unavailable("there was no time to connect")
-                for wire in self._wires:
-                    if not wire.is_open:
-                        self._avoid(wire.url)
-                self._wires = [wire for wire in self._wires if wire.is_open]
+                    raise copy(self._connect_error) or self.unavailable(
+                        "there was no time to connect"
+                    )
+                for connection in self._connections:
+                    if not connection.is_open:
+                        self._avoid(connection.url)
+                self._connections = [
+                    connection for connection in self._connections if connection.is_open
+                ]
                 # If all connections are full, open another one to the same node.
-                urls = [wire.url for wire in self._wires[:1]] or self._in_order()
-                failures = await self._try(urls, until)
+                urls = [connection.url for connection in self._connections[:1]] or self._in_order()
+                failures = await self._connect_any(urls, until)
                 if not failures:
-                    self._why = None
+                    self._connect_error = None
                     continue
                 # Keep the earlier error if the last attempt merely ran out of time.
-                if self._why is None or not all(map(_is_timeout, failures.values())):
-                    self._why = self._summary(failures)
+                if self._connect_error is None or not all(map(is_timeout, failures.values())):
+                    self._connect_error = self._summary(failures)
                 if now() >= until:
-                    raise copy(self._why)  # copied: each raise extends the traceback
-                await pause.rest(until, max(map(rest_after, failures.values())))
+                    raise copy(self._connect_error)  # copied: each raise extends the traceback
+                await backoff.sleep(until, max(map(requested_delay, failures.values())))
 
-    async def _try(self, urls: list[str], until: float) -> dict[str, Exception]:
+    async def _connect_any(self, urls: list[str], until: float) -> dict[str, Exception]:
         """Connect to the first node that accepts; otherwise return each node's failure.
 
         If none accepts and a successor cluster has replaced this one, later requests go to the
@@ -294,28 +304,28 @@ class Caller:
 
         Raises the first node's error if all nodes reject the connection permanently.
         """
-        failures, heir = dict[str, Exception](), None
+        failures, successor = dict[str, Exception](), None
         for url in urls:
             if self._closed:
                 raise Misused("the client is closed", reason="closed")
-            if heir is not None and now() < self._left_until.get(url, 0.0):
+            if successor is not None and now() < self._left_until.get(url, 0.0):
                 continue  # it could not serve requests, so it may have lost its majority
             try:
-                async with asyncio.timeout(min(CONNECTING, max(until - now(), 0.1))):
-                    found = await self._open(url)
+                async with asyncio.timeout(min(CONNECT_TIMEOUT, max(until - now(), 0.1))):
+                    connected = await self._open(url)
             except (*UNREACHABLE, RaftcoordError) as error:
                 failures[url] = error
                 if isinstance(error, OtherCluster):
-                    heir = error.heir or heir
+                    successor = error.successor or successor
             else:
-                self._wires.append(found.wire)
-                if self._followed not in self._wires:
-                    self._begin(self._follow(found))
+                self._connections.append(connected.connection)
+                if self._monitored not in self._connections:
+                    self._spawn(self._follow_leader(connected))
                 return {}
-        if heir is not None:
-            _log.warning("cluster %s goes on as %s", self.cluster, heir)
-            self._dialer.cluster = heir
-        elif failures and all(map(_is_final, failures.values())):
+        if successor is not None:
+            _log.warning("cluster %s was replaced by its successor %s", self.cluster, successor)
+            self._dialer.cluster = successor
+        elif failures and all(map(is_permanent, failures.values())):
             raise next(iter(failures.values()))
         return failures
 
@@ -332,88 +342,88 @@ class Caller:
         The last known leader comes first and the node that failed most recently last. The others
         are shuffled to spread clients over the nodes.
         """
-        others = [url for url in self._urls if url not in (self._first, self._last)]
+        others = [url for url in self._urls if url not in (self._leader_url, self._failed_url)]
         random.shuffle(others)
-        if self._first is not None and self._first != self._last:
-            others.insert(0, self._first)
-        if self._last is not None:
-            others.append(self._last)
+        if self._leader_url is not None and self._leader_url != self._failed_url:
+            others.insert(0, self._leader_url)
+        if self._failed_url is not None:
+            others.append(self._failed_url)
         return others
 
-    async def _open(self, url: str) -> Found:
+    async def _open(self, url: str) -> Connected:
         """Connect to a node. Raises as `Dialer.open`."""
         return await self._dialer.open(url)
 
-    async def _follow(self, found: Found) -> None:
+    async def _follow_leader(self, connected: Connected) -> None:
         """Switch to the leader, now and after each leader change.
 
         Also retry the WebSocket if it failed at a proxy without being declined.
         """
-        wire, status = found
-        self._followed = wire
-        while wire in self._wires and wire.is_open:
+        connection, status = connected
+        self._monitored = connection
+        while connection in self._connections and connection.is_open:
             if status["role"] == "leader":
-                self._first = wire.url
+                self._leader_url = connection.url
             elif status["leader_http"] is not None:
-                leader = await self._reach(_beside(wire, status["leader_http"]))
+                leader = await self._try_open(_peer_url(connection, status["leader_http"]))
                 if leader is not None:
-                    self._replace(wire, leader)
+                    self._replace(connection, leader)
                     return
-            await asyncio.sleep(LOOK * random.uniform(0.8, 1.2))
-            if isinstance(wire, HttpConnection) and wire.is_fallback:
-                again = await self._reach(wire.url)
+            await asyncio.sleep(LEADER_CHECK_INTERVAL * random.uniform(0.8, 1.2))
+            if isinstance(connection, HttpConnection) and connection.is_fallback:
+                again = await self._try_open(connection.url)
                 if again is not None:
-                    self._replace(wire, again)
+                    self._replace(connection, again)
                     return
             with suppress(*UNREACHABLE, RaftcoordError):
-                status = await self._dialer.status(wire)
+                status = await self._dialer.status(connection)
 
-    async def _reach(self, url: str) -> Found | None:
+    async def _try_open(self, url: str) -> Connected | None:
         """Connect to a node, or return None: its address may belong to a private network."""
-        if url == self._last and now() < self._avoided_until:
+        if url == self._failed_url and now() < self._avoided_until:
             return None
         try:
-            async with asyncio.timeout(CONNECTING):
+            async with asyncio.timeout(CONNECT_TIMEOUT):
                 return await self._open(url)
         except (*UNREACHABLE, RaftcoordError):
             return None
 
-    async def _go_over(self, wire: Wire, refusal: NotLeader) -> None:
+    async def _switch_to_leader(self, connection: NodeConnection, rejection: NotLeader) -> None:
         """Switch to the leader after a leader-only request, or to another node if that fails."""
-        address = refusal.fields.get("leader_http")
-        leader = await self._reach(_beside(wire, address)) if address else None
+        address = rejection.fields.get("leader_http")
+        leader = await self._try_open(_peer_url(connection, address)) if address else None
         if leader is not None:
-            self._replace(wire, leader)
+            self._replace(connection, leader)
         elif len(self._urls) > 1:
-            self.leave(wire)
+            self.fail_over(connection)
 
-    def _replace(self, wire: Wire, found: Found) -> None:
+    def _replace(self, connection: NodeConnection, connected: Connected) -> None:
         """Switch to a new connection, or close it if the old one has already been replaced."""
-        if wire not in self._wires:
-            self._begin(found.wire.close())
+        if connection not in self._connections:
+            self._spawn(connected.connection.close())
             return
-        old, self._wires = self._wires, [found.wire]
+        old, self._connections = self._connections, [connected.connection]
         for one in old:
-            self._begin(_retire(one))
-        self._begin(self._follow(found))
+            self._spawn(_retire(one))
+        self._spawn(self._follow_leader(connected))
 
-    def leave(self, wire: Wire | None = None) -> None:
+    def fail_over(self, connection: NodeConnection | None = None) -> None:
         """Stop using a node, by default the current one, that is shutting down or unresponsive.
 
         Requests in flight may still get their responses.
         """
-        if wire is None or wire in self._wires:
-            old, self._wires = self._wires, []
+        if connection is None or connection in self._connections:
+            old, self._connections = self._connections, []
             for one in old:
                 self._avoid(one.url)
                 self._left_until[one.url] = self._avoided_until
-                self._begin(_retire(one))
+                self._spawn(_retire(one))
 
     def _avoid(self, url: str) -> None:
         """Try this node last for a while."""
-        self._last, self._avoided_until = url, now() + AVOIDED
+        self._failed_url, self._avoided_until = url, now() + AVOID_FOR
 
-    def _begin(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -421,38 +431,38 @@ class Caller:
     async def close(self) -> None:
         """Close all connections. Nodes withdraw the waiting requests, which raise Misused."""
         self._closed = True
-        wires, self._wires = self._wires, []
+        connections, self._connections = self._connections, []
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        for wire in wires:
-            await wire.close()
+        for connection in connections:
+            await connection.close()
         await self._dialer.close()
 
 
-def _own_key(method: str, target: str) -> str | None:
+def _default_key(method: str, target: str) -> str | None:
     """Return an idempotency key if the request needs one by default."""
     needed = method in ("PUT", "DELETE") and not target.startswith(_SESSIONS)
     return secrets.token_hex(16) if needed else None
 
 
-def _beside(wire: Wire, address: str) -> str:
+def _peer_url(connection: NodeConnection, address: str) -> str:
     """Return the URL of another node, with the scheme of this connection."""
-    return f"{wire.url.partition('://')[0]}://{address}"
+    return f"{connection.url.partition('://')[0]}://{address}"
 
 
 def _cause(url: str, error: Exception) -> str:
     """Return the reason of a failed connection, with the node's URL."""
     if isinstance(error, RaftcoordError):
         return error.detail  # it names the node
-    said = getattr(error, "strerror", None) or str(error)  # aiohttp has the cause in strerror
-    return f"{url}: {said or 'it took too long'}"
+    reason = getattr(error, "strerror", None) or str(error)  # aiohttp has the cause in strerror
+    return f"{url}: {reason or 'timed out'}"
 
 
-async def _retire(wire: Wire) -> None:
+async def _retire(connection: NodeConnection) -> None:
     """Close a replaced connection once its requests have completed."""
     try:
-        while wire.is_open and wire.load:  # noqa: ASYNC110  # a wait there may take an hour
+        while connection.is_open and connection.load:  # noqa: ASYNC110  # a lock wait may take an hour
             await asyncio.sleep(1.0)
     finally:
-        await wire.close()
+        await connection.close()

@@ -12,14 +12,14 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.transport.addresses import Tls
+from raftcoord.client.transport.addresses import TlsProvider
 from raftcoord.client.transport.http_connection import (
     HttpConnection,
     NotFromNode,
     UpgradeRefused,
     check_upgrade,
 )
-from raftcoord.client.transport.stream import Answer, ConnectionOver, Stream, Wire, error_of
+from raftcoord.client.transport.stream import NodeConnection, NoResponse, Response, Stream, error_of
 from raftcoord.errors import (
     Malformed,
     MethodNotAllowed,
@@ -29,14 +29,14 @@ from raftcoord.errors import (
     rest_wanted,
 )
 
-CONNECTING: Final = 3.0
+CONNECT_TIMEOUT: Final = 3.0
 """Seconds allowed for connecting to one node."""
-HANDSHAKE: Final = 2.0
+HANDSHAKE_TIMEOUT: Final = 2.0
 """Part of CONNECT_TIMEOUT allowed for the WebSocket handshake, which some proxies never answer."""
-TOO_MANY: Final = 429
-SHORTEST_REST: Final = 0.05
+TOO_MANY_REQUESTS: Final = 429
+STATUS_RETRY_DELAY: Final = 0.05
 """Seconds before a rate-limited status request is retried; doubled for each retry."""
-UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, ConnectionOver)
+UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, NoResponse)
 """Exceptions that mean that no node responds at an address."""
 _UNKNOWN: Final = {"role": "unknown", "leader_http": None}
 """Placeholder status of a node that rate-limited the request; it is read again later."""
@@ -46,22 +46,22 @@ _UNKNOWN_SIGNER: Final = frozenset((2, 18, 19, 20, 21))
 """OpenSSL's error codes for an unknown issuer (x509_vfy.h, X509_V_ERR_*)."""
 
 
-class OtherCluster(ConnectionOver):
+class OtherCluster(NoResponse):
     """Raised when a node belongs to a different cluster than the client.
 
     Attributes:
         successor: name of that cluster if it may replace the client's; otherwise None.
     """
 
-    def __init__(self, text: str, heir: str | None = None) -> None:
+    def __init__(self, text: str, successor: str | None = None) -> None:
         super().__init__(text, sent=False)
-        self.heir = heir
+        self.successor = successor
 
 
-class Found(NamedTuple):
+class Connected(NamedTuple):
     """A connection, and the status of its node."""
 
-    wire: Wire
+    connection: NodeConnection
     status: dict[str, Any]
 
 
@@ -80,7 +80,7 @@ class Dialer:
     def __init__(
         self,
         connector: Callable[[], aiohttp.BaseConnector] | None,
-        tls: Tls,
+        tls: TlsProvider,
         credential: str | None,
     ) -> None:
         self.cluster: str | None = None
@@ -89,7 +89,7 @@ class Dialer:
         self._headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
         self._http: aiohttp.ClientSession | None = None
 
-    async def open(self, url: str) -> Found:
+    async def open(self, url: str) -> Connected:
         """Connect to a node, by WebSocket if the network allows it.
 
         Raises:
@@ -102,85 +102,85 @@ class Dialer:
                 connector=self._connector(),
                 headers=self._headers,
                 raise_for_status=check_upgrade,
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECTING),
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
             )
         tls = self._tls() or True
         failure: Exception | None = None
         try:
-            async with asyncio.timeout(HANDSHAKE):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 stream = await Stream.open(self._http, url, tls)
-            return await self._greet(stream)
-        except UpgradeRefused as refusal:
-            if refusal.answer and not isinstance(error_of(refusal.answer), _NO_STREAM):
-                raise self._refusal(url, refusal.answer) from refusal
+            return await self._identify(stream)
+        except UpgradeRefused as rejection:
+            if rejection.response and not isinstance(error_of(rejection.response), _NO_STREAM):
+                raise self._rejection(url, rejection.response) from rejection
         except aiohttp.ClientSSLError as error:
-            raise _other_tls(url, error) from error
+            raise _tls_error(url, error) from error
         except (aiohttp.ClientConnectorError, OtherCluster):
             raise
         except aiohttp.ServerDisconnectedError:
-            text = "it closed the connection without a word; perhaps it wants https://"
-            failure = ConnectionOver(text, sent=False)
+            text = "connection closed without a response; the node may require https://"
+            failure = NoResponse(text, sent=False)
         except UNREACHABLE as error:
             failure = error
         # A proxy may decline WebSockets with an error page, or break the connection.
         plain = HttpConnection(url, self._http, tls, is_fallback=failure is not None)
         try:
-            return await self._greet(plain)
+            return await self._identify(plain)
         except OtherCluster:
             raise
         except UNREACHABLE as error:
             raise failure or error from error
 
-    async def _greet(self, wire: Wire) -> Found:
+    async def _identify(self, connection: NodeConnection) -> Connected:
         """Read the status of the node at the other end; close the connection if that fails."""
         try:
-            return Found(wire, await self.status(wire))
+            return Connected(connection, await self.status(connection))
         except BaseException:
-            await wire.close()
+            await connection.close()
             raise
 
-    async def status(self, wire: Wire) -> dict[str, Any]:
+    async def status(self, connection: NodeConnection) -> dict[str, Any]:
         """Return the status of a node. Raises as `open`."""
         try:
-            answer = await wire.ask("GET", "/v1/status")
-            if answer.status == TOO_MANY and self.cluster is None:
+            response = await connection.request("GET", "/v1/status")
+            if response.status == TOO_MANY_REQUESTS and self.cluster is None:
                 return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
-            rest = SHORTEST_REST
-            while answer.status == TOO_MANY:  # reconnecting would cost another request
-                wanted = rest_wanted(error_of(answer))
-                await asyncio.sleep(max(rest, wanted) * random.uniform(1.0, 2.0))
-                rest *= 2
-                answer = await wire.ask("GET", "/v1/status")
+            delay = STATUS_RETRY_DELAY
+            while response.status == TOO_MANY_REQUESTS:  # reconnecting would cost another request
+                wanted = rest_wanted(error_of(response))
+                await asyncio.sleep(max(delay, wanted) * random.uniform(1.0, 2.0))
+                delay *= 2
+                response = await connection.request("GET", "/v1/status")
         except NotFromNode as error:
             # If the client has reached the cluster before, the failure is temporary.
-            if error.may_pass or self.cluster is not None:
+            if error.is_temporary or self.cluster is not None:
                 raise
-            raise _no_node(wire.url, f": {error}") from error
-        if answer.status != 200:
-            raise self._refusal(wire.url, answer)
-        value: dict[str, Any] = answer.value
+            raise _not_a_node(connection.url, f": {error}") from error
+        if response.status != 200:
+            raise self._rejection(connection.url, response)
+        value: dict[str, Any] = response.value
         if "leader_http" not in value:
-            raise _no_node(wire.url)
+            raise _not_a_node(connection.url)
         if self.cluster not in (None, value["cluster"]):
-            raise self._other(wire.url, value)
+            raise self._other_cluster(connection.url, value)
         self.cluster = value["cluster"]
         return value
 
-    def _refusal(self, url: str, answer: Answer) -> RaftcoordError:
+    def _rejection(self, url: str, response: Response) -> RaftcoordError:
         """Return the error for a rejected connection, with advice on how to fix it."""
-        error = error_of(answer)
+        error = error_of(response)
         text = f"{url}: {error.detail}"
         if isinstance(error, Unauthenticated):
-            text = f"{url} wants to know who asks: {error.detail}"
+            text = f"{url} requires authentication: {error.detail}"
             if self._headers:
                 text = f"{url} does not know this credential: {error.detail}"
             text += (
                 "; pass credential= (RAFTCOORD_CREDENTIAL), or over https a certificate, cert="
-                " (RAFTCOORD_CERT), which has to name an identity that there is"
+                " (RAFTCOORD_CERT), which must name an existing identity"
             )
         return type(error)(text, **error.fields)
 
-    def _other(self, url: str, status: dict[str, Any]) -> Exception:
+    def _other_cluster(self, url: str, status: dict[str, Any]) -> Exception:
         """Return the error for a node of another cluster.
 
         A cluster restored from a backup or from the last member of the client's cluster may replace
@@ -190,7 +190,7 @@ class Dialer:
         if self.cluster in [each["cluster"] for each in status["ancestors"]]:
             return OtherCluster(text, status["cluster"])
         if status["ready"]:
-            return Misused(f"{text}: make a new client for it", reason="foreign", url=url)
+            return Misused(f"{text}: create a new client for it", reason="foreign", url=url)
         return OtherCluster(text)
 
     async def close(self) -> None:
@@ -199,18 +199,18 @@ class Dialer:
             await self._http.close()
 
 
-def _no_node(url: str, why: str = "") -> Misused:
-    return Misused(f"{url} is no node of raftcoord{why}", reason="foreign", url=url)
+def _not_a_node(url: str, reason: str = "") -> Misused:
+    return Misused(f"{url} is not a raftcoord node{reason}", reason="foreign", url=url)
 
 
-def _other_tls(url: str, error: aiohttp.ClientSSLError) -> Misused:
+def _tls_error(url: str, error: aiohttp.ClientSSLError) -> Misused:
     """Return the error for a failed TLS handshake, which a retry cannot fix."""
-    why = getattr(error, "certificate_error", None) or error.os_error
-    text = f"{url} and this client do not agree on TLS: {why}"
-    if getattr(why, "reason", None) == "WRONG_VERSION_NUMBER":
-        text = f"{url} speaks no TLS: say http://"
-    elif isinstance(why, ssl.SSLCertVerificationError):
-        text = f"the certificate of {url} is not trusted here: {why.verify_message}"
-        if why.verify_code in _UNKNOWN_SIGNER:
+    reason = getattr(error, "certificate_error", None) or error.os_error
+    text = f"the TLS handshake with {url} failed: {reason}"
+    if getattr(reason, "reason", None) == "WRONG_VERSION_NUMBER":
+        text = f"{url} does not use TLS: use http://"
+    elif isinstance(reason, ssl.SSLCertVerificationError):
+        text = f"the certificate of {url} is not trusted here: {reason.verify_message}"
+        if reason.verify_code in _UNKNOWN_SIGNER:
             text += "; pass its authority's certificate as ca (--ca, RAFTCOORD_CA)"
     return Misused(text, reason="tls", url=url)

@@ -18,12 +18,12 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from raftcoord.client.transport.stream import HEADERS, MORE, Answer, ConnectionOver, Told
+from raftcoord.client.transport.stream import HEADERS, PARTIAL, NoResponse, OnPartial, Response
 from raftcoord.errors import LONGEST_REST
 
-ANSWERED: Final = 10.0
+RESPONSE_TIMEOUT: Final = 10.0
 """Seconds allowed for a response, in addition to the request's `wait`."""
-SILENT: Final = 25.0
+WATCH_IDLE_TIMEOUT: Final = 25.0
 """Seconds without data after which a watch is considered dead; nodes send some every 15 s."""
 _REVISION: Final = "Raftcoord-Revision"
 _PROBLEM: Final = "application/problem+json"
@@ -39,7 +39,7 @@ _DECODERS: Final = {
 }
 
 
-class NotFromNode(ConnectionOver):
+class NotFromNode(NoResponse):
     """Raised for a response that did not come from a node. The request's outcome is unknown.
 
     Args:
@@ -48,9 +48,9 @@ class NotFromNode(ConnectionOver):
             again. If False, there is probably no node behind this address.
     """
 
-    def __init__(self, why: str, *, rest: float, may_pass: bool) -> None:
-        super().__init__(why, sent=True, rest=rest)
-        self.may_pass = may_pass
+    def __init__(self, reason: str, *, retry_after: float, is_temporary: bool) -> None:
+        super().__init__(reason, sent=True, retry_after=retry_after)
+        self.is_temporary = is_temporary
 
 
 class UpgradeRefused(Exception):
@@ -60,19 +60,19 @@ class UpgradeRefused(Exception):
         response: the node's response, or None if a proxy rejected the handshake.
     """
 
-    def __init__(self, answer: Answer | None) -> None:
+    def __init__(self, response: Response | None) -> None:
         super().__init__("no WebSocket")
-        self.answer = answer
+        self.response = response
 
 
 async def check_upgrade(response: aiohttp.ClientResponse) -> None:
     """Raise UpgradeRefused with the node's reason, which aiohttp's own error does not contain."""
     if response.status != 101:
         data = await response.read()
-        raise UpgradeRefused(node_answer(response.status, response.headers, data))
+        raise UpgradeRefused(parse_node_response(response.status, response.headers, data))
 
 
-def node_answer(status: int, headers: Mapping[str, str], data: bytes) -> Answer | None:
+def parse_node_response(status: int, headers: Mapping[str, str], data: bytes) -> Response | None:
     """Return a node's response, or None if it came from a proxy.
 
     Nodes mark each response with Raftcoord-Revision. If a proxy removes that header, a success is
@@ -96,7 +96,7 @@ def node_answer(status: int, headers: Mapping[str, str], data: bytes) -> Answer 
     else:
         slug = value.get("type")
         known = isinstance(slug, str) and ":" not in slug and value.get("status") == status
-    return Answer(status, int(revision) if revision.isdecimal() else 0, value) if known else None
+    return Response(status, int(revision) if revision.isdecimal() else 0, value) if known else None
 
 
 def _media(headers: Mapping[str, str]) -> str:
@@ -106,11 +106,11 @@ def _media(headers: Mapping[str, str]) -> str:
 def not_from_node(status: int, headers: Mapping[str, str]) -> NotFromNode:
     """Return the error for a response that a proxy made."""
     location, media = headers.get("Location"), _media(headers)
-    why = f"HTTP {status} ({media or 'no content'}) came from a proxy, not from a raftcoord node"
+    reason = f"HTTP {status} ({media or 'no content'}) came from a proxy, not from a raftcoord node"
     if 300 <= status < 400 and location:
-        why = f"it redirects to {location[:200]}; use the address of a node"
-    may_pass = status >= 500 or status in (408, 425, 429) or _REVISION in headers
-    return NotFromNode(why, rest=_retry_after(headers), may_pass=may_pass)
+        reason = f"it redirects to {location[:200]}; use the address of a node"
+    is_temporary = status >= 500 or status in (408, 425, 429) or _REVISION in headers
+    return NotFromNode(reason, retry_after=_retry_after(headers), is_temporary=is_temporary)
 
 
 def _retry_after(headers: Mapping[str, str]) -> float:
@@ -147,7 +147,7 @@ class HttpConnection:
         self._http = http
         self._tls = tls
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -155,77 +155,83 @@ class HttpConnection:
         headers: dict[str, str] | None = None,
         *,
         wait: float = 0.0,
-        more: Told | None = None,
-    ) -> Answer:
+        on_partial: OnPartial | None = None,
+    ) -> Response:
         """See `NodeConnection`. Cancelling closes the socket, which withdraws the request."""
-        said = {**HEADERS, "Accept": _MSGPACK if more is None else _EVENTS, **(headers or {})}
+        all_headers = {
+            **HEADERS,
+            "Accept": _MSGPACK if on_partial is None else _EVENTS,
+            **(headers or {}),
+        }
         data = None
         if body is not None:
-            said["Content-Type"] = _MSGPACK
+            all_headers["Content-Type"] = _MSGPACK
             data = _encode(body)
         # The target is already encoded, and %2F must not be decoded.
         url = URL(self.url + target, encoded=True)
-        limit = aiohttp.ClientTimeout(total=wait + ANSWERED)
-        if more is not None:
-            limit = aiohttp.ClientTimeout(total=None, sock_read=SILENT)
+        limit = aiohttp.ClientTimeout(total=wait + RESPONSE_TIMEOUT)
+        if on_partial is not None:
+            limit = aiohttp.ClientTimeout(total=None, sock_read=WATCH_IDLE_TIMEOUT)
         self.load += 1
         try:
             async with self._http.request(
                 method,
                 url,
                 data=data,
-                headers=said,
+                headers=all_headers,
                 timeout=limit,
                 ssl=self._tls,
                 allow_redirects=False,  # a redirected POST would become a GET
                 raise_for_status=False,
             ) as response:
-                if more is not None and _media(response.headers) == _EVENTS:
-                    return await _follow(response, more)
-                found = await response.read()
+                if on_partial is not None and _media(response.headers) == _EVENTS:
+                    return await _read_events(response, on_partial)
+                content = await response.read()
         except aiohttp.ClientConnectorError as error:
             self.is_open = False
-            raise ConnectionOver(str(error), sent=False) from error
+            raise NoResponse(str(error), sent=False) from error
         except TimeoutError as error:
             self.is_open = False
-            raise ConnectionOver(f"no response within {wait + ANSWERED:g} s", sent=True) from error
+            raise NoResponse(
+                f"no response within {wait + RESPONSE_TIMEOUT:g} s", sent=True
+            ) from error
         except (aiohttp.ClientError, OSError) as error:
             self.is_open = False
-            raise ConnectionOver(str(error) or type(error).__name__, sent=True) from error
+            raise NoResponse(str(error) or type(error).__name__, sent=True) from error
         finally:
             self.load -= 1
-        answer = node_answer(response.status, response.headers, found)
-        if answer is None:
+        parsed = parse_node_response(response.status, response.headers, content)
+        if parsed is None:
             failure = not_from_node(response.status, response.headers)
-            self.is_open = failure.rest > 0  # reconnecting would cost another request
+            self.is_open = failure.retry_after > 0  # reconnecting would cost another request
             raise failure
-        return answer
+        return parsed
 
     async def close(self) -> None:
         self.is_open = False
 
 
-async def _follow(response: aiohttp.ClientResponse, told: Told) -> Answer:
+async def _read_events(response: aiohttp.ClientResponse, on_partial: OnPartial) -> Response:
     """Pass on each server-sent event (WHATWG HTML §9.2), and return the final response."""
-    chunks, rest = response.content.iter_any(), b""
+    chunks, buffer = response.content.iter_any(), b""
     try:
-        async with asyncio.timeout(ANSWERED):  # a node sends the first message at once
-            rest = await anext(chunks, b"")
+        async with asyncio.timeout(RESPONSE_TIMEOUT):  # a node sends the first message at once
+            buffer = await anext(chunks, b"")
     except TimeoutError:
-        text = f"no message within {ANSWERED:g} s; a proxy may buffer the response"
-        raise ConnectionOver(text, sent=True) from None
+        text = f"no message within {RESPONSE_TIMEOUT:g} s; a proxy may buffer the response"
+        raise NoResponse(text, sent=True) from None
     while True:
-        *messages, rest = rest.split(b"\n\n")
+        *messages, buffer = buffer.split(b"\n\n")
         for message in messages:
             lines = [line.partition(b": ") for line in message.split(b"\n")]
             fields = {name: value for name, _, value in lines}
             data: Any = _from_json(fields[b"data"]) if b"data" in fields else None
             kind = fields.get(b"event", b"").decode()
             if kind == "end":
-                return Answer(data["status"], 0, data)
-            place = fields.get(b"id", b"").decode()
-            told(Answer(MORE, 0, {"event": kind, "id": place, "data": data}))
+                return Response(data["status"], 0, data)
+            event_id = fields.get(b"id", b"").decode()
+            on_partial(Response(PARTIAL, 0, {"event": kind, "id": event_id, "data": data}))
         chunk = await anext(chunks, b"")
         if not chunk:
-            raise ConnectionOver("the watch ended without a reason", sent=True)
-        rest += chunk
+            raise NoResponse("the watch ended without a reason", sent=True)
+        buffer += chunk

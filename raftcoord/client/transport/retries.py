@@ -7,7 +7,7 @@ import random
 
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.stream import (
-    ConnectionOver,
+    NoResponse,
 )
 from raftcoord.errors import (
     ClusterError,
@@ -21,17 +21,17 @@ from raftcoord.errors import (
     rest_wanted,
 )
 
-SHORTEST, LONGEST = 0.02, 1.0
+MIN_DELAY, MAX_DELAY = 0.02, 1.0
 """Bounds of the delay between attempts, in seconds."""
 
 
-class Pause:
+class Backoff:
     """Exponential backoff with jitter."""
 
     def __init__(self) -> None:
-        self._next = SHORTEST
+        self._next = MIN_DELAY
 
-    async def rest(self, until: float, wanted: float = 0.0) -> None:
+    async def sleep(self, until: float, wanted: float = 0.0) -> None:
         """Sleep before the next attempt.
 
         Args:
@@ -40,36 +40,36 @@ class Pause:
                 together from retrying together.
         """
         seconds = max(self._next * random.uniform(0.5, 1.0), wanted * random.uniform(1.0, 2.0))
-        self._next = min(self._next * 2, LONGEST)
+        self._next = min(self._next * 2, MAX_DELAY)
         await asyncio.sleep(min(seconds, max(until - now(), 0.0)))
 
 
-def rest_after(failure: Exception) -> float:
+def requested_delay(failure: Exception) -> float:
     """Return the seconds that a node or a proxy wants the client to wait before a retry."""
-    if isinstance(failure, ConnectionOver):
-        return failure.rest
+    if isinstance(failure, NoResponse):
+        return failure.retry_after
     return rest_wanted(failure) if isinstance(failure, RaftcoordError) else 0.0
 
 
-def _is_timeout(failure: Exception) -> bool:
+def is_timeout(failure: Exception) -> bool:
     return isinstance(failure, TimeoutError)
 
 
-def _is_final(failure: Exception) -> bool:
+def is_permanent(failure: Exception) -> bool:
     """Return whether a node would reject another connection attempt in the same way."""
     return isinstance(failure, RaftcoordError) and not isinstance(
         failure, ClusterError | LimitReached
     )
 
 
-def _passes(failure: RaftcoordError) -> bool:
+def is_transient(failure: RaftcoordError) -> bool:
     """Return whether a retry may succeed soon."""
     return isinstance(failure, ClusterError | OutcomeUnknown) and not isinstance(
         failure, InternalError | UpgradeUnfinished
     )
 
 
-def _is_cut_off(failure: RaftcoordError) -> bool:
+def is_node_specific(failure: RaftcoordError) -> bool:
     """Return whether the failure is specific to this node, so that another node may succeed."""
     if isinstance(failure, NotReady):
         return failure.fields.get("reason") != "not-now"

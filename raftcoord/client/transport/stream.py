@@ -20,10 +20,10 @@ from raftcoord.errors import BodyTooLarge, RaftcoordError
 
 HEARTBEAT = 4.0
 """Seconds between pings. The connection is closed if a pong takes more than half as long."""
-MOST = 1_000
+MAX_IN_FLIGHT = 1_000
 """Concurrent requests per connection; a node accepts 1,024."""
 MAX_FRAME = (1 << 20) - 16
-MORE = 100
+PARTIAL = 100
 SLICE = 32
 """Responses dispatched per loop iteration. Their callers can then send their next requests early,
 and the node works on those while this process handles the remaining responses.
@@ -38,7 +38,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """A node's response. `value` is the decoded body."""
 
     status: int
@@ -46,10 +46,10 @@ class Answer(NamedTuple):
     value: Any
 
 
-Told = Callable[[Answer], None]
+OnPartial = Callable[[Response], None]
 
 
-class ConnectionOver(Exception):
+class NoResponse(Exception):
     """Raised when a request gets no response from a node.
 
     Args:
@@ -57,13 +57,13 @@ class ConnectionOver(Exception):
         retry_after: seconds to wait before a retry; 0 if unknown.
     """
 
-    def __init__(self, why: str, *, sent: bool, rest: float = 0.0) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, *, sent: bool, retry_after: float = 0.0) -> None:
+        super().__init__(reason)
         self.sent = sent
-        self.rest = rest
+        self.retry_after = retry_after
 
 
-class Wire(Protocol):
+class NodeConnection(Protocol):
     """A connection to one node.
 
     Attributes:
@@ -80,7 +80,7 @@ class Wire(Protocol):
     @property
     def load(self) -> int: ...
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -88,8 +88,8 @@ class Wire(Protocol):
         headers: dict[str, str] | None = None,
         *,
         wait: float = 0.0,
-        more: Told | None = None,
-    ) -> Answer:
+        on_partial: OnPartial | None = None,
+    ) -> Response:
         """Send a request and return its response, even an error. Cancelling withdraws the request.
 
         Args:
@@ -103,25 +103,25 @@ class Wire(Protocol):
         """Close the connection, withdrawing the requests in flight."""
 
 
-Outcome = Answer | Exception
+Outcome = Response | Exception
 """Response to a request, or the reason why there is none: NoResponse or TimeoutError."""
 Done = Callable[[Outcome], None]
 
 
-class Sent(NamedTuple):
+class SentRequest(NamedTuple):
     """A request sent with `Stream.send`, and its outcome."""
 
-    wire: "Wire"
+    connection: "NodeConnection"
     outcome: Outcome
 
-    def answer(self) -> Answer:
+    def response(self) -> Response:
         """Return the response, or raise the reason why there is none."""
         if isinstance(self.outcome, Exception):
             raise self.outcome
         return self.outcome
 
 
-class _Asked:
+class _PendingRequest:
     """A request in flight.
 
     Args:
@@ -130,11 +130,11 @@ class _Asked:
         until: event loop time at which the request fails with TimeoutError.
     """
 
-    __slots__ = ("done", "more", "sent", "until")
+    __slots__ = ("done", "on_partial", "sent", "until")
 
-    def __init__(self, done: Done, more: Told | None, until: float) -> None:
+    def __init__(self, done: Done, on_partial: OnPartial | None, until: float) -> None:
         self.done = done
-        self.more = more
+        self.on_partial = on_partial
         self.until = until
         self.sent = False
 
@@ -147,10 +147,10 @@ class Stream:
         self._socket = socket
         self._loop = asyncio.get_running_loop()
         self._last = 0
-        self._asked: dict[int, _Asked] = {}
+        self._pending: dict[int, _PendingRequest] = {}
         self._rows: list[tuple[int, bytes]] = []
         self._ready = asyncio.Event()
-        self._over: str | None = None
+        self._close_reason: str | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._running = self._loop.create_task(self._run())
 
@@ -166,13 +166,13 @@ class Stream:
 
     @property
     def is_open(self) -> bool:
-        return self._over is None
+        return self._close_reason is None
 
     @property
     def load(self) -> int:
-        return len(self._asked)
+        return len(self._pending)
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -180,18 +180,18 @@ class Stream:
         headers: dict[str, str] | None = None,
         *,
         wait: float = 0.0,
-        more: Told | None = None,
-    ) -> Answer:
+        on_partial: OnPartial | None = None,
+    ) -> Response:
         """See `NodeConnection`."""
-        response: asyncio.Future[Outcome] = self._loop.create_future()
+        future: asyncio.Future[Outcome] = self._loop.create_future()
 
         def done(outcome: Outcome) -> None:
-            if not response.done():
-                response.set_result(outcome)
+            if not future.done():
+                future.set_result(outcome)
 
-        number = self.send(method, target, body, headers, done, more=more)
+        number = self.send(method, target, body, headers, done, on_partial=on_partial)
         try:
-            outcome = await response
+            outcome = await future
         except asyncio.CancelledError:
             self.cancel(number)
             raise
@@ -207,7 +207,7 @@ class Stream:
         headers: dict[str, str] | None,
         done: Done,
         *,
-        more: Told | None = None,
+        on_partial: OnPartial | None = None,
         timeout: float = math.inf,
     ) -> int:
         """Queue a request, to be sent with the others from this iteration of the event loop.
@@ -218,8 +218,8 @@ class Stream:
 
         Returns the request number, for `cancel`. Raises as `NodeConnection.request`.
         """
-        if self._over is not None:
-            raise ConnectionOver(self._over, sent=False)
+        if self._close_reason is not None:
+            raise NoResponse(self._close_reason, sent=False)
         number = self._last + 1
         if headers:  # nodes do not accept nil as a body
             data = _encode((number, method, target, {} if body is None else body, headers))
@@ -234,47 +234,47 @@ class Stream:
         if timeout != math.inf:
             until = self._loop.time() + timeout
             if self._timer is None:
-                self._timer = self._loop.call_later(TICK, self._end_late)
-        self._asked[number] = _Asked(done, more, until)
-        self._put(number, data)
+                self._timer = self._loop.call_later(TICK, self._expire_requests)
+        self._pending[number] = _PendingRequest(done, on_partial, until)
+        self._enqueue(number, data)
         return number
 
     def cancel(self, number: int) -> None:
         """Withdraw a request, unless it has its response."""
-        asked = self._asked.get(number)
-        if asked is not None:
-            asked.done, asked.more = _ignore, None
-            self._put(number, _encode((number, "CANCEL")))
+        pending = self._pending.get(number)
+        if pending is not None:
+            pending.done, pending.on_partial = _ignore, None
+            self._enqueue(number, _encode((number, "CANCEL")))
 
-    def _end_late(self) -> None:
+    def _expire_requests(self) -> None:
         """Fail the requests that have timed out."""
         time = self._loop.time()
-        for number, asked in list(self._asked.items()):
-            if time >= asked.until:
-                done, asked.until = asked.done, math.inf
+        for number, pending in list(self._pending.items()):
+            if time >= pending.until:
+                done, pending.until = pending.done, math.inf
                 self.cancel(number)
                 done(TimeoutError())
-        is_needed = any(one.until != math.inf for one in self._asked.values())
-        self._timer = self._loop.call_later(TICK, self._end_late) if is_needed else None
+        is_needed = any(one.until != math.inf for one in self._pending.values())
+        self._timer = self._loop.call_later(TICK, self._expire_requests) if is_needed else None
 
-    def _put(self, number: int, data: bytes) -> None:
+    def _enqueue(self, number: int, data: bytes) -> None:
         self._rows.append((number, data))
         self._ready.set()
 
     async def _run(self) -> None:
         parts = [self._loop.create_task(part()) for part in (self._read, self._write)]
-        why = "it was closed"
+        reason = "the client closed the connection"
         try:
             done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
-            why = next(iter(done)).result()
+            reason = next(iter(done)).result()
         except (Exception, asyncio.CancelledError):
-            await self._leave(parts, why)
+            await self._shut_down(parts, reason)
             raise
         # Not in `finally`: nothing can be awaited once the loop is gone (GeneratorExit).
-        await self._leave(parts, why)
+        await self._shut_down(parts, reason)
 
-    async def _leave(self, parts: list[asyncio.Task[str]], why: str) -> None:
-        self._end(why)
+    async def _shut_down(self, parts: list[asyncio.Task[str]], reason: str) -> None:
+        self._end(reason)
         for part in parts:
             part.cancel()
         await asyncio.gather(*parts, return_exceptions=True)
@@ -291,13 +291,13 @@ class Stream:
                 while rows:
                     count = _fitting(rows)
                     for number, _ in rows[:count]:
-                        if number in self._asked:
-                            self._asked[number].sent = True
-                    frame = _array(count) + b"".join([data for _, data in rows[:count]])
+                        if number in self._pending:
+                            self._pending[number].sent = True
+                    frame = _array_header(count) + b"".join([data for _, data in rows[:count]])
                     rows = rows[count:]
                     await self._socket.send_bytes(frame)
         except (OSError, aiohttp.ClientError) as error:
-            return f"it broke: {error!r}"
+            return f"the connection failed: {error!r}"
 
     async def _read(self) -> str:
         """Dispatch responses until the connection ends, and return the reason."""
@@ -306,36 +306,36 @@ class Stream:
                 for number, row in enumerate(_decode(message.data)):
                     if number and not number % SLICE:
                         await asyncio.sleep(0)
-                    self._take(*row)
+                    self._dispatch(*row)
         except ValueError as error:
-            return f"the node sent what is no answer: {error}"
+            return f"the node sent an invalid response: {error}"
         if message.type is aiohttp.WSMsgType.CLOSE and message.extra:
             return f"the node closed the connection: {message.extra}"
         return f"the connection was closed ({self._socket.close_code})"
 
-    def _take(self, number: int, status: int, revision: int, value: Any, *_: Any) -> None:
-        answer = Answer(status, revision, value)
-        if status == MORE:
-            asked = self._asked.get(number)
-            if asked is not None and asked.more is not None:
-                asked.more(answer)
+    def _dispatch(self, number: int, status: int, revision: int, value: Any, *_: Any) -> None:
+        response = Response(status, revision, value)
+        if status == PARTIAL:
+            pending = self._pending.get(number)
+            if pending is not None and pending.on_partial is not None:
+                pending.on_partial(response)
             return
-        asked = self._asked.pop(number, None)
-        if asked is not None:
-            asked.done(answer)
+        pending = self._pending.pop(number, None)
+        if pending is not None:
+            pending.done(response)
 
-    def _end(self, why: str) -> None:
-        if self._over is None:
-            self._over = why
-            asked, self._asked = self._asked, {}
+    def _end(self, reason: str) -> None:
+        if self._close_reason is None:
+            self._close_reason = reason
+            pending, self._pending = self._pending, {}
             if self._timer is not None:
                 self._timer.cancel()
-            for one in asked.values():
-                one.done(ConnectionOver(why, sent=one.sent))
+            for one in pending.values():
+                one.done(NoResponse(reason, sent=one.sent))
 
     async def close(self) -> None:
         """See `NodeConnection`."""
-        self._end("it was closed")
+        self._end("the client closed the connection")
         self._running.cancel()
         await asyncio.gather(self._running, return_exceptions=True)
 
@@ -354,27 +354,27 @@ def _fitting(rows: list[tuple[int, bytes]]) -> int:
     return len(rows)
 
 
-def _array(count: int) -> bytes:
+def _array_header(count: int) -> bytes:
     """Return the header of an array (MessagePack specification, "Array format")."""
     if count < 16:
         return bytes((0x90 | count,))
     return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)
 
 
-def error_of(answer: Answer) -> RaftcoordError:
+def error_of(response: Response) -> RaftcoordError:
     """Convert a problem response (RFC 9457) to an exception."""
-    value = answer.value if isinstance(answer.value, dict) else {}
+    value = response.value if isinstance(response.value, dict) else {}
     slug, detail = value.get("type"), value.get("detail")
     fields = {
         key: item for key, item in value.items() if key not in ("type", "title", "status", "detail")
     }
-    said = str(detail or f"the node answered {answer.status}")
-    error = RaftcoordError.from_wire({"slug": slug, "detail": said, "fields": fields})
-    error.revision = answer.revision
+    message = str(detail or f"the node answered {response.status}")
+    error = RaftcoordError.from_wire({"slug": slug, "detail": message, "fields": fields})
+    error.revision = response.revision
     return error
 
 
-def passed_on() -> dict[str, str]:
+def trace_headers() -> dict[str, str]:
     """Return the headers that propagate the current OpenTelemetry span (W3C Trace Context).
 
     The result is empty unless the program has imported OpenTelemetry. It is also empty once the
@@ -386,5 +386,5 @@ def passed_on() -> dict[str, str]:
     span = trace.get_current_span()
     if not span.is_recording():
         return {}
-    own = span.get_span_context()
-    return {"traceparent": f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"}
+    ids = span.get_span_context()
+    return {"traceparent": f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"}

@@ -23,7 +23,7 @@ from raftcoord.contrib.postgres.databases import (
 )
 from raftcoord.errors import Malformed, TransactionDecided
 
-LONGEST_GID: Final = 199
+MAX_GID_BYTES: Final = 199
 """Longest name of a prepared transaction that PostgreSQL accepts, in bytes."""
 log = logging.getLogger("raftcoord.postgres")
 
@@ -34,9 +34,9 @@ def gid_of(prefix: str, number: int, participant: str) -> str:
     Raises Malformed if the name is longer than PostgreSQL accepts.
     """
     gid = f"{prefix}{number}:{participant}"
-    if len(gid.encode()) > LONGEST_GID:
-        text = f"{participant} is too long a name: {gid} is longer than PostgreSQL accepts"
-        raise Malformed(text, field="participant", allowed=f"{LONGEST_GID} bytes in all")
+    if len(gid.encode()) > MAX_GID_BYTES:
+        text = f"participant name {participant} is too long: {gid} exceeds PostgreSQL's limit"
+        raise Malformed(text, field="participant", allowed=f"{MAX_GID_BYTES} bytes in all")
     return gid
 
 

@@ -53,7 +53,7 @@ def driver_of(connection: Any) -> Connection:
     if isinstance(found, psycopg.Connection):
         return found
     kind = f"{type(connection).__module__}.{type(connection).__name__}"
-    text = f"{kind} is no connection of psycopg 3, nor SQLAlchemy's or Django's of one"
+    text = f"{kind} is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
     if callable(inner):  # SQLAlchemy's Session
         text += "; pass the result of its method connection()"
     if isinstance(connection, psycopg.AsyncConnection) or isinstance(
@@ -149,7 +149,7 @@ def _set_up(connection: Connection) -> str:
         " to_regclass('raftcoord.database') is not null"
     )
     # Behind PgBouncer, the name in the connection string may be an alias.
-    ((name, is_disabled, is_there),) = run_alone(connection, query)
+    ((name, is_disabled, has_schema),) = run_alone(connection, query)
     if is_disabled:
         text = (
             f"the server of {name} does not allow prepared transactions: set"
@@ -157,7 +157,7 @@ def _set_up(connection: Connection) -> str:
             " and restart it"
         )
         raise Misused(text, reason="max_prepared_transactions")
-    if not is_there:
+    if not has_schema:
         try:
             with connection.transaction():
                 # Without the lock, two clients that create it at once fail despite "if not exists".
@@ -171,8 +171,8 @@ def _set_up(connection: Connection) -> str:
             raise Misused(text, reason="setup") from error
         except errors.ReadOnlySqlTransaction as error:
             raise Misused(read_only(name), reason="read-only") from error
-    ((word,),) = run_alone(connection, "select id from raftcoord.database limit 1")
-    return f"{name[:20]}/{word[:8]}"
+    ((identity,),) = run_alone(connection, "select id from raftcoord.database limit 1")
+    return f"{name[:20]}/{identity[:8]}"
 
 
 def read_only(name: str) -> str:

@@ -26,28 +26,28 @@ _known: WeakKeyDictionary[Client, tuple[str | None, str]] = WeakKeyDictionary()
 
 def prefix_of(client: Client) -> str:
     """Return the prefix of the names of all parts that the client's cluster decides."""
-    caller = client._core.caller
-    cluster, word = _known.get(client, (None, ""))
-    if cluster is None or cluster != caller.cluster:
-        word = _word(client)
-        _known[client] = caller.cluster, word
-    return f"{PREFIX}{word}:"
+    connection = client._core.connection
+    cluster, identity = _known.get(client, (None, ""))
+    if cluster is None or cluster != connection.cluster:
+        identity = _fetch_identity(client)
+        _known[client] = connection.cluster, identity
+    return f"{PREFIX}{identity}:"
 
 
-def _word(client: Client) -> str:
-    ask = client._core.ask
+def _fetch_identity(client: Client) -> str:
+    request = client._core.request
     while True:
         try:
-            ring = ask("GET", _TARGET).value
+            ring = request("GET", _TARGET).value
         except UnknownRing:
-            ask("PUT", _TARGET, {})
+            request("PUT", _TARGET, {})
             continue
         if ring["members"]:
             return str(ring["members"][0]["id"])
         # The name tells operators which cluster a part in pg_prepared_xacts belongs to.
-        name = ask("GET", "/v1/status").value["cluster"]
-        word = f"{name}-{secrets.token_hex(6)}"
+        name = request("GET", "/v1/status").value["cluster"]
+        identity = f"{name}-{secrets.token_hex(6)}"
         try:  # only one of several concurrent clients succeeds
-            ask("PUT", f"{_TARGET}/members/{word}", {}, version=ring["version"])
+            request("PUT", f"{_TARGET}/members/{identity}", {}, version=ring["version"])
         except VersionConflict:
             continue

@@ -13,7 +13,7 @@ from psycopg import errors
 
 from raftcoord.client import Client
 from raftcoord.contrib.postgres.branches import (
-    LONGEST_GID,
+    MAX_GID_BYTES,
     Damaged,
     commit,
     marked,
@@ -31,7 +31,7 @@ from raftcoord.contrib.postgres.identity import PREFIX, prefix_of
 from raftcoord.contrib.postgres.transactions import acknowledge
 from raftcoord.errors import Forgotten, OutcomeLost, UnknownTransaction
 
-KEPT: Final = "3 days"
+MARKER_RETENTION: Final = "3 days"
 """Minimum age of a marker before it is deleted: a transaction may take a day."""
 
 
@@ -86,18 +86,20 @@ def recover(client: Client, connection: Any) -> list[Part]:
     Raises psycopg.Error, Misused, and as `Client.transaction_state`.
     """
     connection = driver_of(connection)
-    place, prefix = make_ready(connection), prefix_of(client)
-    ancestors = client._core.ask("GET", "/v1/status").value["ancestors"]
-    found = _of_former(connection, prefix, ancestors)
+    database_id, prefix = make_ready(connection), prefix_of(client)
+    ancestors = client._core.request("GET", "/v1/status").value["ancestors"]
+    found = _ancestor_parts(connection, prefix, ancestors)
     for gid in prepared(connection, prefix):
         number, participant = gid.removeprefix(prefix).split(":", 1)
         outcome = _finish(client, connection, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
-    theirs = max((one["last_transaction"] for one in ancestors), default=0)
-    return found + _look_back(client, connection, place, prefix, theirs)
+    last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
+    return found + _reconcile(client, connection, database_id, prefix, last_inherited)
 
 
-def _of_former(connection: Connection, prefix: str, ancestors: list[dict[str, Any]]) -> list[Part]:
+def _ancestor_parts(
+    connection: Connection, prefix: str, ancestors: list[dict[str, Any]]
+) -> list[Part]:
     """Return parts prepared for a former cluster under an identity that its backup lacks."""
     found = []
     for cluster in dict.fromkeys(one["cluster"] for one in ancestors):
@@ -137,8 +139,8 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
     return "committed"
 
 
-def _look_back(
-    client: Client, connection: Connection, place: str, prefix: str, theirs: int
+def _reconcile(
+    client: Client, connection: Connection, database_id: str, prefix: str, last_inherited: int
 ) -> list[Part]:
     """Send missing acknowledgements, delete old markers, and return committed parts that are gone.
 
@@ -149,28 +151,28 @@ def _look_back(
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
     waiting: dict[str, tuple[int, str, bool]] = {}
     for record in _committed(client):
-        places = (record.get("meta") or {}).get("databases") or []
-        for at, (participant, said) in enumerate(record["participants"].items()):
+        database_ids = (record.get("meta") or {}).get("databases") or []
+        for at, (participant, entry) in enumerate(record["participants"].items()):
             gid = f"{prefix}{record['id']}:{participant}"
-            if not said["acked"] and len(gid.encode()) <= LONGEST_GID:
-                is_here = places[at : at + 1] == [place]
-                waiting[gid] = record["id"], participant, is_here
+            if not entry["acked"] and len(gid.encode()) <= MAX_GID_BYTES:
+                is_local = database_ids[at : at + 1] == [database_id]
+                waiting[gid] = record["id"], participant, is_local
     present = set(prepared(connection, prefix))
     done = marked(connection, waiting)
     if done:
         _await_standbys(connection)
     found = []
-    for gid, (number, participant, is_here) in waiting.items():
+    for gid, (number, participant, is_local) in waiting.items():
         if gid in done:
             acknowledge(client, number, participant)
-        elif is_here and gid not in present and not _is_acked(client, number, participant):
-            outcome = "lost" if number <= theirs else "damaged"
+        elif is_local and gid not in present and not _is_acked(client, number, participant):
+            outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
     query = (
         "delete from raftcoord.branches"
         " where at < now() - %s::interval and starts_with(gid, %s) and gid <> all(%s)"
     )
-    run_alone(connection, query, KEPT, prefix, list(waiting))
+    run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
     return found
 
 
@@ -198,7 +200,7 @@ def _committed(client: Client) -> Iterator[dict[str, Any]]:
     after = ""
     while True:
         target = f"/v1/transactions?state=committed&limit=1000{after}"
-        page = client._core.ask("GET", target).value
+        page = client._core.request("GET", target).value
         yield from page["transactions"]
         if page["next"] is None:
             return

@@ -67,7 +67,7 @@ def transaction(
         Damaged: a part that should have been committed is gone.
     """
     connections = {name: driver_of(each) for name, each in databases.items()}
-    places = [make_ready(each) for each in connections.values()]
+    database_ids = [make_ready(each) for each in connections.values()]
     done = Begun()
     branches: dict[str, Branch] = {}
     begun: Transaction | None = None
@@ -79,7 +79,7 @@ def transaction(
             guards=guards,
             ttl=ttl,
             decide="auto",
-            meta={"databases": places},
+            meta={"databases": database_ids},
         ) as begun:
             done.id, prefix = begun.id, prefix_of(client)  # of the cluster that began it
             for name, connection in connections.items():
@@ -93,7 +93,7 @@ def transaction(
     except BaseException as error:
         # Without the votes, commit cannot have been decided.
         decision = begun.decision if begun is not None and has_voted else "abort"
-        _carry_out(client, done, branches, decision)
+        _apply_decision(client, done, branches, decision)
         if not isinstance(error, Exception):
             raise
         if decision is None:
@@ -102,10 +102,10 @@ def transaction(
         if decision == "abort":
             raise
     else:
-        _carry_out(client, done, branches, "commit")
+        _apply_decision(client, done, branches, "commit")
 
 
-def _carry_out(
+def _apply_decision(
     client: Client, done: Begun, branches: Mapping[str, Branch], decision: str | None
 ) -> None:
     """Commit or roll back in all databases; leave them prepared if the decision is unknown."""
@@ -130,7 +130,7 @@ def acknowledge(client: Client, number: int, participant: str) -> None:
     """Acknowledge that a part has committed; if that fails, recovery does it."""
     with suppress(RaftcoordError):
         body = {"participant": participant, "decision": "commit"}
-        client._core.ask("POST", f"/v1/transactions/{number}/acks", body)
+        client._core.request("POST", f"/v1/transactions/{number}/acks", body)
 
 
 @contextmanager
@@ -178,10 +178,10 @@ def branch(
         with suppress(psycopg.Error):
             part.finish("abort")
         with suppress(RaftcoordError):
-            client._core.ask("POST", target, {"participant": participant, "vote": "abort"})
+            client._core.request("POST", target, {"participant": participant, "vote": "abort"})
         raise
     try:
-        client._core.ask("POST", target, {"participant": participant, "vote": "commit"})
+        client._core.request("POST", target, {"participant": participant, "vote": "commit"})
         state = client.transaction_state(number, wait=wait)
     except TransactionDecided as error:
         state = error.fields
@@ -193,7 +193,7 @@ def branch(
         raise OutcomeUnknown(text, reason="undecided", idempotency_key=None)
     done = Begun()
     done.id = number
-    _carry_out(client, done, {participant: part}, state["decision"])
+    _apply_decision(client, done, {participant: part}, state["decision"])
     if state["decision"] != "commit":
         raise _aborted(state, number)
 
@@ -202,14 +202,14 @@ def _check(state: Mapping[str, Any], participant: str) -> None:
     number = state["id"]
     if state["decision"] is not None:
         raise _aborted(state, number)
-    said = state["participants"].get(participant)
-    if said is None:
+    entry = state["participants"].get(participant)
+    if entry is None:
         known = ", ".join(state["participants"])
-        text = f"{participant} takes no part in transaction {number}, but {known}"
+        text = f"{participant} is not a participant of transaction {number}; participants: {known}"
         raise UnknownParticipant(text, participant=participant)
-    if said["vote"] is not None:
-        text = f"{participant} has voted {said['vote']} already in transaction {number}"
-        raise VoteConflict(text, id=number, participant=participant, vote=said["vote"])
+    if entry["vote"] is not None:
+        text = f"{participant} has voted {entry['vote']} already in transaction {number}"
+        raise VoteConflict(text, id=number, participant=participant, vote=entry["vote"])
 
 
 def _aborted(state: Mapping[str, Any], number: int) -> TransactionDecided:

@@ -6,278 +6,280 @@ import pytest
 
 from raftcoord.client import LockLost, LockTimeout, WaitCancelled
 from raftcoord.errors import AlreadyHeld, Deadlock, Malformed, NotHolder
-from tests.client.harness import Face
+from tests.client.harness import Driver
 
 
-def test_a_block_runs_with_the_lock_and_nobody_has_it_behind(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("orders/42", meta={"purpose": "ship"})
-        async with face.inside(lock) as grant:
-            assert face.site.holders("orders/42") == [grant.owner]
+def test_a_block_holds_the_lock_and_releases_it(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("orders/42", meta={"purpose": "ship"})
+        async with driver.inside(lock) as grant:
+            assert driver.cluster.holders("orders/42") == [grant.owner]
             assert (lock.owned(), lock.token) == (True, grant.token)
             assert 10 < lock.remaining() <= 15
             grant.ensure_held()
-            seen = await face.do(lock.contenders())
+            seen = await driver.call(lock.contenders())
             assert seen["holders"][0]["meta"] == {"purpose": "ship"}
-        assert face.site.holders("orders/42") == []
+        assert driver.cluster.holders("orders/42") == []
         assert (lock.owned(), lock.token, lock.remaining()) == (False, None, 0.0)
-        assert not await face.do(lock.locked())
+        assert not await driver.call(lock.locked())
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_others_wait_in_their_order_or_are_told_who_has_it(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", wait=20)
-        grant = await face.do(lock.acquire())
+def test_contenders_queue_or_get_the_holder_in_the_error(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", wait=20)
+        grant = await driver.call(lock.acquire())
 
         async def second() -> int:
-            async with face.inside(lock) as mine:
+            async with driver.inside(lock) as mine:
                 return int(mine.token)
 
-        waiting = face.beside(second)
-        await face.until(lambda: face.site.queue("a") == 1)
+        waiting = driver.spawn(second)
+        await driver.until(lambda: driver.cluster.queue("a") == 1)
 
         async def third() -> None:
-            assert await face.do(lock.try_lock()) is None
+            assert await driver.call(lock.try_lock()) is None
             with pytest.raises(LockTimeout) as refused:
-                await face.do(lock.acquire(wait=0))
+                await driver.call(lock.acquire(wait=0))
             assert refused.value.fields["holders"][0]["owner"] == grant.owner
 
-        await face.joined(face.beside(third))
-        assert await face.do(lock.release())
-        assert await face.joined(waiting) > grant.token
+        await driver.join(driver.spawn(third))
+        assert await driver.call(lock.release())
+        assert await driver.join(waiting) > grant.token
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_who_has_it_and_wants_it_again_says_so(face: Face) -> None:
-    async def story(face: Face) -> None:
-        once = face.client.lock("a")
-        async with face.inside(once):
+def test_acquiring_twice_requires_reentrant(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        once = driver.client.lock("a")
+        async with driver.inside(once):
             with pytest.raises(AlreadyHeld, match="reentrant"):
-                await face.do(once.acquire())
-        often = face.client.lock("a", reentrant=True)
-        async with face.inside(often) as first, face.inside(often) as second:
+                await driver.call(once.acquire())
+        often = driver.client.lock("a", reentrant=True)
+        async with driver.inside(often) as first, driver.inside(often) as second:
             assert first.token == second.token
-        assert face.site.holders("a") == []
+        assert driver.cluster.holders("a") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_circle_is_an_error(face: Face) -> None:
-    async def story(face: Face) -> None:
-        a, b = face.client.lock("a"), face.client.lock("b")
+def test_a_deadlock_is_detected(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        a, b = driver.client.lock("a"), driver.client.lock("b")
 
         async def other() -> None:
-            async with face.inside(b), face.inside(a):
+            async with driver.inside(b), driver.inside(a):
                 pass
 
-        async with face.inside(a):
-            waiting = face.beside(other)
-            await face.until(lambda: face.site.queue("a") == 1)
+        async with driver.inside(a):
+            waiting = driver.spawn(other)
+            await driver.until(lambda: driver.cluster.queue("a") == 1)
             with pytest.raises(Deadlock) as refused:
-                await face.do(b.acquire())
+                await driver.call(b.acquire())
             assert len(refused.value.fields["cycle"]) == 2
-        await face.joined(waiting)
+        await driver.join(waiting)
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_several_are_taken_together(face: Face) -> None:
-    async def story(face: Face) -> None:
-        both = face.client.lock("a", "b")
-        async with face.inside(both) as grant:
+def test_a_multi_lock_is_all_or_nothing(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        both = driver.client.lock("a", "b")
+        async with driver.inside(both) as grant:
             assert grant.tokens.keys() == {"a", "b"}
-            assert face.site.holders("a") == face.site.holders("b") == [grant.owner]
+            assert driver.cluster.holders("a") == driver.cluster.holders("b") == [grant.owner]
 
             async def other() -> None:
-                assert await face.do(face.client.lock("b", "c").try_lock()) is None
+                assert await driver.call(driver.client.lock("b", "c").try_lock()) is None
 
-            await face.joined(face.beside(other))
-            assert face.site.holders("c") == []
-        assert face.site.holders("a") == face.site.holders("b") == []
+            await driver.join(driver.spawn(other))
+            assert driver.cluster.holders("c") == []
+        assert driver.cluster.holders("a") == driver.cluster.holders("b") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_loss_is_never_silent(face: Face) -> None:
-    async def story(face: Face) -> None:
-        told: list[object] = []
-        lock = face.client.lock("a", ttl=60, on_lost=told.append)
-        grant = await face.do(lock.acquire())
-        face.site.advance(61)
-        await face.until(grant.lost.is_set)
-        await face.until(lambda: told == [grant])
+def test_a_loss_is_never_silent(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        seen: list[object] = []
+        lock = driver.client.lock("a", ttl=60, on_lost=seen.append)
+        grant = await driver.call(lock.acquire())
+        driver.cluster.advance(61)
+        await driver.until(grant.lost.is_set)
+        await driver.until(lambda: seen == [grant])
         with pytest.raises(LockLost, match="the cluster ended its session"):
             grant.ensure_held()
         assert grant.remaining() == 0
-        assert not await face.do(lock.release())
+        assert not await driver.call(lock.release())
         with pytest.raises(NotHolder):
-            await face.do(lock.release())
+            await driver.call(lock.release())
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_block_that_lost_its_lock_ends_with_that(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", ttl=60)
+def test_a_block_that_lost_its_lock_raises(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", ttl=60)
 
         async def lose(then: type[Exception] | None = None) -> None:
-            async with face.inside(lock) as grant:
-                face.site.advance(61)
-                await face.until(grant.lost.is_set)
+            async with driver.inside(lock) as grant:
+                driver.cluster.advance(61)
+                await driver.until(grant.lost.is_set)
                 if then is not None:
                     raise then
 
         with pytest.raises(LockLost):
             await lose()
-        async with face.inside(lock):
+        async with driver.inside(lock):
             assert lock.owned()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_block_of_a_grant_releases_it(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", ttl=10)
-        async with face.inside(await face.do(lock.acquire(wait=0))) as grant:
-            assert face.site.holders("a") == [grant.owner]
-        assert face.site.holders("a") == []
+def test_a_block_of_a_grant_releases_it(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", ttl=10)
+        async with driver.inside(await driver.call(lock.acquire(wait=0))) as grant:
+            assert driver.cluster.holders("a") == [grant.owner]
+        assert driver.cluster.holders("a") == []
         with pytest.raises(LockLost, match="it was released"):
-            async with face.inside(grant):
+            async with driver.inside(grant):
                 pytest.fail("it ran without the lock")
 
         async def lose() -> None:
-            async with face.inside(await face.do(lock.try_lock())) as lost:
-                face.site.advance(11)
-                await face.until(lost.lost.is_set)
+            async with driver.inside(await driver.call(lock.try_lock())) as lost:
+                driver.cluster.advance(11)
+                await driver.until(lost.lost.is_set)
 
         with pytest.raises(LockLost):
             await lose()
-        async with face.inside(lock) as outer, face.inside(outer):
+        async with driver.inside(lock) as outer, driver.inside(outer):
             pass
-        assert face.site.holders("a") == []
+        assert driver.cluster.holders("a") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_it_is_renewed_for_as_long_as_it_is_held(face: Face) -> None:
-    async def story(face: Face) -> None:
-        async with face.inside(face.client.lock("a", ttl=2)) as grant:
+def test_a_held_lock_is_renewed(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        async with driver.inside(driver.client.lock("a", ttl=2)) as grant:
             for _ in range(4):
-                before = face.site.do(lambda house: house.machine.sessions.get(1).expires)
-                face.site.advance(1)
-                await face.until(
-                    lambda before=before: face.site.do(
-                        lambda house: house.machine.sessions.get(1).expires > before
+                before = driver.cluster.do(lambda server: server.machine.sessions.get(1).expires)
+                driver.cluster.advance(1)
+                await driver.until(
+                    lambda before=before: driver.cluster.do(
+                        lambda server: server.machine.sessions.get(1).expires > before
                     )
                 )
             grant.ensure_held()
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_it_is_renewed_at_once_where_that_is_wanted(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a", ttl=600)
-        grant = await face.do(lock.acquire())
-        face.site.do(lambda house: house.node.advance(100_000))
-        assert face.site.do(lambda house: house.machine.sessions.page()[0].expires) < 602_000
-        assert 590 < await face.do(lock.extend()) < 600
-        assert face.site.do(lambda house: house.machine.sessions.page()[0].expires) > 700_000
-        face.site.end_sessions()
+def test_extend_renews_immediately(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a", ttl=600)
+        grant = await driver.call(lock.acquire())
+        driver.cluster.do(lambda server: server.node.advance(100_000))
+        assert driver.cluster.do(lambda server: server.machine.sessions.page()[0].expires) < 602_000
+        assert 590 < await driver.call(lock.extend()) < 600
+        assert driver.cluster.do(lambda server: server.machine.sessions.page()[0].expires) > 700_000
+        driver.cluster.end_sessions()
         with pytest.raises(LockLost):
-            await face.do(grant.extend())
-        assert not await face.do(grant.release())
+            await driver.call(grant.extend())
+        assert not await driver.call(grant.release())
         with pytest.raises(NotHolder):
-            await face.do(lock.extend())
+            await driver.call(lock.extend())
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_wait_is_called_off_by_somebody_else(face: Face) -> None:
-    async def story(face: Face) -> None:
-        held, wanted = face.client.lock("a"), face.client.lock("a", "b", wait=None)
+def test_cancel_interrupts_another_owners_wait(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        held, wanted = driver.client.lock("a"), driver.client.lock("a", "b", wait=None)
         assert not wanted.cancel()
-        async with face.inside(held):
+        async with driver.inside(held):
 
             async def other() -> str:
-                with pytest.raises(WaitCancelled, match="the wait for a was called off"):
-                    await face.do(wanted.acquire())
-                async with face.inside(face.client.lock("b")) as grant:  # the client still works
+                with pytest.raises(WaitCancelled, match="the wait for a was cancelled"):
+                    await driver.call(wanted.acquire())
+                async with driver.inside(
+                    driver.client.lock("b")
+                ) as grant:  # the client still works
                     return str(grant.name)
 
-            waiting = face.beside(other)
-            await face.until(lambda: face.site.queue("a") == 1)
+            waiting = driver.spawn(other)
+            await driver.until(lambda: driver.cluster.queue("a") == 1)
             assert wanted.cancel()
-            assert await face.joined(waiting) == "b"
+            assert await driver.join(waiting) == "b"
             assert held.owned()
             assert not held.cancel()
-        await face.until(lambda: face.site.queue("a") == 0)
-        assert face.site.holders("a") == []
+        await driver.until(lambda: driver.cluster.queue("a") == 0)
+        assert driver.cluster.holders("a") == []
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_lock_that_was_taken_by_force_is_noticed_by_who_asks(face: Face) -> None:
-    async def story(face: Face) -> None:
-        grant = await face.do(face.client.lock("a").acquire())
-        face.client_of_operator("DELETE", "/v1/locks/a")
+def test_extend_detects_a_forced_release(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        grant = await driver.call(driver.client.lock("a").acquire())
+        driver.request_as_operator("DELETE", "/v1/locks/a")
         with pytest.raises(LockLost, match="released by force"):
-            await face.do(grant.extend())
-        await face.until(grant.lost.is_set)
+            await driver.call(grant.extend())
+        await driver.until(grant.lost.is_set)
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_what_was_asked_is_asked_again_where_the_connection_breaks(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a")
-        first = await face.do(lock.acquire())
+def test_an_acquire_is_retried_after_a_disconnect(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a")
+        first = await driver.call(lock.acquire())
 
         async def second() -> None:
-            async with face.inside(lock):
+            async with driver.inside(lock):
                 pass
 
-        waiting = face.beside(second)
-        await face.until(lambda: face.site.queue("a") == 1)
-        face.site.hang_up()
-        await face.until(lambda: face.site.queue("a") == 1)
-        assert await face.do(first.release())
-        await face.joined(waiting)
-        face.site.until(lambda house: not house.machine.locks.get("a").holders)
+        waiting = driver.spawn(second)
+        await driver.until(lambda: driver.cluster.queue("a") == 1)
+        driver.cluster.hang_up()
+        await driver.until(lambda: driver.cluster.queue("a") == 1)
+        assert await driver.call(first.release())
+        await driver.join(waiting)
+        driver.cluster.until(lambda server: not server.machine.locks.get("a").holders)
 
-    face.tell(story)
-
-
-def test_an_answer_that_is_lost_leaves_one_grant(face: Face) -> None:
-    async def story(face: Face) -> None:
-        lock = face.client.lock("a")
-        await face.do(face.client.lock("other").acquire())
-        face.site.do(lambda house: house.node.faults.append("silent"))
-        taking = face.beside(lambda: face.do(lock.acquire()))
-        await face.until(lambda: bool(face.site.holders("a")))
-        face.site.hang_up()
-        grant = await face.joined(taking)
-        assert await face.do(grant.release())
-        face.site.until(lambda house: not house.machine.locks.get("a").holders)
-
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_primitives_that_mean_two_things_are_refused(face: Face) -> None:
-    async def story(face: Face) -> None:
-        with pytest.raises(TypeError, match="ttl= for the one, wait= for the other"):
-            face.client.lock("a", timeout=5)
-        with pytest.raises(TypeError, match="no tll="):
-            face.client.lock("a", tll=5)
+def test_a_lost_response_leaves_one_grant(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        lock = driver.client.lock("a")
+        await driver.call(driver.client.lock("other").acquire())
+        driver.cluster.do(lambda server: server.node.faults.append("silent"))
+        taking = driver.spawn(lambda: driver.call(lock.acquire()))
+        await driver.until(lambda: bool(driver.cluster.holders("a")))
+        driver.cluster.hang_up()
+        grant = await driver.join(taking)
+        assert await driver.call(grant.release())
+        driver.cluster.until(lambda server: not server.machine.locks.get("a").holders)
+
+    driver.run(scenario)
+
+
+def test_ambiguous_and_invalid_options_are_rejected(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        with pytest.raises(TypeError, match="ttl= for the lease, wait= for the time to wait"):
+            driver.client.lock("a", timeout=5)
+        with pytest.raises(TypeError, match="unknown option tll="):
+            driver.client.lock("a", tll=5)
         with pytest.raises(Malformed, match="ttl is 1"):
-            face.client.lock("a", ttl=1)
+            driver.client.lock("a", ttl=1)
         with pytest.raises(Malformed, match="no name"):
-            face.client.lock()
+            driver.client.lock()
         with pytest.raises(TypeError, match="not int"):
-            face.client.lock(5)
-        await face.do(face.client.lock("a", blocking_timeout=1).acquire(blocking_timeout=2))
+            driver.client.lock(5)
+        await driver.call(driver.client.lock("a", blocking_timeout=1).acquire(blocking_timeout=2))
 
-    face.tell(story)
+    driver.run(scenario)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import LockLost
-from tests.client.harness import Face
+from tests.client.harness import Driver
 from tests.server.house import raise_level
 
 TTL = 2.0
@@ -24,15 +24,17 @@ WAYS: dict[str, tuple[Any, str]] = {
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("upgraded", [True, False], ids=["level 2", "level 1"])
-def test_the_holder_learns_that_its_grant_was_revoked(face: Face, way: str, upgraded: bool) -> None:
-    async def story(face: Face) -> None:
+def test_the_holder_learns_that_its_grant_was_revoked(
+    driver: Driver, way: str, upgraded: bool
+) -> None:
+    async def scenario(driver: Driver) -> None:
         if upgraded:
-            face.site.do(raise_level)
+            driver.cluster.do(raise_level)
         take, path = WAYS[way]
-        async with face.inside(take(face.client)) as grant:
-            face.client_of_operator("DELETE", f"/v1/{path}")
-            await face.until(grant.lost.is_set)
+        async with driver.inside(take(driver.client)) as grant:
+            driver.request_as_operator("DELETE", f"/v1/{path}")
+            await driver.until(grant.lost.is_set)
 
     how = "the leader was deposed" if way == "leader" else "it was released by force"
     with pytest.raises(LockLost, match=how):
-        face.tell(story)
+        driver.run(scenario)

@@ -13,7 +13,7 @@ import pytest
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.background import WAKE_AGAIN, Background
 
-LONGEST = 10.0
+TIMEOUT = 10.0
 
 
 @pytest.fixture
@@ -39,12 +39,12 @@ def test_jobs_of_many_threads_wake_a_busy_loop_once(
 
     async def block() -> None:
         blocked.set()
-        go_on.wait(LONGEST)
+        go_on.wait(TIMEOUT)
 
     blocked, go_on = threading.Event(), threading.Event()
-    busy = background.begin(block())
-    assert blocked.wait(LONGEST)
-    monkeypatch.setattr("raftcoord.client.runtime.background.WAKE_AGAIN", LONGEST)
+    busy = background.submit(block())
+    assert blocked.wait(TIMEOUT)
+    monkeypatch.setattr("raftcoord.client.runtime.background.WAKE_AGAIN", TIMEOUT)
     monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a: woken.append(a) or wake(*a))
     threads = [threading.Thread(target=background.run, args=(_one(),)) for _ in range(20)]
     for thread in threads:
@@ -53,13 +53,13 @@ def test_jobs_of_many_threads_wake_a_busy_loop_once(
         time.sleep(0.001)
     go_on.set()
     for thread in threads:
-        thread.join(LONGEST)
+        thread.join(TIMEOUT)
         assert not thread.is_alive()
-    busy.result(LONGEST)
+    busy.result(TIMEOUT)
     assert len(woken) == 1
 
 
-def test_an_interrupted_wake_up_is_made_good_by_the_next_job(
+def test_the_next_job_repeats_an_interrupted_wake_up(
     background: Background, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     background.run(_one())
@@ -72,9 +72,9 @@ def test_an_interrupted_wake_up_is_made_good_by_the_next_job(
     with monkeypatch.context() as patch:
         patch.setattr(loop, "call_soon_threadsafe", interrupted)
         with pytest.raises(KeyboardInterrupt):
-            background.begin(_one())
+            background.submit(_one())
     time.sleep(2 * WAKE_AGAIN)
-    assert background.begin(_one()).result(LONGEST) == 1
+    assert background.submit(_one()).result(TIMEOUT) == 1
 
 
 def test_a_job_that_comes_too_late_for_the_loop_is_refused(
@@ -85,27 +85,27 @@ def test_a_job_that_comes_too_late_for_the_loop_is_refused(
     thread = background._thread
     assert thread is not None
     background.stop()
-    thread.join(LONGEST)
+    thread.join(TIMEOUT)
     monkeypatch.setattr(background, "_closed", False)
-    with pytest.raises(Misused, match="closed meanwhile"):
+    with pytest.raises(Misused, match="closed during the call"):
         background.run(_one())
 
 
-def test_the_end_of_the_loop_ends_work_that_begins_meanwhile(background: Background) -> None:
+def test_stop_cancels_tasks_created_during_shutdown(background: Background) -> None:
     """A request that fails with its connection may continue in a new task."""
 
     async def follow() -> None:
         try:
-            await asyncio.sleep(LONGEST)
+            await asyncio.sleep(TIMEOUT)
         finally:
-            later.append(asyncio.get_running_loop().create_task(asyncio.sleep(LONGEST)))
+            later.append(asyncio.get_running_loop().create_task(asyncio.sleep(TIMEOUT)))
 
     later: list[asyncio.Task[None]] = []
-    done = background.begin(follow())
+    done = background.submit(follow())
     background.run(_one())
     background.stop()
-    with pytest.raises(Misused, match="closed meanwhile"):
-        done.result(LONGEST)
+    with pytest.raises(Misused, match="closed during the call"):
+        done.result(TIMEOUT)
     assert background._thread is not None
-    background._thread.join(LONGEST)
+    background._thread.join(TIMEOUT)
     assert later[0].cancelled()

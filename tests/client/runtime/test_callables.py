@@ -12,17 +12,17 @@ import pytest
 
 from raftcoord.client import AsyncClient, Client, LockTimeout
 from raftcoord.errors import Malformed
-from tests.client.harness import Face, InLoop, Site
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 
 RAN = "its body ran"
 
 
-def test_functions_of_all_kinds_run_under_the_lock(here: Site) -> None:
-    with Client(here.address) as client:
+def test_functions_of_all_kinds_run_under_the_lock(cluster: InspectedCluster) -> None:
+    with Client(cluster.address) as client:
         deco = client.synchronized("{f_name}", wait=5)
 
         def held(name: str) -> bool:
-            return len(here.holders(name)) == 1
+            return len(cluster.holders(name)) == 1
 
         def plain(name: str = "plain") -> bool:
             return held(name)
@@ -65,13 +65,13 @@ def test_functions_of_all_kinds_run_under_the_lock(here: Site) -> None:
         assert [call() for call in calls] == [True] * len(calls)
 
 
-def test_coroutine_functions_of_all_kinds_run_under_the_lock(here: Site) -> None:
-    async def story() -> None:
-        async with AsyncClient(here.address) as client:
+def test_coroutine_functions_of_all_kinds_run_under_the_lock(cluster: InspectedCluster) -> None:
+    async def scenario() -> None:
+        async with AsyncClient(cluster.address) as client:
             deco: Any = client.synchronized("{f_name}", wait=5)
 
             def held(name: str) -> bool:
-                return len(here.holders(name)) == 1
+                return len(cluster.holders(name)) == 1
 
             async def work(name: str = "work") -> bool:
                 await asyncio.sleep(0)
@@ -96,7 +96,7 @@ def test_coroutine_functions_of_all_kinds_run_under_the_lock(here: Site) -> None
             ]
             assert [await call() for call in calls] == [True] * len(calls)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def generator() -> Iterator[str]:
@@ -145,7 +145,7 @@ def test_bodies_that_no_lock_could_protect_are_refused(kind: Any, refused: Any) 
         ("{}", "no parameter"),
     ],
 )
-def test_names_that_cannot_be(name: Any, named: str) -> None:
+def test_invalid_name_templates_are_rejected(name: Any, named: str) -> None:
     with pytest.raises(Malformed, match=named):
         Client("localhost").synchronized(name)(print)
 
@@ -155,31 +155,31 @@ def test_each_client_refuses_the_functions_of_the_other() -> None:
         with pytest.raises(TypeError, match=r"is a coroutine function; .* AsyncClient takes"):
             Client("localhost").synchronized("a")(function)
     for plain in (returns_coroutine, lambda: None):
-        with pytest.raises(TypeError, match="is no coroutine function"):
+        with pytest.raises(TypeError, match="is not a coroutine function"):
             AsyncClient("localhost").synchronized("a")(plain)
 
 
-def test_a_body_that_would_run_after_the_call_does_not_run(here: Site) -> None:
+def test_a_body_that_would_run_after_the_call_does_not_run(cluster: InspectedCluster) -> None:
     deferred = {
         "coroutine": returns_coroutine,
         "generator": returns_generator,
         "async generator": returns_async_generator,
         "context manager": contextlib.contextmanager(generator),
     }
-    with Client(here.address) as client:
+    with Client(cluster.address) as client:
         for kind, function in deferred.items():
             with pytest.raises(TypeError, match=f"returned an? {kind}"):
                 client.synchronized("a")(function)()
-            assert here.holders("a") == []
+            assert cluster.holders("a") == []
         made = client.synchronized("a")(lambda: (each for each in "ab"))()
         assert made is not None
         assert list(made) == ["a", "b"]
 
 
-def test_leaders_and_callbacks_take_functions_that_the_client_can_run(face: Face) -> None:
-    async def story(face: Face) -> None:
-        client = face.client
-        wrong: Any = generator if isinstance(face, InLoop) else coroutine
+def test_leaders_and_callbacks_take_functions_that_the_client_can_run(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        client = driver.client
+        wrong: Any = generator if isinstance(driver, AsyncDriver) else coroutine
         for option, call in {
             "work": lambda: client.election("e").run(wrong),
             "on_lost": lambda: client.lock("a", on_lost=wrong).acquire(),
@@ -187,18 +187,18 @@ def test_leaders_and_callbacks_take_functions_that_the_client_can_run(face: Face
             "on_change": lambda: client.ring("r").watch(wrong),
         }.items():
             with pytest.raises(TypeError, match=f"^{option}={wrong.__name__} is a"):
-                await face.do(call())
-        if not isinstance(face, InLoop):
+                await driver.call(call())
+        if not isinstance(driver, AsyncDriver):
             with pytest.raises(TypeError, match="returned a coroutine"):
                 client.election("e").run(lambda term: coroutine())
-        assert await face.do(client.election("e").run(lambda term: term.token)) > 0
+        assert await driver.call(client.election("e").run(lambda term: term.token)) > 0
 
-    face.tell(story)
+    driver.run(scenario)
 
 
-def test_a_call_is_skipped_after_the_wait_that_is_said(face: Face) -> None:
-    async def story(face: Face) -> None:
-        client, ran = face.client, list[int]()
+def test_if_locked_honours_an_explicit_wait(driver: Driver) -> None:
+    async def scenario(driver: Driver) -> None:
+        client, ran = driver.client, list[int]()
 
         def note() -> None:
             ran.append(1)
@@ -206,21 +206,21 @@ def test_a_call_is_skipped_after_the_wait_that_is_said(face: Face) -> None:
         async def note_later() -> None:
             note()
 
-        work = note_later if isinstance(face, InLoop) else note
+        work = note_later if isinstance(driver, AsyncDriver) else note
         patient = client.synchronized("a", if_locked="skip", wait=60)(work)
         hasty = client.synchronized("a", if_locked="raise")(work)
-        async with face.inside(client.lock("a")):
+        async with driver.inside(client.lock("a")):
 
             async def refused() -> None:
                 with pytest.raises(LockTimeout):
-                    await face.do(hasty())
+                    await driver.call(hasty())
 
-            await face.joined(face.beside(refused))
-            waiting = face.beside(lambda: face.do(patient()))
-            await face.until(lambda: face.site.queue("a") == 1)
-        await face.joined(waiting)
+            await driver.join(driver.spawn(refused))
+            waiting = driver.spawn(lambda: driver.call(patient()))
+            await driver.until(lambda: driver.cluster.queue("a") == 1)
+        await driver.join(waiting)
         assert ran == [1]
         with pytest.raises(Malformed, match="ttl is 1; allowed"):
             client.synchronized("a", ttl=1)
 
-    face.tell(story)
+    driver.run(scenario)

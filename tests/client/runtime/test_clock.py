@@ -8,7 +8,7 @@ import pytest
 from raftcoord.client.runtime import clock
 
 
-def test_it_goes_on_while_a_mac_sleeps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_clock_counts_sleep_on_macos(monkeypatch: pytest.MonkeyPatch) -> None:
     """On macOS, `time.monotonic` stops during sleep and CLOCK_MONOTONIC does not."""
     monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
     monkeypatch.setattr(time, "clock_gettime", {time.CLOCK_MONOTONIC: 7.0}.__getitem__)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.client import Client, LockLost, Misused
-from tests.client.harness import PATIENCE, Site
+from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.house.runner import ROOT
 
 HOLD = """
@@ -30,7 +30,10 @@ AND_WAIT = "import time\nfor _ in range(1200): time.sleep(0.05)"
 
 
 def holder(
-    here: Site, then: str = "", before: str = "", program: Sequence[str] = (sys.executable,)
+    cluster: InspectedCluster,
+    then: str = "",
+    before: str = "",
+    program: Sequence[str] = (sys.executable,),
 ) -> subprocess.Popen[str]:
     """Start a process that holds lock `a`.
 
@@ -39,15 +42,15 @@ def holder(
         before: Python code to run before the acquire.
         program: interpreter command, optionally with a wrapper.
     """
-    return started(here, "\n".join((before, HOLD, then)), program)
+    return started(cluster, "\n".join((before, HOLD, then)), program)
 
 
 def started(
-    here: Site, code: str, program: Sequence[str] = (sys.executable,)
+    cluster: InspectedCluster, code: str, program: Sequence[str] = (sys.executable,)
 ) -> subprocess.Popen[str]:
     """Start a Python program and return when it has printed `held`."""
     process = subprocess.Popen(
-        [*program, "-c", code, here.address],
+        [*program, "-c", code, cluster.address],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdin=subprocess.PIPE,
@@ -59,13 +62,13 @@ def started(
     return process
 
 
-def test_the_end_of_the_interpreter_gives_it_back(here: Site) -> None:
-    with holder(here) as process:
-        assert process.wait(PATIENCE) == 0
-    assert here.holders("a") == []
+def test_interpreter_exit_releases_locks(cluster: InspectedCluster) -> None:
+    with holder(cluster) as process:
+        assert process.wait(WAIT_TIMEOUT) == 0
+    assert cluster.holders("a") == []
 
 
-def test_exit_functions_of_the_program_still_have_its_locks(here: Site) -> None:
+def test_exit_functions_of_the_program_still_have_its_locks(cluster: InspectedCluster) -> None:
     register = """
 import atexit
 from raftcoord.client import Client
@@ -75,45 +78,47 @@ def finish():
 
 atexit.register(finish)
 """
-    with holder(here, before=register) as process:
-        assert process.communicate(timeout=PATIENCE)[0] == "True True\n"
-    assert here.holders("a") == here.holders("b") == []
+    with holder(cluster, before=register) as process:
+        assert process.communicate(timeout=WAIT_TIMEOUT)[0] == "True True\n"
+    assert cluster.holders("a") == cluster.holders("b") == []
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_releases_locks_and_ends_the_process(here: Site, number: signal.Signals) -> None:
-    with holder(here, AND_WAIT) as process:
-        assert len(here.holders("a")) == 1
+def test_a_signal_releases_locks_and_ends_the_process(
+    cluster: InspectedCluster, number: signal.Signals
+) -> None:
+    with holder(cluster, AND_WAIT) as process:
+        assert len(cluster.holders("a")) == 1
         process.send_signal(number)
-        assert process.wait(PATIENCE) == -number
-    assert here.holders("a") == []
+        assert process.wait(WAIT_TIMEOUT) == -number
+    assert cluster.holders("a") == []
 
 
-def test_an_ignored_signal_does_not_release_locks(here: Site) -> None:
+def test_an_ignored_signal_does_not_release_locks(cluster: InspectedCluster) -> None:
     ignore = "import signal\nsignal.signal(signal.SIGHUP, signal.SIG_IGN)"
-    with holder(here, "print(input(), flush=True)", ignore) as process:
+    with holder(cluster, "print(input(), flush=True)", ignore) as process:
         process.send_signal(signal.SIGHUP)
         assert process.stdin is not None
         assert process.stdout is not None
         process.stdin.write("still here\n")
         process.stdin.flush()
         assert process.stdout.readline() == "still here\n"
-        assert process.wait(PATIENCE) == 0
+        assert process.wait(WAIT_TIMEOUT) == 0
 
 
-def test_pid_1_of_a_container_ends_by_sigterm(here: Site) -> None:
+def test_pid_1_of_a_container_ends_by_sigterm(cluster: InspectedCluster) -> None:
     """For PID 1, the kernel ignores signals without a handler."""
     unshare = ("unshare", "--pid", "--fork", "--kill-child")
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"]).returncode:
         pytest.skip("needs the right to make a PID namespace")
-    with holder(here, AND_WAIT, program=(*unshare, sys.executable)) as process:
+    with holder(cluster, AND_WAIT, program=(*unshare, sys.executable)) as process:
         children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
         os.kill(int(children), signal.SIGTERM)
-        assert process.wait(PATIENCE) == 128 + signal.SIGTERM
-    assert here.holders("a") == []
+        assert process.wait(WAIT_TIMEOUT) == 128 + signal.SIGTERM
+    assert cluster.holders("a") == []
 
 
-def test_sigterm_releases_locks_of_a_client_that_a_thread_made(here: Site) -> None:
+def test_sigterm_releases_locks_of_a_client_that_a_thread_made(cluster: InspectedCluster) -> None:
     """Only the main thread can install handlers, and here it is blocked in `join`."""
     program = """
 import signal, sys, threading, time
@@ -133,10 +138,10 @@ thread = threading.Thread(target=work, daemon=True)
 thread.start()
 thread.join()
 """
-    with started(here, program) as process:
+    with started(cluster, program) as process:
         process.terminate()
-        assert process.wait(PATIENCE) == -signal.SIGTERM
-    assert here.holders("a") == []
+        assert process.wait(WAIT_TIMEOUT) == -signal.SIGTERM
+    assert cluster.holders("a") == []
 
 
 WORKERS = """
@@ -170,20 +175,20 @@ if __name__ == "__main__":
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 @pytest.mark.parametrize("work", ["work", "work_in_thread"])
 def test_the_end_of_a_worker_process_releases_its_locks(
-    here: Site, tmp_path: Path, method: str, work: str
+    cluster: InspectedCluster, tmp_path: Path, method: str, work: str
 ) -> None:
     program = tmp_path / "workers.py"  # workers import it
     program.write_text(WORKERS)
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    command = [sys.executable, str(program), here.address, method, work]
+    command = [sys.executable, str(program), cluster.address, method, work]
     done = subprocess.run(
-        command, env=environment, capture_output=True, text=True, timeout=PATIENCE
+        command, env=environment, capture_output=True, text=True, timeout=WAIT_TIMEOUT
     )
     assert (done.stdout, done.stderr) == ("True\n" if work == "work_in_thread" else "", "")
-    assert here.holders("a") == []
+    assert cluster.holders("a") == []
 
 
-def test_locks_are_kept_until_child_processes_have_ended(here: Site) -> None:
+def test_locks_are_kept_until_child_processes_have_ended(cluster: InspectedCluster) -> None:
     """The interpreter waits for them at its exit, and they may work under the parent's locks."""
     program = """
 import multiprocessing, sys, time
@@ -199,26 +204,26 @@ client.lock("a", ttl=60).acquire()
 print("held", flush=True)
 multiprocessing.get_context("fork").Process(target=work, args=sys.argv[1:]).start()
 """
-    with started(here, program) as process:
-        assert process.communicate(timeout=PATIENCE)[0] == "True\n"
-    assert here.holders("a") == []
+    with started(cluster, program) as process:
+        assert process.communicate(timeout=WAIT_TIMEOUT)[0] == "True\n"
+    assert cluster.holders("a") == []
 
 
-def test_a_handler_of_ones_own_stays(here: Site) -> None:
+def test_an_existing_signal_handler_is_kept(cluster: InspectedCluster) -> None:
     own = "import signal\nsignal.signal(signal.SIGTERM, lambda *_: exit(7))"
-    with holder(here, AND_WAIT, own) as process:
+    with holder(cluster, AND_WAIT, own) as process:
         process.terminate()
-        assert process.wait(PATIENCE) == 7
-    assert here.holders("a") == []
+        assert process.wait(WAIT_TIMEOUT) == 7
+    assert cluster.holders("a") == []
 
 
-def test_sigkill_leaves_it_to_its_lease(here: Site) -> None:
-    with holder(here, AND_WAIT) as process:
+def test_after_sigkill_the_lock_expires_with_its_lease(cluster: InspectedCluster) -> None:
+    with holder(cluster, AND_WAIT) as process:
         process.kill()
-        process.wait(PATIENCE)
-    assert len(here.holders("a")) == 1
-    here.advance(61)
-    assert here.holders("a") == []
+        process.wait(WAIT_TIMEOUT)
+    assert len(cluster.holders("a")) == 1
+    cluster.advance(61)
+    assert cluster.holders("a") == []
 
 
 DAEMONS = """
@@ -239,31 +244,31 @@ for _ in range(20):
 """
 
 
-def test_daemon_threads_keep_no_lock_and_write_no_traceback(here: Site) -> None:
-    command = [sys.executable, "-c", DAEMONS, here.address]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE)
+def test_daemon_threads_keep_no_lock_and_write_no_traceback(cluster: InspectedCluster) -> None:
+    command = [sys.executable, "-c", DAEMONS, cluster.address]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
     assert (done.returncode, done.stderr) == (0, "")
-    assert [here.holders(name) for name in "abc"] == [[]] * 3
+    assert [cluster.holders(name) for name in "abc"] == [[]] * 3
 
 
-def test_no_thread_gets_a_lock_after_the_release(here: Site) -> None:
+def test_no_thread_gets_a_lock_after_the_release(cluster: InspectedCluster) -> None:
     """The process is about to exit, so the lock would never be released."""
-    client = Client(here.address)
+    client = Client(cluster.address)
     with suppress(LockLost), client.lock("a"):
         release = client._core.release_at_exit()
         assert release is not None
-        release.result(PATIENCE)
+        release.result(WAIT_TIMEOUT)
     with pytest.raises(Misused, match="closed"):
         client.lock("a").acquire()
-    assert here.holders("a") == []
+    assert cluster.holders("a") == []
     # Garbage collection can do this in any thread, so it must not block.
     dropping = threading.Thread(target=client._core.release_at_exit, daemon=True)
     dropping.start()
-    dropping.join(PATIENCE)
+    dropping.join(WAIT_TIMEOUT)
     assert not dropping.is_alive()
 
 
-def test_a_handler_may_close_the_client_that_it_interrupts(here: Site) -> None:
+def test_a_handler_may_close_the_client_that_it_interrupts(cluster: InspectedCluster) -> None:
     own = """
 import signal
 
@@ -273,14 +278,14 @@ def stop(number, frame):
 
 signal.signal(signal.SIGTERM, stop)
 """
-    with holder(here, "while True:\n    with client.lock('b'): pass", own) as process:
+    with holder(cluster, "while True:\n    with client.lock('b'): pass", own) as process:
         process.terminate()
-        assert process.wait(PATIENCE) == 7
-    assert here.holders("a") == here.holders("b") == []
+        assert process.wait(WAIT_TIMEOUT) == 7
+    assert cluster.holders("a") == cluster.holders("b") == []
 
 
-def test_a_signal_handler_may_interrupt_the_start_of_a_request(here: Site) -> None:
+def test_a_signal_handler_may_interrupt_the_start_of_a_request(cluster: InspectedCluster) -> None:
     """The main thread then holds `Background._lock`, so the background thread must not need it."""
-    with Client(here.address) as client, client._core.background._lock:
+    with Client(cluster.address) as client, client._core.background._lock:
         client.lock("a").acquire()
-        assert here.holders("a")
+        assert cluster.holders("a")

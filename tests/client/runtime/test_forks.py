@@ -10,16 +10,16 @@ from collections.abc import Callable
 import pytest
 
 from raftcoord.client import AlreadyHeld, AsyncClient, Client, LockTimeout, Misused
-from tests.client.harness import Site
+from tests.client.harness import InspectedCluster
 
 
-def in_child(story: Callable[[], None]) -> None:
+def in_child(scenario: Callable[[], None]) -> None:
     """Run a scenario in a forked process, and assert that it succeeds."""
     child = os.fork()
     if not child:
         status = 1
         try:
-            story()
+            scenario()
             status = 0
         except BaseException:  # noqa: BLE001  # the child must not go on as a second test run
             traceback.print_exc()
@@ -28,38 +28,38 @@ def in_child(story: Callable[[], None]) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_a_forked_child_uses_its_parents_client(here: Site) -> None:
+def test_a_forked_child_uses_its_parents_client(cluster: InspectedCluster) -> None:
     """Workers of gunicorn or uWSGI do this if the program creates its client at import."""
-    client, ring = Client(here.address), Client(here.address).ring("ring")
+    client, ring = Client(cluster.address), Client(cluster.address).ring("ring")
     lock, election = client.lock("a"), client.election("a")
     ring.configure()
     with ring.join("m1"):
         assert ring.get("key") == "m1"
 
-    def story() -> None:
+    def scenario() -> None:
         with lock as grant, election.lead():
             assert grant.owner != owner
             assert [each["owner"] for each in lock.contenders()["holders"]] == [grant.owner]
             with pytest.raises(AlreadyHeld):
                 client.lock("a").acquire()
-        assert ring.get("key") is None, "the child must not trust what the parent knew"
+        assert ring.get("key") is None, "the child must not use the parent's snapshot"
         assert not client.once("report", "today")
 
     assert client.once("report", "today")
     with lock as grant:
         owner = grant.owner
-    in_child(story)
+    in_child(scenario)
     with lock:
         in_child(client.close)
         assert lock.owned()
     client.close()
 
 
-def test_a_forked_child_cannot_use_what_its_parent_holds(here: Site) -> None:
-    with Client(here.address) as client, client.lock("a") as grant:
+def test_a_forked_child_cannot_use_its_parents_grants(cluster: InspectedCluster) -> None:
+    with Client(cluster.address) as client, client.lock("a") as grant:
         transaction = client.transaction(["db"]).__enter__()
 
-        def story() -> None:
+        def scenario() -> None:
             assert grant.remaining() == 0
             for use in (grant.release, transaction.commit):
                 with pytest.raises(Misused, match="parent of this forked process") as refused:
@@ -68,14 +68,14 @@ def test_a_forked_child_cannot_use_what_its_parent_holds(here: Site) -> None:
             with pytest.raises(LockTimeout):
                 client.lock("a", wait=0).acquire()
 
-        in_child(story)
+        in_child(scenario)
         grant.ensure_held()
-        assert here.holders("a") == [grant.owner]
+        assert cluster.holders("a") == [grant.owner]
         transaction.rollback()
 
 
-def test_an_async_client_made_before_a_fork(here: Site) -> None:
-    client = AsyncClient(here.address)
+def test_an_async_client_made_before_a_fork(cluster: InspectedCluster) -> None:
+    client = AsyncClient(cluster.address)
 
     async def use() -> None:
         async with client, client.lock("a", wait=0):

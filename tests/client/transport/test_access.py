@@ -21,7 +21,7 @@ def cluster() -> Iterator[MemoryCluster]:
 def begin(cluster: MemoryCluster) -> str:
     """Enable access control and return the admin's credential."""
     with cluster.client() as client:
-        found = client._core.ask("POST", "/v1/access:begin", {"identity": "root"}).value
+        found = client._core.request("POST", "/v1/access:begin", {"identity": "root"}).value
         return str(found["credential"])
 
 
@@ -29,18 +29,21 @@ def worker(cluster: MemoryCluster, credential: str) -> str:
     """Create an identity with write access under a/, and return its credential."""
     with cluster.client(credential=credential) as root:
         rules = [{"verb": "write", "kind": "*", "prefix": "a/"}]
-        root._core.ask("PUT", "/v1/roles/a", {"rules": rules})
-        root._core.ask("PUT", "/v1/identities/w", {"roles": ["a"]})
-        found = root._core.ask("POST", "/v1/identities/w/credentials", {}).value
+        root._core.request("PUT", "/v1/roles/a", {"rules": rules})
+        root._core.request("PUT", "/v1/identities/w", {"roles": ["a"]})
+        found = root._core.request("POST", "/v1/identities/w/credentials", {}).value
         return str(found["credential"])
 
 
-def test_a_credential_opens_what_its_rules_say(
+def test_a_credential_grants_only_its_roles(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     credential = worker(cluster, begin(cluster))
-    with cluster.client() as nobody, pytest.raises(Unauthenticated, match="who asks"):
-        nobody.lock("a/1").acquire()
+    with (
+        cluster.client() as anonymous,
+        pytest.raises(Unauthenticated, match="requires authentication"),
+    ):
+        anonymous.lock("a/1").acquire()
     with cluster.client(credential="a.b") as stranger, pytest.raises(Unauthenticated, match="know"):
         stranger.lock("a/1").acquire()
     monkeypatch.setenv("RAFTCOORD_CREDENTIAL", credential)
@@ -62,17 +65,17 @@ def test_a_credential_opens_what_its_rules_say(
     asyncio.run(use())
 
 
-def test_a_revoked_credential_ends_what_it_opened(cluster: MemoryCluster) -> None:
+def test_a_revoked_credential_stops_working_on_open_connections(cluster: MemoryCluster) -> None:
     admin = begin(cluster)
     credential = worker(cluster, admin)
     with cluster.client(credential=credential) as client, cluster.client(credential=admin) as root:
         client.lock("a/1").acquire()
-        root._core.ask("DELETE", f"/v1/credentials/{credential.partition('.')[0]}")
+        root._core.request("DELETE", f"/v1/credentials/{credential.partition('.')[0]}")
         with pytest.raises(Unauthenticated):
             client.lock("a/2").acquire()
 
 
-def test_what_is_no_credential_is_not_repeated() -> None:
+def test_an_invalid_credential_is_not_echoed() -> None:
     with pytest.raises(Malformed) as refused:
         Client("localhost", credential="se\ncret")
     assert "cret" not in str(refused.value)
