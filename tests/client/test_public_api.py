@@ -1,0 +1,56 @@
+"""Programs written for the released build find every name, method and argument they use."""
+
+import os
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import raftcoord.client
+from tests.client import public_api
+from tests.released import ROOT, released_build
+
+
+def api_of(tree: Path) -> set[str]:
+    """Return the public API of the raftcoord package in a source tree."""
+    output = subprocess.check_output(
+        [sys.executable, "-P", public_api.__file__],
+        env={**os.environ, "PYTHONPATH": str(tree)},
+        text=True,
+        timeout=120,
+    )
+    package, *facts = output.splitlines()
+    assert Path(package).parent == tree / "raftcoord", "another build was imported"
+    return set(facts)
+
+
+def test_the_released_api_still_exists() -> None:
+    released = api_of(released_build())
+    assert released >= {
+        "raftcoord.client.Client(patience=)",
+        "raftcoord.client.LockOptions.max_hold",
+        "raftcoord.client.aio.rings.AsyncMember.lost",
+        "raftcoord.client.sync.words.Transaction.vote(vote is optional)",
+        "raftcoord.contrib.tooz.RaftcoordLock.acquire(shared at position 2)",
+    }, "the listing is incomplete"
+    assert sorted(released - api_of(ROOT)) == []
+
+
+@pytest.mark.parametrize(("package", "prefix"), [("sync", ""), ("aio", "Async")])
+@pytest.mark.parametrize(
+    ("module", "names"),
+    [
+        ("locks", ["Grant", "Lock"]),
+        ("rings", ["Member", "Ring"]),
+        ("words", ["Election", "Term", "Transaction", "Watch"]),
+    ],
+)
+def test_returned_types_have_both_import_paths(
+    package: str, prefix: str, module: str, names: list[str]
+) -> None:
+    submodule = import_module(f"raftcoord.client.{package}.{module}")
+    for name in names:
+        assert prefix + name in raftcoord.client.__all__
+        assert getattr(submodule, prefix + name) is getattr(raftcoord.client, prefix + name)
