@@ -147,8 +147,7 @@ class Forkable:
 
 
 def _forget_rings() -> None:
-    """Make a forked child reload its rings: the thread that updates them exists only in the
-    parent."""
+    """Make a forked child reload its rings: the thread that updates them is the parent's."""
     for core in exits.holders():
         if isinstance(core, Core):
             for ring in core._rings.values():

@@ -98,7 +98,7 @@ class Lease:
         self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
 
     def remaining(self) -> float:
-        """Return the seconds for which the session is guaranteed; 0 if ended or in a forked
+        """Return the seconds that the session is guaranteed; 0 if ended or in a forked
         child."""
         if self.end_reason is not None or os.getpid() != self._process:
             return 0.0
@@ -224,8 +224,7 @@ class LeaseManager:
             await asyncio.wrap_future(self._background.submit(opening))
 
     async def _open_another(self, ttl: float, known: int) -> None:
-        """Open a session unless there are more than `known`. Concurrent callers share the
-        request."""
+        """Open a session unless there are more than `known`. Concurrent calls share it."""
         if len(self._by_ttl.get(ttl, ())) > known:
             return
         if self._is_closed:  # a new session would stay open

@@ -102,8 +102,7 @@ class WatchStream:
         self._changed.set()
 
     async def _listen(self) -> None:
-        """Receive changes, reconnecting as needed, until the buffer is full or an error is
-        final."""
+        """Receive changes, with reconnects, until the buffer is full or an error is final."""
         self._last_message_at, backoff = now(), Backoff()
         while True:
             target, headers = self._target, dict[str, str]()

@@ -149,8 +149,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._leading.clear()
 
     def heartbeat(self) -> float:
-        """Renew the session, rejoining groups if it expired. Return the seconds to the next
-        beat."""
+        """Renew the session, or rejoin if it expired. Return the seconds to the next heartbeat."""
         self._submit(self._beat).get()
         return self._timeout * 2 / 3  # tooz waits half of it
 
@@ -173,9 +172,8 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
         """Create a group. Raises GroupAlreadyExist."""
 
         async def create() -> None:
-            if not (await self._request("PUT", _ring(group_id), {}, key=self._new_key()))[
-                "changed"
-            ]:
+            ring = await self._request("PUT", _ring(group_id), {}, key=self._new_key())
+            if not ring["changed"]:
                 raise coordination.GroupAlreadyExist(group_id)
 
         return self._submit(create)

@@ -48,8 +48,7 @@ class DistributedTransaction:
         return True
 
     def commit(self) -> None:
-        """Commit. Repeating it does nothing. If the cluster is unavailable, it fails like
-        `prepare`.
+        """Commit, idempotently. If the cluster is unavailable, this fails like `prepare`.
 
         Raises:
             NotPrepared: `prepare` has not succeeded.

@@ -145,14 +145,14 @@ class SyncDriver(Driver):
 class _Thread(threading.Thread):
     def __init__(self, scenario: Callable[[], Awaitable[Any]]) -> None:
         super().__init__(daemon=True)
-        self._story = scenario
+        self._scenario = scenario
         self._value: Any = None
         self._error: BaseException | None = None
         self.start()
 
     def run(self) -> None:
         try:
-            self._value = _drive(self._story())
+            self._value = _drive(self._scenario())
         except BaseException as error:  # noqa: BLE001
             self._error = error
 

@@ -77,8 +77,7 @@ class AsyncMember(Handle):
         return self._joined().__await__()
 
     def range_of(self, key: str) -> Range | None:
-        """Return the key's range, with its token, or None if this member may not serve the key
-        now."""
+        """Return the key's range, with its token, or None if this member may not serve it now."""
         return None if self._membership is None else self._membership.range_of(key)
 
     async def update(self, **fields: Unpack[MemberFields]) -> None:
@@ -164,8 +163,7 @@ class AsyncRing(Handle):
         return (await self._snapshot()).replicas(key, count)
 
     async def members(self) -> dict[str, dict[str, Any]]:
-        """Return the members by id, with weight, state and, if set, zone, address, meta,
-        session."""
+        """Return the members by id: weight, state and, if set, zone, address, meta, session."""
         return dict((await self._snapshot()).members)
 
     async def configure(self, **options: Unpack[RingOptions]) -> int:

@@ -10,8 +10,7 @@ from raftcoord.client.watches import Change, WatchStream
 
 
 class AsyncWatch(Handle):
-    """Asynchronous iterator over changes in the cluster. It ends when `close` is called or the
-    event loop ends.
+    """Asynchronous iterator over changes in the cluster. It ends with `close` or the event loop.
 
     Example:
         async for change in client.watch("locks/"):

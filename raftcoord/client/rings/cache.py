@@ -74,8 +74,7 @@ class RingSnapshot:
         return self.ring.lookup(arguments.name("key", key), wanted)
 
     def _table_pays_off(self, more: int) -> bool:
-        """Count lookups, and return whether there were enough to justify building a lookup
-        table."""
+        """Count lookups, and return whether there were enough to justify a lookup table."""
         self._lookups += more
         return self._lookups > self.ring.size
 
@@ -185,8 +184,7 @@ class RingCache:
             await stream.close()
 
     async def _fetch(self, version: int | None = None) -> None:
-        """Refresh the snapshot unless it already has this version: many members may join at
-        once."""
+        """Refresh the snapshot unless it has this version: many members may join at once."""
         async with self._fetching:
             if version is None or self.snapshot is None or self.snapshot.version < version:
                 await self._replace()

@@ -226,8 +226,7 @@ class Background:
 
     @property
     def is_own_process(self) -> bool:
-        """Whether this process created the object. A forked child inherits it without the
-        thread."""
+        """Whether this process created the object. A forked child lacks the thread."""
         return os.getpid() == self._process
 
     @property

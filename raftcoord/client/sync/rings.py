@@ -58,8 +58,7 @@ class Member(Handle):
             threading.Thread(target=self._on_lost, name="raftcoord-lost", daemon=True).start()
 
     def range_of(self, key: str) -> Range | None:
-        """Return the key's range, with its token, or None if this member may not serve the key
-        now."""
+        """Return the key's range, with its token, or None if this member may not serve it now."""
         return self._membership.range_of(key)
 
     def update(self, **fields: Unpack[MemberFields]) -> None:
@@ -147,8 +146,7 @@ class Ring(Forkable, Handle):
         return self._snapshot().replicas(key, count)
 
     def members(self) -> dict[str, dict[str, Any]]:
-        """Return the members by id, with weight, state and, if set, zone, address, meta,
-        session."""
+        """Return the members by id: weight, state and, if set, zone, address, meta, session."""
         return dict(self._snapshot().members)
 
     def configure(self, **options: Unpack[RingOptions]) -> int:

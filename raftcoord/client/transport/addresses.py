@@ -38,7 +38,7 @@ def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
     """
     untyped: Any = addresses
     if isinstance(untyped, bytes) or not isinstance(untyped, Iterable):
-        raise TypeError(f"addresses must be {ALLOWED}; got {type(untyped).__name__}")
+        raise TypeError(f"addresses must be {ALLOWED}; not {type(untyped).__name__}")
     given = addresses.split(",") if isinstance(addresses, str) else list(addresses)
     given = [arguments.name("addresses", address) for address in given]
     scheme, urls = "raftcoord", dict[str, None]()
@@ -76,7 +76,7 @@ def create_tls_context(
     plain = [url for url in urls if not url.startswith("https://")]
     for given, file in (("ca", ca), ("cert", cert)):
         if file is not None and plain:
-            text = f"{given} is given, but {plain[0]} is not encrypted: use https://"
+            text = f"{given} is given, and {plain[0]} is not encrypted: use https://"
             raise Malformed(text, field="addresses", allowed="https://host:port")
     if key is not None and cert is None:
         raise Malformed("key is given without cert", field="key", allowed="both, or cert alone")

@@ -35,6 +35,6 @@ def test_the_holder_learns_that_its_grant_was_revoked(
             driver.request_as_operator("DELETE", f"/v1/{path}")
             await driver.until(grant.lost.is_set)
 
-    how = "the leader was deposed" if way == "leader" else "it was released by force"
-    with pytest.raises(LockLost, match=how):
+    reason = "the leader was deposed" if way == "leader" else "it was released by force"
+    with pytest.raises(LockLost, match=reason):
         driver.run(scenario)
