@@ -1,16 +1,40 @@
-"""Clients of the cluster: `AsyncClient` for asyncio, `Client` for threads, with the same words.
+"""Python clients for raftcoord: `Client` for blocking code and `AsyncClient` for asyncio.
 
-With them, the errors that one meets most; all are in `raftcoord.errors`.
+    with Client("a:8080,b:8080,c:8080") as client:
+        with client.lock("orders/42") as grant:
+            ship(token=grant.token)
+
+Both clients have the same methods. This package exports them, the objects they return, their option
+types and the most common errors; `raftcoord.errors` has the other errors of the cluster.
+
+The implementation, from top to bottom:
+
+- `sync`, `aio`: the public classes, thin wrappers around the rest.
+- `core`: wires the components of one client together.
+- `options`: option types and their validation.
+- `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `leases`: sessions and their renewal.
+- `transport`: connections, leader discovery and retries.
+- `runtime`: the background thread, the clock and process exit.
+- `errors`: errors that originate in the client.
 """
 
 from raftcoord.client.aio.client import AsyncClient
+from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
 from raftcoord.client.aio.locks import AsyncGrant, AsyncLock
-from raftcoord.client.asking import LeadOptions, LockOptions, MemberOptions, RingOptions
+from raftcoord.client.aio.rings import AsyncMember, AsyncRing
+from raftcoord.client.aio.transactions import AsyncTransaction
+from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import LockLost, LockTimeout, Misused, Unavailable
-from raftcoord.client.membership import Range
+from raftcoord.client.options import LeadOptions, LockOptions, MemberOptions, RingOptions
+from raftcoord.client.rings.membership import Range
 from raftcoord.client.sync.client import Client
+from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.locks import Grant, Lock
-from raftcoord.client.watching import Change
+from raftcoord.client.sync.rings import Member, Ring
+from raftcoord.client.sync.transactions import Transaction
+from raftcoord.client.sync.watches import Watch
+from raftcoord.client.watches import Change
 from raftcoord.errors import (
     AlreadyHeld,
     Deadlock,
@@ -27,11 +51,18 @@ from raftcoord.errors import (
 __all__ = [
     "AlreadyHeld",
     "AsyncClient",
+    "AsyncElection",
     "AsyncGrant",
     "AsyncLock",
+    "AsyncMember",
+    "AsyncRing",
+    "AsyncTerm",
+    "AsyncTransaction",
+    "AsyncWatch",
     "Change",
     "Client",
     "Deadlock",
+    "Election",
     "Grant",
     "GuardFailed",
     "LeadOptions",
@@ -41,14 +72,19 @@ __all__ = [
     "LockOptions",
     "LockTimeout",
     "Malformed",
+    "Member",
     "MemberOptions",
     "Misused",
     "NotHolder",
     "OutcomeUnknown",
     "RaftcoordError",
     "Range",
+    "Ring",
     "RingOptions",
+    "Term",
+    "Transaction",
     "TransactionDecided",
     "Unavailable",
     "WaitCancelled",
+    "Watch",
 ]

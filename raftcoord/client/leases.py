@@ -1,9 +1,9 @@
-"""Sessions that are kept alive, and everything that ends with them.
+"""Sessions, their renewal, and the resources that end with them.
 
-A client has one session for each TTL that it is asked for; more where it holds very many things.
-It is renewed three times within its TTL. What is held by it counts as lost when the last renewal
-that was answered is a TTL ago, less a margin: counted from before that was sent, so the client
-stops before the cluster lets anybody else in. One node that fails, or an election, is no loss.
+A client opens one session per TTL, and more if that session is full. Each is renewed three times
+per TTL. Its resources count as lost one TTL, less a margin, after the last successful renewal was
+sent. So the client always stops before the cluster grants them to another owner. One node failure
+or leader election causes no loss.
 """
 
 import asyncio
@@ -14,211 +14,218 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
-from raftcoord.client.caller import Caller
-from raftcoord.client.clock import now
 from raftcoord.client.errors import Misused
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownSession
 
-RENEWALS: Final = 3
-"""Renewals within a TTL."""
-ATTEMPTS: Final = 6
-"""So many times within a TTL another node is asked, where one does not answer a renewal."""
-SHORTEST_ATTEMPT: Final = 0.5
+RENEWALS_PER_TTL: Final = 3
+ATTEMPTS_PER_TTL: Final = 6
+"""Renewal attempts that fit into one TTL. After each timeout the client tries another node."""
+MIN_ATTEMPT_TIMEOUT: Final = 0.5
 RATE_ERROR: Final = 0.01
-"""How much faster than this machine's the cluster's clock may run."""
+"""Fraction by which the cluster's clock may run faster than the local one."""
 MARGIN: Final = 0.05
-"""Seconds that it takes to notice, besides."""
-HOLDINGS: Final = 900
-"""What one session holds at most; the cluster lets it have 1,024 things."""
-AGAIN: Final = 0.5
-"""Seconds until a renewal is tried again that was refused."""
-AT_ONCE: Final = 64
-"""Grants that are verified at once."""
-IDLE: Final = 30.0
-"""Seconds after which a session that holds nothing is given up, at least."""
+"""Seconds reserved for noticing that a lease has expired."""
+MAX_RESOURCES: Final = 900
+"""Most resources attached to one session; the cluster's limit is 1,024."""
+RETRY_DELAY: Final = 0.5
+"""Seconds before a rejected renewal is retried."""
+VERIFY_BATCH: Final = 64
+"""Number of grants verified concurrently."""
+IDLE_TIMEOUT: Final = 30.0
+"""Minimum seconds after which a session without resources is closed."""
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")
 
 
-class Beginner(Protocol):
-    """What runs coroutines in the background."""
+class Submitter(Protocol):
+    """Runner of background coroutines."""
 
-    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]: ...
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]: ...
 
 
 @runtime_checkable
 class Revocable(Protocol):
-    """Locks or elections that a session holds. tokens: name → token."""
+    """A session's grant of locks or of an election. `tokens` maps names to fencing tokens."""
 
     tokens: dict[str, int]
 
     def revoke(self, by: str | None) -> None:
-        """Lose them, because the operator `by` released one by force."""
+        """Mark the grant as lost because the operator `by` released it by force."""
 
 
-Lose = Callable[[str], None]
-"""Told, in the background thread, that a thing is lost, and why."""
+OnLost = Callable[[str], None]
+"""Called in the background thread with the reason why a resource was lost."""
 
 
-def unheard(why: str) -> None:
-    """For what ends with a session without anybody being told."""
+def ignore_loss(reason: str) -> None:
+    """Do nothing; for resources that need no notification."""
 
 
 class Lease:
-    """A session.
+    """The client's view of one session.
 
     Args:
-        begun: when it was asked for (`clock.now`). ttl: seconds.
+        number: session id.
+        ttl: time to live in seconds.
+        started: time at which the session was requested (`clock.now`).
 
-    `over`: why it is over; None while it lives, as far as is known. `refusal`: why the last renewal
-    failed, if it did. `tells`: whether answers to its renewals name revoked grants.
+    Attributes:
+        end_reason: why the session ended; None while it is believed to be alive.
+        last_error: why the last renewal failed, if it did.
+        lists_revoked: whether renewal responses list revoked grants.
     """
 
-    def __init__(self, number: int, ttl: float, begun: float) -> None:
+    def __init__(self, number: int, ttl: float, started: float) -> None:
         self.id = number
         self.ttl = ttl
-        self.over: str | None = None
-        self.refusal: str | None = None
-        self.tells = True
+        self.end_reason: str | None = None
+        self.last_error: str | None = None
+        self.lists_revoked = True
         self._process = os.getpid()
         self._lock = threading.Lock()
-        self._held: dict[object, tuple[Lose, int]] = {}
-        self._places = 0
-        self._idle_since = begun
-        self.renewed(begun)
+        self._resources: dict[object, tuple[OnLost, int]] = {}
+        self._slots = 0
+        self._idle_since = started
+        self.renewed(started)
 
     def renewed(self, sent: float) -> None:
-        """A renewal was answered that was sent then."""
-        self.refusal = None
+        """Extend the deadline after a successful renewal that was sent at time `sent`."""
+        self.last_error = None
         self.deadline = sent + self.ttl * (1 - RATE_ERROR) - MARGIN
-        self.next = sent + self.ttl / RENEWALS
+        self.renew_at = sent + self.ttl / RENEWALS_PER_TTL
 
     def remaining(self) -> float:
-        """Seconds for which it surely lives; 0 where it is over, and in a forked child."""
-        if self.over is not None or os.getpid() != self._process:
+        """Return the seconds that the session is guaranteed; 0 if ended or in a forked
+        child."""
+        if self.end_reason is not None or os.getpid() != self._process:
             return 0.0
         return max(self.deadline - now(), 0.0)
 
-    def retire(self) -> bool:
-        """End it where it has held nothing for long; whether that is so."""
+    def end_if_idle(self) -> bool:
+        """End the lease if it has been idle for long enough, and return whether it has."""
         with self._lock:
-            if self._held or now() - self._idle_since < max(self.ttl, IDLE):
+            if self._resources or now() - self._idle_since < max(self.ttl, IDLE_TIMEOUT):
                 return False
-            self.over = self.over or "nobody needed it"
+            self.end_reason = self.end_reason or "its session was idle"
             return True
 
-    def hold(self, thing: object, lose: Lose = unheard, places: int = 1) -> bool:
-        """Let it hold a thing, and tell when that is lost.
-
-        Returns:
-            False where it is over, or has no room for so many places.
-        """
-        with self._lock:
-            if self.over is not None or self._places + places > HOLDINGS:
-                return False
-            self._held[thing] = (lose, places)
-            self._places += places
-            return True
-
-    def become(self, thing: object, other: object, lose: Lose) -> bool:
-        """What was held as one thing is another one now; False where it is lost."""
-        with self._lock:
-            if self.over is None:
-                self._held[other] = (lose, self._held.pop(thing)[1])
-            return self.over is None
-
-    def let_go(self, thing: object) -> None:
-        """It is not held any more."""
-        with self._lock:
-            _, places = self._held.pop(thing, (unheard, 0))
-            self._places -= places
-            if not self._held:
-                self._idle_since = now()
-
-    def held(self) -> tuple[object, ...]:
-        """Return everything that the session holds."""
-        with self._lock:
-            return tuple(self._held)
-
-    def revoke(self, revoked: Iterable[Mapping[str, Any]]) -> None:
-        """Tell the holders of grants that the cluster released by force.
+    def attach(self, resource: object, on_lost: OnLost = ignore_loss, slots: int = 1) -> bool:
+        """Attach a resource. Return False if the lease has ended or is full.
 
         Args:
-            revoked: as the answer to a keepalive lists them.
+            on_lost: called if the lease ends while the resource is attached.
+            slots: how much the resource counts towards `MAX_RESOURCES`.
+        """
+        with self._lock:
+            if self.end_reason is not None or self._slots + slots > MAX_RESOURCES:
+                return False
+            self._resources[resource] = (on_lost, slots)
+            self._slots += slots
+            return True
+
+    def transfer(self, resource: object, other: object, on_lost: OnLost) -> bool:
+        """Give the slots of one resource to another. Return False if the lease has ended."""
+        with self._lock:
+            if self.end_reason is None:
+                self._resources[other] = (on_lost, self._resources.pop(resource)[1])
+            return self.end_reason is None
+
+    def detach(self, resource: object) -> None:
+        """Detach a resource, if it is attached."""
+        with self._lock:
+            _, slots = self._resources.pop(resource, (ignore_loss, 0))
+            self._slots -= slots
+            if not self._resources:
+                self._idle_since = now()
+
+    def resources(self) -> tuple[object, ...]:
+        """Return all attached resources."""
+        with self._lock:
+            return tuple(self._resources)
+
+    def revoke(self, revoked: Iterable[Mapping[str, Any]]) -> None:
+        """Notify the holders of grants that the cluster released by force.
+
+        Args:
+            revoked: the `revoked` list of a keepalive response.
         """
         by_token = {one["token"]: one.get("by") for one in revoked}
         if not by_token:
             return
-        for thing in self.held():
-            if isinstance(thing, Revocable):
-                for token in by_token.keys() & thing.tokens.values():
+        for resource in self.resources():
+            if isinstance(resource, Revocable):
+                for token in by_token.keys() & resource.tokens.values():
                     try:
-                        thing.revoke(by_token[token])
-                    except Exception:  # noqa: BLE001  # e.g. its event loop is closed: renewals go on
+                        resource.revoke(by_token[token])
+                    except Exception:  # noqa: BLE001  # e.g. a closed event loop; keep renewing
                         _log.exception("the callback of a lost lock failed")
 
-    def end(self, why: str) -> None:
-        """Everything that it held is lost."""
+    def end(self, reason: str) -> None:
+        """End the lease and report all its resources as lost."""
         with self._lock:
-            if self.over is not None:
+            if self.end_reason is not None:
                 return
-            self.over = why
-            held, self._held = self._held, {}
-        for lose, _ in held.values():
+            self.end_reason = reason
+            resources, self._resources = self._resources, {}
+        for on_lost, _ in resources.values():
             try:
-                lose(why)
-            except Exception:  # noqa: BLE001  # the others are to be told, whatever one makes of it
-                _log.exception("whoever was told of a loss failed")
+                on_lost(reason)
+            except Exception:  # noqa: BLE001  # still notify the other resources
+                _log.exception("the callback of a lost resource failed")
 
 
-class Leases:
-    """All sessions of a client. They live in the background, with connections of their own.
+class LeaseManager:
+    """All sessions of a client, opened and renewed on the background thread's connection.
 
     Args:
-        meta: what others see of who holds something.
+        meta: session metadata, visible to other clients.
 
-    `is_wanted`: whether anybody is there who could give back what is held; else all of it is left
-    to its leases.
-    `verify`: asks the cluster whether a thing that a session holds is still held, and tells its
-    holder where it is not. Used while responses to renewals do not list revoked grants.
+    Attributes:
+        is_wanted: returns whether user code can still release its resources. If not, renewal stops.
+        verify: checks a grant with the cluster and notifies its holder if it is gone. Used while
+            renewal responses do not list revoked grants.
     """
 
     verify: Callable[[Any], Coroutine[Any, Any, None]]
 
-    def __init__(self, background: Beginner, caller: Caller, meta: dict[str, Any]) -> None:
+    def __init__(
+        self, background: Submitter, connection: ClusterConnection, meta: dict[str, Any]
+    ) -> None:
         self.is_wanted: Callable[[], bool] = lambda: True
         self._background = background
-        self._caller = caller
+        self._connection = connection
         self._meta = meta
-        self._all: dict[float, list[Lease]] = {}
+        self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
-        self._keeping: dict[Lease, asyncio.Task[None]] = {}
+        self._renewers: dict[Lease, asyncio.Task[None]] = {}
         self._is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
-    def find(self, ttl: float, thing: object, places: int = 1) -> Lease | None:
-        """Return a session of this TTL that holds the thing from now on; None if there is none."""
-        for lease in self._all.get(ttl, ()):  # never changed, but replaced
-            if lease.remaining() > 0 and lease.hold(thing, places=places):
+    def find(self, ttl: float, resource: object, slots: int = 1) -> Lease | None:
+        """Attach the resource to an open session with this TTL and return that, or None."""
+        for lease in self._by_ttl.get(ttl, ()):  # thread-safe: the list is replaced, never mutated
+            if lease.remaining() > 0 and lease.attach(resource, slots=slots):
                 return lease
         return None
 
-    async def get(self, ttl: float, thing: object, places: int = 1) -> Lease:
-        """One of this TTL that holds the thing from now on; from any event loop.
+    async def get(self, ttl: float, resource: object, slots: int = 1) -> Lease:
+        """Attach the resource to a session with this TTL, opening one if needed, and return it.
 
-        Raises as `Caller.ask`.
+        Works in any event loop. Raises as `ClusterConnection.request`.
         """
         while True:
-            lease = self.find(ttl, thing, places)
+            lease = self.find(ttl, resource, slots)
             if lease is not None:
                 return lease
-            more = self._more(ttl, len(self._all.get(ttl, ())))
-            await asyncio.wrap_future(self._background.begin(more))
+            opening = self._open_another(ttl, len(self._by_ttl.get(ttl, ())))
+            await asyncio.wrap_future(self._background.submit(opening))
 
-    async def _more(self, ttl: float, known: int) -> None:
-        """Open one more than were known. Those who come together wait for the same one."""
-        if len(self._all.get(ttl, ())) > known:
+    async def _open_another(self, ttl: float, known: int) -> None:
+        """Open a session unless there are more than `known`. Concurrent calls share it."""
+        if len(self._by_ttl.get(ttl, ())) > known:
             return
         if self._is_closed:  # a new session would stay open
             raise Misused("the client is closed", reason="closed")
@@ -232,105 +239,111 @@ class Leases:
     def _opened(self, ttl: float, done: asyncio.Task[None]) -> None:
         del self._opening[ttl]
         if not done.cancelled():
-            done.exception()  # whoever waited for it may have gone, and nobody else wants to know
+            done.exception()  # mark it as retrieved: all waiters may have been cancelled
 
     async def _open(self, ttl: float) -> None:
-        begun = now()
-        # Twice does no harm: one that nobody knows of ends by itself.
-        answer = await self._caller.ask("POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta})
-        lease = Lease(answer.value["id"], ttl, begun)
-        self._all[ttl] = [*self._all.get(ttl, ()), lease]
-        self._keeping[lease] = asyncio.get_running_loop().create_task(self._keep(lease))
+        started = now()
+        # Safe to retry: a session that the client never learns of expires.
+        response = await self._connection.request(
+            "POST", "/v1/sessions", {"ttl": ttl, "meta": self._meta}
+        )
+        lease = Lease(response.value["id"], ttl, started)
+        self._by_ttl[ttl] = [*self._by_ttl.get(ttl, ()), lease]
+        self._renewers[lease] = asyncio.get_running_loop().create_task(self._keep_alive(lease))
 
-    async def _keep(self, lease: Lease) -> None:
-        """Renew it until it is over, or nobody needs it."""
-        while lease.over is None:
-            await asyncio.sleep(max(min(lease.next, lease.deadline) - now(), 0.0))
-            if lease.retire() or not self.is_wanted():
+    async def _keep_alive(self, lease: Lease) -> None:
+        """Renew a lease until it ends or is not needed."""
+        while lease.end_reason is None:
+            await asyncio.sleep(max(min(lease.renew_at, lease.deadline) - now(), 0.0))
+            if lease.end_if_idle() or not self.is_wanted():
                 break
             await self._renew(lease)
         self._forget(lease)
-        # It may live on in a cluster that could not be asked, with all that it holds.
+        # If the cluster was unreachable, the session and its resources may still exist there.
         await self._close(lease)
 
     async def _renew(self, lease: Lease) -> None:
         sent = now()
         left = lease.deadline - sent
         if left <= 0:
-            why = "" if lease.refusal is None else f": {lease.refusal}"
-            lease.end(f"no renewal was answered for {lease.ttl:g} s{why}")
+            reason = "" if lease.last_error is None else f": {lease.last_error}"
+            lease.end(f"no renewal was answered for {lease.ttl:g} s{reason}")
             return
-        patience = min(left, max(lease.ttl / ATTEMPTS, SHORTEST_ATTEMPT))
+        retry_timeout = min(left, max(lease.ttl / ATTEMPTS_PER_TTL, MIN_ATTEMPT_TIMEOUT))
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(retry_timeout):
                 target = f"/v1/sessions/{lease.id}/keepalive"
-                # It gives up before the timeout, so that its error says why.
-                answer = await self._caller.ask("POST", target, patience=0.8 * patience)
+                # Give up before the outer timeout, so that the error carries a reason.
+                response = await self._connection.request(
+                    "POST", target, retry_timeout=0.8 * retry_timeout
+                )
         except (UnknownSession, SessionGone):
             lease.end("the cluster ended its session")
         except TimeoutError:
-            self._caller.leave()  # it may stand still, and others answer
-            lease.next = now()
+            self._connection.fail_over()  # this node may be stalled while others respond
+            lease.renew_at = now()
         except RaftcoordError as error:
-            lease.refusal = error.detail
-            lease.next = min(now() + AGAIN, sent + patience)
-        except Exception:  # noqa: BLE001  # whatever it is, the lease is to go on
+            lease.last_error = error.detail
+            lease.renew_at = min(now() + RETRY_DELAY, sent + retry_timeout)
+        except Exception:  # noqa: BLE001  # no error may stop the renewals
             _log.exception("a renewal failed")
-            lease.next = now() + AGAIN
+            lease.renew_at = now() + RETRY_DELAY
         else:
             lease.renewed(sent)
-            value = answer.value if isinstance(answer.value, dict) else {}
-            self._look_for_revoked(lease, value.get("revoked"))
+            value = response.value if isinstance(response.value, dict) else {}
+            self._handle_revoked(lease, value.get("revoked"))
 
-    def _look_for_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
+    def _handle_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
         """Notify holders of the grants that the response to a renewal lists as revoked.
 
         Args:
             revoked: None if the response has no such list, as in a cluster that is being upgraded.
         """
-        told, lease.tells = lease.tells, revoked is not None
+        listed_before, lease.lists_revoked = lease.lists_revoked, revoked is not None
         lease.revoke(revoked or ())
         # The first list after an upgrade lacks grants that were revoked just before it.
-        if not (told and lease.tells) and lease not in self._verifying:
+        if not (listed_before and lease.lists_revoked) and lease not in self._verifying:
             task = asyncio.get_running_loop().create_task(self._verify(lease))
             self._verifying[lease] = task
             task.add_done_callback(lambda _: self._verifying.pop(lease, None))
 
     async def _verify(self, lease: Lease) -> None:
-        """Ask for each grant of a session whether it is still held."""
-        things = [thing for thing in lease.held() if isinstance(thing, Revocable)]
-        for at in range(0, len(things), AT_ONCE):
-            looks = [self.verify(thing) for thing in things[at : at + AT_ONCE]]
-            for error in await asyncio.gather(*looks, return_exceptions=True):
+        """Check with the cluster that each grant of a session is still held."""
+        grants = [resource for resource in lease.resources() if isinstance(resource, Revocable)]
+        for at in range(0, len(grants), VERIFY_BATCH):
+            checks = [self.verify(resource) for resource in grants[at : at + VERIFY_BATCH]]
+            for error in await asyncio.gather(*checks, return_exceptions=True):
                 if isinstance(error, Exception) and not isinstance(error, RaftcoordError):
-                    _log.error("a look at a grant failed", exc_info=error)
+                    _log.error("verifying a grant failed", exc_info=error)
 
     async def renew(self, lease: Lease) -> None:
-        """Renew it now, if it can be: what is left of it then says so."""
-        if lease.over is None:
+        """Try to renew a lease now. `Lease.remaining` shows whether it worked."""
+        if lease.end_reason is None:
             await self._renew(lease)
 
-    async def look(self) -> None:
-        """Renew all of them now, and so learn which are over."""
-        await asyncio.gather(*(self._renew(lease) for lease in list(self._keeping)))
+    async def renew_all(self) -> None:
+        """Renew all leases now, which detects those that have ended."""
+        await asyncio.gather(*(self._renew(lease) for lease in list(self._renewers)))
         await asyncio.gather(*self._verifying.values())
 
     def _forget(self, lease: Lease) -> None:
-        self._keeping.pop(lease, None)
-        self._all[lease.ttl] = [one for one in self._all[lease.ttl] if one is not lease]
+        self._renewers.pop(lease, None)
+        self._by_ttl[lease.ttl] = [one for one in self._by_ttl[lease.ttl] if one is not lease]
 
     async def _close(self, lease: Lease) -> None:
-        lease.end("it was given back")
+        lease.end("the client closed its session")
         try:
             async with asyncio.timeout(1.0):
-                await self._caller.ask("DELETE", f"/v1/sessions/{lease.id}", patience=0.5)
+                await self._connection.request(
+                    "DELETE", f"/v1/sessions/{lease.id}", retry_timeout=0.5
+                )
         except (RaftcoordError, TimeoutError):
-            return  # it ends by itself
+            return  # the session will expire
 
     async def close(self) -> None:
         """End all sessions, and with them everything that the client holds."""
         self._is_closed = True
-        keeping = dict(self._keeping)
-        for task in (*keeping.values(), *self._opening.values(), *self._verifying.values()):
+        renewers = dict(self._renewers)
+        for task in (*renewers.values(), *self._opening.values(), *self._verifying.values()):
             task.cancel()
-        await asyncio.gather(*(self._close(lease) for lease in keeping))
+        await asyncio.gather(*(self._close(lease) for lease in renewers))

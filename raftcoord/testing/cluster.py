@@ -1,4 +1,4 @@
-"""`MemoryCluster`: what your tests can use instead of a cluster, and do to it what they like."""
+"""`MemoryCluster`, a stand-in for a real cluster in tests."""
 
 from __future__ import annotations
 
@@ -14,129 +14,142 @@ from raftcoord.client import AsyncClient, Client
 from raftcoord.client.core import Core
 from raftcoord.commands import CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
-from raftcoord.testing.house import InMemory
+from raftcoord.testing.server import InMemoryServer
 
 T = TypeVar("T")
-PATIENCE = 60.0
-"""Seconds in which whatever is done to it is done."""
+TIMEOUT = 60.0
+"""Seconds allowed for any operation on the cluster."""
 
 
 class MemoryCluster:
-    """The product's own state machine and front door in this process, without disks and peers.
+    """The real state machine and HTTP server in this process, without disks or peers.
 
-    Cluster time stands still until the test lets it pass, so a lease ends exactly when you say so.
+    Cluster time only moves when the test calls `advance`, so leases expire deterministically.
 
+    Example:
         with MemoryCluster() as cluster, cluster.client() as client:
             grant = client.lock("a", ttl=10).acquire()
             cluster.advance(11)
             assert grant.lost.is_set()
 
-    `address`: host:port of its door, for clients and for HTTP.
+    Attributes:
+        address: `host:port` of the HTTP server.
     """
 
     def __init__(self) -> None:
-        self._house = InMemory()
+        self._server = InMemoryServer()
         self._clients: WeakSet[Core] = WeakSet()
-        self._ready, self._over = threading.Event(), threading.Event()
+        self._ready, self._closed = threading.Event(), threading.Event()
         self._loop: asyncio.AbstractEventLoop
         self._thread = threading.Thread(target=self._run, name="raftcoord-testing", daemon=True)
         self._thread.start()
-        self._ready.wait(PATIENCE)
-        self.address = f"127.0.0.1:{self._house.port}"
+        self._ready.wait(TIMEOUT)
+        self.address = f"127.0.0.1:{self._server.port}"
 
     def _run(self) -> None:
         asyncio.run(self._serve())
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        manager = self._house.open()
-        server = await self._loop.create_server(manager, "127.0.0.1", 0)
-        self._house.port = server.sockets[0].getsockname()[1]
+        http_server = self._server.open()
+        listener = await self._loop.create_server(http_server, "127.0.0.1", 0)
+        self._server.port = listener.sockets[0].getsockname()[1]
         self._ready.set()
         try:
-            await self._loop.run_in_executor(None, self._over.wait)
+            await self._loop.run_in_executor(None, self._closed.wait)
         finally:
-            server.close()
-            await manager.shutdown(0.1)
-            self._house.gateway.abort()
+            listener.close()
+            await http_server.shutdown(0.1)
+            self._server.gateway.abort()
 
-    def do(self, what: Callable[[InMemory], T]) -> T:
-        """Do something in its thread, with its parts in hand."""
+    def do(self, what: Callable[[InMemoryServer], T]) -> T:
+        """Call a function in the server's thread and return its result.
+
+        Args:
+            what: called with the `InMemoryServer`.
+        """
 
         async def done() -> T:
-            return what(self._house)
+            return what(self._server)
 
-        if self._over.is_set():
+        if self._closed.is_set():
             raise RuntimeError("the cluster is closed")
-        return asyncio.run_coroutine_threadsafe(done(), self._loop).result(PATIENCE)
+        return asyncio.run_coroutine_threadsafe(done(), self._loop).result(TIMEOUT)
 
     def client(self, **options: Any) -> Client:
-        """A client of this cluster; see `Client`."""
+        """Return a `Client` of this cluster, created with the given options."""
         client = Client(self.address, **options)
         self._clients.add(client._core)
         return client
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """A client of this cluster; see `AsyncClient`."""
+        """Return an `AsyncClient` of this cluster, created with the given options."""
         client = AsyncClient(self.address, **options)
-        self._clients.add(client._here.core)
+        self._clients.add(client._binding.core)
         return client
 
-    def _let_clients_look(self) -> None:
-        """Else they would notice with their next renewal, in real time."""
+    def _renew_leases(self) -> None:
+        """Renew all leases now, so that clients notice losses without waiting in real time."""
         for core in list(self._clients):
-            if core.background.is_begun:
-                core.background.begin(core.leases.look()).result(PATIENCE)
+            if core.background.is_running:
+                core.background.submit(core.leases.renew_all()).result(TIMEOUT)
 
-    # What a test may do to it.
+    # Time and faults.
 
     def advance(self, seconds: float | timedelta) -> None:
-        """Let cluster time pass at once: leases, waits and transactions whose time is over end.
+        """Move cluster time forward, expiring leases, waits and transactions.
 
-        Nobody can renew anything meanwhile. Clients made by this cluster know what they lost when
-        this returns.
+        No client can renew during the jump. On return, the clients created by this cluster have
+        noticed their losses.
+
+        Args:
+            seconds: length of the jump, in seconds or as a timedelta.
         """
         milliseconds = round(arguments.seconds("seconds", seconds) * 1000)
-        self.do(lambda house: house.node.advance(milliseconds))
-        self._let_clients_look()
+        self.do(lambda server: server.node.advance(milliseconds))
+        self._renew_leases()
 
     def end_sessions(self) -> None:
-        """End all sessions, as if their clients had been cut off for long."""
+        """End all sessions, as if their clients had been disconnected for a long time."""
 
-        def end(house: InMemory) -> None:
-            for number in list(house.machine.sessions.table.rows):
+        def end(server: InMemoryServer) -> None:
+            for number in list(server.machine.sessions.table.rows):
                 command = CloseSession(number)
-                house.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
+                server.node.append(encode(Envelope("test", 1, 0, 0, OPERATOR, command)))
 
         self.do(end)
-        self._let_clients_look()
+        self._renew_leases()
 
     def hang_up(self) -> None:
-        """Break all connections, as a node does that dies."""
+        """Abort all connections, as if the node had crashed."""
 
-        def break_off(house: InMemory) -> None:
-            for connection in list(house.manager.connections):
+        def abort(server: InMemoryServer) -> None:
+            for connection in list(server.http_server.connections):
                 if connection.transport is not None:
                     connection.transport.abort()
 
-        self.do(break_off)
+        self.do(abort)
 
     def lose_answers(self, count: int = 1) -> None:
-        """Do the next writes and do not tell; who asked hears nothing until `hang_up`."""
-        self.do(lambda house: house.node.faults.extend(["silent"] * count))
+        """Execute the next writes without responding. Their clients wait until `hang_up`.
+
+        Args:
+            count: number of writes.
+        """
+        self.do(lambda server: server.node.faults.extend(["silent"] * count))
 
     def stop_leading(self) -> None:
-        """Have no leader, until `lead_again`: nothing can be decided, and time stands still."""
-        self.do(lambda house: setattr(house.node, "has_leader", False))
+        """Simulate a cluster without a leader until `lead_again`. Nothing commits meanwhile."""
+        self.do(lambda server: setattr(server.node, "has_leader", False))
 
     def lead_again(self) -> None:
-        """Have one."""
-        self.do(lambda house: setattr(house.node, "has_leader", True))
+        """Restore the leader after `stop_leading`."""
+        self.do(lambda server: setattr(server.node, "has_leader", True))
 
     def close(self) -> None:
-        """Stop it."""
-        self._over.set()
-        self._thread.join(PATIENCE)
+        """Stop the server."""
+        self._closed.set()
+        self._thread.join(TIMEOUT)
 
     def __enter__(self) -> Self:
         return self

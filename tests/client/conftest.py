@@ -1,21 +1,21 @@
-"""Most stories are told with both faces of the client."""
+"""Fixtures that run a scenario with both the blocking and the asyncio client."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from tests.client.site import Face, InLoop, InThread, Site, site
+from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver
 
 
-@pytest.fixture(params=[InLoop, InThread], ids=["async", "sync"])
-def face(request: pytest.FixtureRequest) -> Iterator[Face]:
-    """One of them, in front of a door of its own."""
-    with site() as here:
-        yield request.param(here)
+@pytest.fixture(params=[AsyncDriver, SyncDriver], ids=["async", "sync"])
+def driver(request: pytest.FixtureRequest) -> Iterator[Driver]:
+    """Provide a driver for each kind of client, with a new cluster."""
+    with InspectedCluster() as cluster:
+        yield request.param(cluster)
 
 
 @pytest.fixture
-def here() -> Iterator[Site]:
-    """A front door."""
-    with site() as opened:
+def cluster() -> Iterator[InspectedCluster]:
+    """Provide an in-memory cluster."""
+    with InspectedCluster() as opened:
         yield opened

@@ -17,24 +17,25 @@ from typing import Any, Final, Self
 PAGE: Final = b"<html><body>Something went wrong</body></html>"
 _HTML: Final = {"Content-Type": "text/html"}
 LOST: Final = ("error page", "login page", "redirect", "limited", "empty", "truncated", "reset")
-"""Faults after which the node has executed the request. `unsent` is one where it has not."""
+"""Faults after which the node has executed the request. After `unsent`, it has not."""
 Plan = Callable[[str, str], str | None]
-"""Method and path of a request → its fault, if it has one."""
+"""Returns the fault, if any, for a request's method and path."""
 
 
 class FaultyProxy:
-    """A proxy on a port of its own, in threads.
+    """A threaded proxy on a free port.
 
     Args:
         node: host:port that requests are forwarded to.
-        sockets: whether WebSockets get through: `declined`, `broken`, `open`.
+        sockets: treatment of WebSockets: `declined`, `broken` or `open`.
 
     Attributes:
-        plan: see `Plan`. requests: method and path of each one.
-        host: the Host header for the node; by default the node's address.
+        plan: see `Plan`.
+        requests: method and path of each request received.
+        host: Host header sent to the node. Defaults to the node's address.
         timeout: seconds after which a request without a response gets 504.
-        late: requests with the fault "late" reach the node once this is set, after an error page.
-        twice: so many of the next requests reach the node twice, and get the second answer.
+        late: a request with the fault "late" gets an error page, and is forwarded once this is set.
+        twice: number of upcoming requests to forward twice, returning the second response.
     """
 
     def __init__(self, node: str, sockets: str = "declined") -> None:
@@ -84,7 +85,7 @@ class FaultyProxy:
 
 class _Server(ThreadingHTTPServer):
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Print nothing where a client did not wait for its response."""
+        """Stay quiet if a client disconnected before its response."""
         if not isinstance(sys.exception(), OSError):
             super().handle_error(request, client_address)
 
@@ -97,7 +98,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Print nothing."""
 
     def do_GET(self) -> None:
-        """Forward a request, or do not."""
+        """Forward a request, injecting the planned fault."""
         proxy: FaultyProxy = self.server.proxy  # type: ignore[attr-defined]
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path = self.path.partition("?")[0]
@@ -120,7 +121,7 @@ class _Handler(BaseHTTPRequestHandler):
             node = http.client.HTTPConnection(proxy.node, timeout=proxy.timeout)
             node.request(self.command, self.path, body, {**headers, "Host": proxy.host})
             try:
-                answer = node.getresponse()
+                response = node.getresponse()
             except TimeoutError:
                 node.close()
                 self._respond(504, _HTML, PAGE)
@@ -128,16 +129,16 @@ class _Handler(BaseHTTPRequestHandler):
         # A proxy may replace headers such as Server, but not those that it does not know.
         kept = {
             name: text
-            for name, text in answer.getheaders()
+            for name, text in response.getheaders()
             if name.lower() not in ("server", "date", "content-length", "connection")
         }
         if fault == "late":
-            answer.read()
+            response.read()
             proxy.late.clear()
         elif "event-stream" in kept.get("Content-Type", ""):
-            self._stream(answer, kept)
+            self._stream(response, kept)
         else:
-            self._fail(fault, answer.status, kept, answer.read())
+            self._fail(fault, response.status, kept, response.read())
         node.close()
 
     do_POST = do_PUT = do_DELETE = do_GET
@@ -179,13 +180,13 @@ class _Handler(BaseHTTPRequestHandler):
         self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close_connection = True
 
-    def _stream(self, answer: http.client.HTTPResponse, headers: dict[str, str]) -> None:
-        self.send_response(answer.status)
+    def _stream(self, response: http.client.HTTPResponse, headers: dict[str, str]) -> None:
+        self.send_response(response.status)
         for name, text in {**headers, "Connection": "close"}.items():
             self.send_header(name, text)
         self.end_headers()
         with suppress(OSError):
-            while data := answer.read1(65_536):
+            while data := response.read1(65_536):
                 self.wfile.write(data)
         self.close_connection = True
 

@@ -130,14 +130,14 @@ assert [job.return_value() for job in jobs] == ["made", "made elsewhere", "made 
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """Virtual environment with the wheel and the frameworks."""
+    """Provide a virtual environment with the wheel and the frameworks."""
     made = Environment(tmp_path_factory.mktemp("frameworks"))
     made.pip("install", str(made.wheel), *PACKAGES)
     return made
 
 
 @pytest.mark.parametrize(
-    ("number", "then", "said"),
+    ("number", "then", "output"),
     [
         (1, FASTAPI, ""),
         (4, APSCHEDULER, "this machine makes the report\n"),
@@ -147,15 +147,17 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     ids=["FastAPI", "APScheduler", "Celery", "tooz"],
 )
 def test_a_program_of_the_page(
-    environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, said: str
+    environment: Environment, raftcoord_cluster: MemoryCluster, number: int, then: str, output: str
 ) -> None:
     code = examples(PAGE)[number] + BUSY + then
-    assert environment.run("-c", code.replace("localhost:8080", raftcoord_cluster.address)) == said
+    assert (
+        environment.run("-c", code.replace("localhost:8080", raftcoord_cluster.address)) == output
+    )
 
 
 @pytest.fixture
 def shop() -> Iterator[Server]:
-    """A server with the database `shop`, which has 100 bolts."""
+    """Provide a server with the database `shop`, which has 100 bolts."""
     server = Server()
     with server.connect(autocommit=True) as connection:
         connection.execute("create database shop")
@@ -208,8 +210,8 @@ def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCl
 
 def test_the_line_of_the_crontab(raftcoord_cluster: MemoryCluster) -> None:
     (line,) = re.findall(r"^\* \* \* \* \* raftcoord (.*)$", (ROOT / PAGE).read_text(), re.M)
-    words = line.replace("./report.sh", "echo made").split()
-    command = [sys.executable, "-m", "raftcoord", *words]
+    args = line.replace("./report.sh", "echo made").split()
+    command = [sys.executable, "-m", "raftcoord", *args]
     nodes = f"--nodes={raftcoord_cluster.address}"
     command.insert(command.index("report") + 1, nodes)
     first, second = (

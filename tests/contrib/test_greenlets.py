@@ -1,4 +1,4 @@
-"""Programs in which gevent or eventlet have replaced threads, sockets and locks by their own."""
+"""Clients in programs that gevent or eventlet has monkey-patched."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ sleep(60)
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """With the wheel and both libraries."""
+    """Provide a virtual environment with the wheel, gevent and eventlet."""
     made = Environment(tmp_path_factory.mktemp("greenlets"))
     made.pip("install", str(made.wheel), *PATCH)
     return made
@@ -62,8 +62,8 @@ def test_clients_work_beside_each_other_and_another_event_loop(
     environment: Environment, raftcoord_cluster: MemoryCluster, library: str
 ) -> None:
     program = PATCH[library] + TOGETHER
-    told = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
-    assert told == "[0, 1, 2, 3, 4] True\n"
+    output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    assert output == "[0, 1, 2, 3, 4] True\n"
 
 
 @pytest.mark.parametrize("library", PATCH)

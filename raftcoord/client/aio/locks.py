@@ -1,4 +1,4 @@
-"""Locks for tasks."""
+"""Locks and grants of the asyncio client."""
 
 from __future__ import annotations
 
@@ -7,201 +7,237 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from raftcoord.client import fast_path
-from raftcoord.client.agents import Agents
-from raftcoord.client.aio.here import Here
-from raftcoord.client.asking import Waiting, Wish, waiting
-from raftcoord.client.book import Held
-from raftcoord.client.callables import check_callback
+from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import LockTimeout
-from raftcoord.client.grants import Holding, Taken
+from raftcoord.client.locks import fast_path
+from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
+from raftcoord.client.runtime.callables import check_callback
 from raftcoord.errors import RaftcoordError
 
 OnLost = Callable[[Any], object] | None
 
 
-class AsyncGrant(Holding):
-    """A lock that is held. `lost` is set when it is not any more, before it was released."""
+class AsyncGrant(BaseGrant):
+    """An acquired lock, or several locks acquired together.
+
+    Send `token` with every write to the protected resource, and let the resource reject tokens
+    lower than the highest it has seen.
+
+    If the lock is lost inside `async with`, the block is cancelled and raises LockLost.
+
+    Attributes:
+        lost: event that is set if the lock is lost before it is released.
+    """
 
     def __init__(
-        self, held: Held, key: object, names: tuple[str, ...], here: Here, on_lost: OnLost
+        self,
+        held: HeldLock,
+        key: object,
+        names: tuple[str, ...],
+        binding: LoopBinding,
+        on_lost: OnLost,
     ) -> None:
         super().__init__(held, key, names)
         self.lost = asyncio.Event()
-        self._here = here
-        self._locker = here.locker
+        self._binding = binding
+        self._locker = binding.locker
         self._on_lost = on_lost
-        self._block: _Block | None = None
-        held.tell(self, lambda _: here.soon(self._lose))
+        self._scope: _CancelScope | None = None
+        held.add_listener(self, lambda _: binding.call_soon(self._handle_loss))
 
-    def _lose(self) -> Any:
+    def _handle_loss(self) -> Any:
         self.lost.set()
-        if self._block is not None and not self._is_over:
-            self._block.cancel()
+        if self._scope is not None and not self._is_released:
+            self._scope.cancel()
         return None if self._on_lost is None else self._on_lost(self)
 
     async def extend(self) -> float:
-        """Renew it now, and not with the next renewal, before something that must not be disturbed.
+        """Renew the lease now, for example before a step that must not be interrupted.
 
         Returns:
-            Seconds for which it is surely held then: the TTL.
+            Seconds for which the lock is now guaranteed, about the TTL.
 
-        Raises LockLost, also where somebody took it away by force; Unavailable.
+        Raises:
+            LockLost: the lock has expired or was released by force.
+            Unavailable: the cluster cannot be reached.
         """
         self.ensure_held()
-        core = self._here.core
-        await asyncio.wrap_future(core.background.begin(core.leases.renew(self._held.lease)))
+        core = self._binding.core
+        await asyncio.wrap_future(core.background.submit(core.leases.renew(self._held.lease)))
         await self._locker.verify(self._held)
         self.ensure_held()
         return self.remaining()
 
     async def release(self) -> bool:
-        """Give it back; False where it was lost or released before. Who is cancelled gives it back
-        first."""
-        if not self._ends():
+        """Release the lock. Return False if it was already lost or released.
+
+        If the calling task is cancelled, the release still completes first.
+        """
+        if not self._mark_released():
             return False
-        kept = await fast_path.release(self._locker, self._held, self._key)
-        if not kept:
+        was_held = await fast_path.release(self._locker, self._held, self._key)
+        if not was_held:
             self.lost.set()
-        return kept
+        return was_held
 
     async def __aenter__(self) -> Self:
-        """`async with await lock.acquire(wait=1):` releases it at the end of the block.
+        """Enter a block that releases the lock on exit: `async with await lock.acquire(wait=1):`.
 
-        Raises LockLost.
+        Raises LockLost if the lock is not held.
         """
         self.ensure_held()
-        self._block = _Block()
+        self._scope = _CancelScope()
         return self
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        assert self._block is not None
-        is_cancelled_by_loss = self._block.left() and isinstance(error, asyncio.CancelledError)
-        if error is None and self._is_over:
-            return  # it was released inside
+        assert self._scope is not None
+        is_cancelled_by_loss = self._scope.exit() and isinstance(error, asyncio.CancelledError)
+        if error is None and self._is_released:
+            return  # released inside the block
         try:
-            kept = await self.release()
+            was_held = await self.release()
         except RaftcoordError:
-            if error is None:  # the error of the block matters more
+            if error is None:  # do not mask the block's own exception
                 raise
-            kept = False
-        if is_cancelled_by_loss or (error is None and not kept):
+            was_held = False
+        if is_cancelled_by_loss or (error is None and not was_held):
             raise self._held.error() from None
 
 
 G = TypeVar("G", bound=AsyncGrant)
 
 
-class AsyncTaking(Taken[G]):
-    """Something that one has at a time, by `async with` or by hand. Each task is another holder."""
+class AsyncAcquirable(BaseLock[G]):
+    """A lock or a leadership, acquired by `async with` or by `acquire`.
+
+    Each task is a separate holder, so tasks can share one object.
+    """
 
     def __init__(
         self,
-        here: Here,
-        wish: Wish,
-        grant: Callable[[Held, object, tuple[str, ...], Here, OnLost], G],
+        binding: LoopBinding,
+        options: AcquireOptions,
+        grant: Callable[[HeldLock, object, tuple[str, ...], LoopBinding, OnLost], G],
     ) -> None:
-        super().__init__(wish.terms)
-        self._here = here
-        check_callback("on_lost", wish.on_lost, awaited=True)
-        self._wish = wish
-        self._grant = grant
+        super().__init__(options.spec)
+        self._binding = binding
+        check_callback("on_lost", options.on_lost, awaited=True)
+        self._options = options
+        self._grant_class = grant
 
     @property
-    def _agents(self) -> Agents:
-        return self._here.core.agents
+    def _owners(self) -> OwnerNames:
+        return self._binding.core.owners
 
-    async def acquire(self, **how: Unpack[Waiting]) -> G:
-        """Hold it, or raise.
+    async def acquire(self, **options: Unpack[WaitOptions]) -> G:
+        """Wait for the lock and return its grant.
 
         Args:
-            **how: `wait`, where it is another one than was said before.
+            wait: seconds to wait; None waits forever. Defaults to this object's `wait`.
+            blocking_timeout: alias of `wait`, as in redis-py.
 
         Raises:
-            LockTimeout: others have it; `fields` say who. AlreadyHeld: this task has it.
-            Deadlock: somebody in front waits for what this task has.
-            WaitCancelled: somebody called `cancel`.
-            Unavailable: nothing was done. OutcomeUnknown: nobody knows; what it got is given back.
+            LockTimeout: the lock is still held. `fields["holders"]` lists the holders.
+            AlreadyHeld: this task holds the lock, and it is not reentrant.
+            Deadlock: an owner ahead of this task is waiting for a lock that this task holds.
+            WaitCancelled: `cancel` was called.
+            Unavailable: the cluster cannot be reached; nothing was executed.
+            OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = waiting(how) if how else self._wish.wait
+        wait = parse_wait(options) if options else self._options.wait
         key = object()
-        locker, owner = self._here.locker, self._agents.name()
+        locker, owner = self._binding.locker, self._owners.current()
         held = await self._waits.watch(
-            self._terms.names[0], lambda: fast_path.acquire(locker, self._terms, owner, wait, key)
+            self._spec.names[0], lambda: fast_path.acquire(locker, self._spec, owner, wait, key)
         )
-        grant = self._grant(held, key, self._terms.names, self._here, self._wish.on_lost)
-        self._put(grant)
+        grant = self._grant_class(held, key, self._spec.names, self._binding, self._options.on_lost)
+        self._track(grant)
         return grant
 
     async def try_lock(self) -> G | None:
-        """Hold it if it is free now; else None."""
+        """Acquire the lock without waiting. Return its grant, or None if it is not free."""
         try:
             return await self.acquire(wait=0)
         except LockTimeout:
             return None
 
     async def extend(self) -> float:
-        """Renew now what this task holds: see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
-        return await self._own().extend()
+        """Renew the current task's grant; see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
+        return await self._current_grant().extend()
 
     async def release(self) -> bool:
-        """Give back what this task holds.
+        """Release the current task's grant. Return False if the lock was already lost.
 
-        Returns:
-            False where it was lost before.
-
-        Raises NotHolder: this task did not take it.
+        Raises:
+            NotHolder: this task has not acquired the lock.
         """
-        return await self._own().release()
+        return await self._current_grant().release()
 
     async def __aenter__(self) -> G:
         grant = await self.acquire()
-        grant._block = _Block()
-        self._entered.put(grant)
+        grant._scope = _CancelScope()
+        self._entered.push(grant)
         return grant
 
     async def __aexit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        await self._left().__aexit__(kind, error, trace)
+        await self._pop_entered().__aexit__(kind, error, trace)
 
 
-class AsyncLock(AsyncTaking[AsyncGrant]):
-    """A lock, or several that are taken together."""
+class AsyncLock(AsyncAcquirable[AsyncGrant]):
+    """A distributed lock, or several that are acquired together. Created by `AsyncClient.lock`.
 
-    def __init__(self, here: Here, wish: Wish) -> None:
-        super().__init__(here, wish, AsyncGrant)
+    Example:
+        lock = client.lock("orders/42")
+        if grant := await lock.try_lock():
+            async with grant:
+                await ship(token=grant.token)
+    """
+
+    def __init__(self, binding: LoopBinding, options: AcquireOptions) -> None:
+        super().__init__(binding, options, AsyncGrant)
 
     async def contenders(self) -> dict[str, Any]:
-        """Who has it, and how many wait: `{name, holders: [{owner, token, meta, held_for, …}],
-        queue}`; of several locks, the first."""
-        target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
-        value: dict[str, Any] = (await self._here.caller.ask("GET", target)).value
+        """Return the holders and the number of waiters of the (first) lock.
+
+        Returns:
+            `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
+        """
+        target = f"/v1/locks/{quote(self._spec.names[0], safe='')}"
+        value: dict[str, Any] = (await self._binding.connection.request("GET", target)).value
         return value
 
     async def locked(self) -> bool:
-        """Whether anybody has it."""
+        """Return whether any client holds the lock."""
         return bool((await self.contenders())["holders"])
 
 
-class _Block:
-    """What the running task does from now on, cancelled when that makes no sense any more."""
+class _CancelScope:
+    """Cancel scope of an `async with` block, which is cancelled when its lock is lost."""
 
     def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._task = task
         self._cancelling = task.cancelling()
-        self._cancelled = self._over = False
+        self._cancelled = self._has_exited = False
 
     def cancel(self) -> None:
-        """End it."""
-        if not self._over:
+        """Cancel the task unless it has left the block."""
+        if not self._has_exited:
             self._cancelled = self._task.cancel("the lock is lost")
 
-    def left(self) -> bool:
-        """It is over. Returns whether it was cancelled for the loss, and for nothing else."""
-        if self._over:  # a block inside this one has ended for the same grant
+    def exit(self) -> bool:
+        """Leave the block. Return whether the lost lock was the only reason for a cancellation."""
+        if self._has_exited:  # a nested block of the same grant has already ended
             return False
-        self._over = True
+        self._has_exited = True
         if not self._cancelled or asyncio.current_task() is not self._task:
             return False
         return self._task.uncancel() <= self._cancelling
+
+
+AsyncTaking = AsyncAcquirable
+"""Alias kept for compatibility."""

@@ -1,7 +1,8 @@
-"""Locks for threads."""
+"""Locks and grants of the blocking client."""
 
 from __future__ import annotations
 
+import asyncio
 import math
 import threading
 from collections.abc import Callable
@@ -9,37 +10,41 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from raftcoord.client.agents import Agents
-from raftcoord.client.asking import Waiting, Wish, waiting
-from raftcoord.client.blocked_loop import is_in_event_loop, refuse_endless_wait
-from raftcoord.client.book import Held
-from raftcoord.client.callables import check_callback
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout, Misused, Unavailable
-from raftcoord.client.grants import Holding, Taken
+from raftcoord.client.locks.grants import BaseGrant, BaseLock
+from raftcoord.client.locks.owners import OwnerNames
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.options import AcquireOptions, WaitOptions, parse_wait
+from raftcoord.client.runtime import exits
+from raftcoord.client.runtime.callables import check_callback
 from raftcoord.client.sync.jobs import AcquireJob, ReleaseJob
 from raftcoord.errors import RaftcoordError, RateLimited
 
 OnLost = Callable[[Any], object] | None
 
 
-class Grant(Holding):
-    """A lock that is held."""
+class Grant(BaseGrant):
+    """An acquired lock, or several locks acquired together.
+
+    Send `token` with every write to the protected resource, and let the resource reject tokens
+    lower than the highest it has seen.
+    """
 
     def __init__(
-        self, held: Held, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
+        self, held: HeldLock, key: object, names: tuple[str, ...], core: Core, on_lost: OnLost
     ) -> None:
         super().__init__(held, key, names)
         self._is_lost = False
         self._lost: threading.Event | None = None
         self._core = core
         self._on_lost = on_lost
-        held.tell(self, self._lose)
+        held.add_listener(self, self._handle_loss)
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the lock is not held any more, before it was released."""
-        # Made when it is asked for: most programs never do, and an event is a third of a grant.
+        """Event that is set if the lock is lost before it is released."""
+        # Created on demand: most programs never use it, and it is a third of the cost of a grant.
         with self._lock:
             event = self._lost = self._lost or threading.Event()
         if self._is_lost:
@@ -47,27 +52,30 @@ class Grant(Holding):
         return event
 
     def _set_lost(self) -> None:
-        self._is_lost = True  # before the look: whoever makes the event meanwhile sees it
+        # Set first, so that a thread that creates the event concurrently sees the flag.
+        self._is_lost = True
         if self._lost is not None:
             self._lost.set()
 
-    def _lose(self, _: str) -> None:
+    def _handle_loss(self, _: str) -> None:
         self._set_lost()
         if self._on_lost is not None:
-            # Whoever is told may take his time: leases are renewed in the present thread.
+            # The current thread renews leases, so a slow callback must not block it.
             thread = threading.Thread(
                 target=self._on_lost, args=(self,), name="raftcoord-lost", daemon=True
             )
-            with suppress(RuntimeError):  # the interpreter ends
+            with suppress(RuntimeError):  # the interpreter is shutting down
                 thread.start()
 
     def extend(self) -> float:
-        """Renew it now, and not with the next renewal, before something that must not be disturbed.
+        """Renew the lease now, for example before a step that must not be interrupted.
 
         Returns:
-            Seconds for which it is surely held then: the TTL.
+            Seconds for which the lock is now guaranteed, about the TTL.
 
-        Raises LockLost, also where somebody took it away by force; Unavailable.
+        Raises:
+            LockLost: the lock has expired or was released by force.
+            Unavailable: the cluster cannot be reached.
         """
         self.ensure_held()
         self._core.background.run(self._core.leases.renew(self._held.lease))
@@ -76,147 +84,203 @@ class Grant(Holding):
         return self.remaining()
 
     def release(self) -> bool:
-        """Give it back; False where it was lost or released before."""
-        if not self._ends():
+        """Release the lock. Return False if it was already lost or released."""
+        if not self._mark_released():
             return False
         background, locker = self._core.background, self._core.locker
         try:
-            kept = background.call(ReleaseJob(locker, self._held, self._key))
+            was_held = background.call(ReleaseJob(locker, self._held, self._key))
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler, perhaps before the request was sent
-            with suppress(Misused):  # the handler closed the client, and so released all
-                background.begin(locker.release(self._held, self._key))
+            with suppress(Misused):  # the handler closed the client, which releases all locks
+                background.submit(locker.release(self._held, self._key))
             raise
-        if not kept:
+        if not was_held:
             self._set_lost()
-        return kept
+        return was_held
 
     def __enter__(self) -> Self:
-        """`with lock.acquire(wait=1):` releases it at the end of the block. Raises LockLost."""
+        """Enter a block that releases the lock on exit: `with lock.acquire(wait=1):`.
+
+        Raises LockLost if the lock is not held.
+        """
         self.ensure_held()
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        if self._is_over:
-            return  # it was released inside
+        if self._is_released:
+            return  # released inside the block
         try:
-            kept = self.release()
+            was_held = self.release()
         except RaftcoordError:
-            if error is None:  # the error of the block matters more
+            if error is None:  # do not mask the block's own exception
                 raise
             return
-        if not kept and error is None:
+        if not was_held and error is None:
             raise self._held.error()
 
 
 G = TypeVar("G", bound=Grant)
 
 
-class Taking(Forkable, Taken[G]):
-    """Something that one has at a time, by `with` or by hand. Each thread is another holder."""
+class Acquirable(Forkable, BaseLock[G]):
+    """A lock or a leadership, acquired by `with` or by `acquire`.
+
+    Each thread is a separate holder, so threads can share one object.
+    """
 
     def __init__(
         self,
         core: Core,
-        wish: Wish,
-        grant: Callable[[Held, object, tuple[str, ...], Core, OnLost], G],
+        options: AcquireOptions,
+        grant: Callable[[HeldLock, object, tuple[str, ...], Core, OnLost], G],
     ) -> None:
-        super().__init__(wish.terms)
+        super().__init__(options.spec)
         self._core = core
-        check_callback("on_lost", wish.on_lost, awaited=False)
-        self._wish = wish
-        self._grant = grant
+        check_callback("on_lost", options.on_lost, awaited=False)
+        self._options = options
+        self._grant_class = grant
 
     @property
-    def _agents(self) -> Agents:
-        return self._core.agents
+    def _owners(self) -> OwnerNames:
+        return self._core.owners
 
-    def acquire(self, **how: Unpack[Waiting]) -> G:
-        """Hold it, or raise.
+    def acquire(self, **options: Unpack[WaitOptions]) -> G:
+        """Wait for the lock and return its grant.
 
         Args:
-            **how: `wait`, where it is another one than was said before.
+            wait: seconds to wait; None waits forever. Defaults to this object's `wait`.
+            blocking_timeout: alias of `wait`, as in redis-py.
 
         Raises:
-            LockTimeout: others have it; `fields` say who. AlreadyHeld: this thread has it.
-            Deadlock: somebody in front waits for what this thread has.
-            WaitCancelled: somebody called `cancel`.
-            Unavailable: nothing was done. OutcomeUnknown: nobody knows; what it got is given back.
+            LockTimeout: the lock is still held. `fields["holders"]` lists the holders.
+            AlreadyHeld: this thread holds the lock, and it is not reentrant.
+            Deadlock: an owner ahead of this thread is waiting for a lock that this thread holds.
+            WaitCancelled: `cancel` was called.
+            Unavailable: the cluster cannot be reached; nothing was executed.
+            OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        wait = waiting(how) if how else self._wish.wait
-        if wait and is_in_event_loop():
+        wait = parse_wait(options) if options else self._options.wait
+        if wait and _is_in_event_loop():
             try:
                 return self.acquire(wait=0)
-            except LockTimeout as refusal:
-                refuse_endless_wait(refusal)
+            except LockTimeout as rejection:
+                _reject_endless_wait(rejection)
             except RateLimited:
-                pass  # the wait below includes such pauses
+                pass  # the acquire below waits out rate limits
             except Unavailable:
                 if wait != math.inf:
                     raise
-        core, terms, key = self._core, self._terms, object()
-        owner = core.agents.name()
+        core, spec, key = self._core, self._spec, object()
+        owner = core.owners.current()
         try:
-            job = AcquireJob(core.locker, terms, owner, wait, key, self._waits)
+            job = AcquireJob(core.locker, spec, owner, wait, key, self._waits)
             held = core.background.call(job)
-            grant = self._grant(held, key, terms.names, core, self._wish.on_lost)
-            self._put(grant)
+            grant = self._grant_class(held, key, spec.names, core, self._options.on_lost)
+            self._track(grant)
         except RaftcoordError:
             raise
         except BaseException:  # from a signal handler
-            with suppress(Misused):  # the handler closed the client, and so released all
-                core.background.begin(core.locker.drop(terms, owner, key))
+            with suppress(Misused):  # the handler closed the client, which releases all locks
+                core.background.submit(core.locker.drop(spec, owner, key))
             raise
         return grant
 
     def try_lock(self) -> G | None:
-        """Hold it if it is free now; else None."""
+        """Acquire the lock without waiting. Return its grant, or None if it is not free."""
         try:
             return self.acquire(wait=0)
         except LockTimeout:
             return None
 
     def extend(self) -> float:
-        """Renew now what this thread holds: see `Grant.extend`. Raises NotHolder, LockLost."""
-        return self._own().extend()
+        """Renew the current thread's grant; see `Grant.extend`. Raises NotHolder, LockLost."""
+        return self._current_grant().extend()
 
     def release(self) -> bool:
-        """Give back what this thread holds.
+        """Release the current thread's grant. Return False if the lock was already lost.
 
-        Returns:
-            False where it was lost before.
-
-        Raises NotHolder: this thread did not take it.
+        Raises:
+            NotHolder: this thread has not acquired the lock.
         """
-        return self._own().release()
+        return self._current_grant().release()
 
     def __enter__(self) -> G:
         grant = self.acquire()
         try:
-            self._entered.put(grant)
+            self._entered.push(grant)
         except BaseException:  # KeyboardInterrupt
             grant.release()
             raise
         return grant
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        self._left().__exit__(kind, error, trace)
+        self._pop_entered().__exit__(kind, error, trace)
 
 
-class Lock(Taking[Grant]):
-    """A lock, or several that are taken together."""
+class Lock(Acquirable[Grant]):
+    """A distributed lock, or several that are acquired together. Created by `Client.lock`.
 
-    def __init__(self, core: Core, wish: Wish) -> None:
-        super().__init__(core, wish, Grant)
+    Example:
+        lock = client.lock("orders/42")
+        if grant := lock.try_lock():
+            with grant:
+                ship(token=grant.token)
+    """
+
+    def __init__(self, core: Core, options: AcquireOptions) -> None:
+        super().__init__(core, options, Grant)
 
     def contenders(self) -> dict[str, Any]:
-        """Who has it, and how many wait: `{name, holders: [{owner, token, meta, held_for, …}],
-        queue}`; of several locks, the first."""
-        target = f"/v1/locks/{quote(self._terms.names[0], safe='')}"
-        value: dict[str, Any] = self._core.ask("GET", target).value
+        """Return the holders and the number of waiters of the (first) lock.
+
+        Returns:
+            `{name, holders: [{owner, token, meta, held_for, …}], queue}`.
+        """
+        target = f"/v1/locks/{quote(self._spec.names[0], safe='')}"
+        value: dict[str, Any] = self._core.request("GET", target).value
         return value
 
     def locked(self) -> bool:
-        """Whether anybody has it."""
+        """Return whether any client holds the lock."""
         return bool(self.contenders()["holders"])
+
+
+def _is_in_event_loop() -> bool:
+    """Return whether the caller runs in an event loop."""
+    return asyncio._get_running_loop() is not None
+
+
+def _reject_endless_wait(rejection: LockTimeout) -> None:
+    """Raise Misused if only tasks of the running event loop could release the lock.
+
+    A blocking call in a coroutine stops all tasks of the loop. That is harmless if the call does
+    not depend on them, as in a notebook, but it never returns if one of them holds the lock.
+
+    Args:
+        rejection: error of an acquire that did not wait; it lists the holders.
+    """
+    name, holders = rejection.fields["name"], rejection.fields["holders"]
+    if holders and all(_is_suspended(holder["owner"], name) for holder in holders):
+        text = (
+            f"{name} is held by another task of this event loop, which cannot release it while"
+            " this call blocks the loop: use AsyncClient in coroutines"
+        )
+        raise Misused(text, reason="blocked-loop") from rejection
+
+
+def _is_suspended(owner: str, name: str) -> bool:
+    """Return whether the owner is a suspended task of this loop and its lock cannot expire."""
+    for core in exits.holders():
+        task = core.owners.task(owner) if isinstance(core, Core) else None
+        if task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop():
+            held = core.registry.get(owner, f"locks/{name}") or core.registry.get(
+                owner, f"elections/{name}"
+            )
+            return held is None or held.expires_at is None
+    return False
+
+
+Taking = Acquirable
+"""Alias kept for compatibility."""

@@ -9,10 +9,9 @@ from typing import Any, Final
 import psycopg
 
 from raftcoord import arguments
-from raftcoord.client import Client, Misused
-from raftcoord.client.asking import TTL, Duration
-from raftcoord.client.sync.words import Transaction
-from raftcoord.client.words import Guard
+from raftcoord.client import Client, Misused, Transaction
+from raftcoord.client.options import TTL, Duration
+from raftcoord.client.transactions import Guard
 from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, log, prepared
 from raftcoord.contrib.postgres.databases import driver_of, make_ready
 from raftcoord.contrib.postgres.identity import prefix_of
@@ -28,10 +27,12 @@ TIMEOUT: Final = 30.0
 
 
 class Begun:
-    """A transaction across databases.
+    """A transaction across databases, as yielded by `transaction`.
 
-    `id`: its number in the cluster. `left`: participants that could not commit at once after the
-    decision. `recover` commits them; until then, reads there return the old rows.
+    Attributes:
+        id: id assigned by the cluster.
+        left: participants that could not commit right after the decision. `recover` commits them;
+            until then, reads in those databases return the old rows.
     """
 
     def __init__(self) -> None:
@@ -51,19 +52,22 @@ def transaction(
     """Commit the block's changes in all databases, or in none.
 
     Args:
-        databases: participant → an idle connection of psycopg, SQLAlchemy or Django.
-        timeout, guards, ttl: see `Client.transaction`.
+        client: client of the cluster that decides.
+        databases: an idle psycopg, SQLAlchemy or Django connection for each participant name.
+        timeout: seconds after which an undecided transaction is aborted.
+        guards: conditions that must hold at commit; see `Client.transaction`.
+        ttl: seconds after which the transaction is aborted if this process dies.
 
     Raises:
-        Misused: a database or connection cannot take part; the error says what to change.
-        TransactionDecided: all was rolled back: a guard did not hold, or the timeout passed.
-        OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep
-            their row locks until `recover` finishes them.
-        psycopg.Error: a database failed; all was rolled back.
-        Damaged: a part that was to be committed is gone.
+        Misused: a database or connection cannot participate; the message says what to change.
+        TransactionDecided: a guard failed or the timeout expired. Everything was rolled back.
+        OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep their
+            row locks until `recover` finishes them.
+        psycopg.Error: a database failed. Everything was rolled back.
+        Damaged: a part that should have been committed is gone.
     """
     connections = {name: driver_of(each) for name, each in databases.items()}
-    places = [make_ready(each) for each in connections.values()]
+    database_ids = [make_ready(each) for each in connections.values()]
     done = Begun()
     branches: dict[str, Branch] = {}
     begun: Transaction | None = None
@@ -75,7 +79,7 @@ def transaction(
             guards=guards,
             ttl=ttl,
             decide="auto",
-            meta={"databases": places},
+            meta={"databases": database_ids},
         ) as begun:
             done.id, prefix = begun.id, prefix_of(client)  # of the cluster that began it
             for name, connection in connections.items():
@@ -89,7 +93,7 @@ def transaction(
     except BaseException as error:
         # Without the votes, commit cannot have been decided.
         decision = begun.decision if begun is not None and has_voted else "abort"
-        _carry_out(client, done, branches, decision)
+        _apply_decision(client, done, branches, decision)
         if not isinstance(error, Exception):
             raise
         if decision is None:
@@ -98,10 +102,10 @@ def transaction(
         if decision == "abort":
             raise
     else:
-        _carry_out(client, done, branches, "commit")
+        _apply_decision(client, done, branches, "commit")
 
 
-def _carry_out(
+def _apply_decision(
     client: Client, done: Begun, branches: Mapping[str, Branch], decision: str | None
 ) -> None:
     """Commit or roll back in all databases; leave them prepared if the decision is unknown."""
@@ -126,25 +130,33 @@ def acknowledge(client: Client, number: int, participant: str) -> None:
     """Acknowledge that a part has committed; if that fails, recovery does it."""
     with suppress(RaftcoordError):
         body = {"participant": participant, "decision": "commit"}
-        client._core.ask("POST", f"/v1/transactions/{number}/acks", body)
+        client._core.request("POST", f"/v1/transactions/{number}/acks", body)
 
 
 @contextmanager
 def branch(
     client: Client, number: int, participant: str, connection: Any, *, wait: Duration = TIMEOUT
 ) -> Iterator[None]:
-    """Execute the block as one participant's part of a transaction that another process began.
+    """Run the block as one participant's part of a transaction that another process began.
 
-    At its end, the part is prepared and votes, waits for the decision and follows it. A second call
-    for the same part is rejected, so its work is never done twice.
+    When the block ends, this prepares the part, votes, waits for the decision and applies it. A
+    second call for the same part is rejected, so the work is never done twice.
+
+    Example:
+        with branch(client, transaction_id, "orders-db", connection):
+            connection.execute("insert into orders values (42)")
 
     Args:
+        client: client of the cluster that decides.
         number: id of the transaction.
+        participant: name of this participant.
+        connection: an idle psycopg, SQLAlchemy or Django connection.
         wait: seconds to wait for the decision; after that, the part is left to `recover`.
 
     Raises:
-        TransactionDecided: it was aborted, or decided before.
-        UnknownParticipant, VoteConflict: the transaction has no such part, or the part has voted.
+        TransactionDecided: the transaction was aborted, or already decided.
+        UnknownParticipant: the transaction has no such participant.
+        VoteConflict: the participant has already voted.
         OutcomeUnknown: as for `transaction`, or there was no decision in time.
         psycopg.Error: the database failed, and the transaction aborts.
     """
@@ -166,10 +178,10 @@ def branch(
         with suppress(psycopg.Error):
             part.finish("abort")
         with suppress(RaftcoordError):
-            client._core.ask("POST", target, {"participant": participant, "vote": "abort"})
+            client._core.request("POST", target, {"participant": participant, "vote": "abort"})
         raise
     try:
-        client._core.ask("POST", target, {"participant": participant, "vote": "commit"})
+        client._core.request("POST", target, {"participant": participant, "vote": "commit"})
         state = client.transaction_state(number, wait=wait)
     except TransactionDecided as error:
         state = error.fields
@@ -181,7 +193,7 @@ def branch(
         raise OutcomeUnknown(text, reason="undecided", idempotency_key=None)
     done = Begun()
     done.id = number
-    _carry_out(client, done, {participant: part}, state["decision"])
+    _apply_decision(client, done, {participant: part}, state["decision"])
     if state["decision"] != "commit":
         raise _aborted(state, number)
 
@@ -190,14 +202,14 @@ def _check(state: Mapping[str, Any], participant: str) -> None:
     number = state["id"]
     if state["decision"] is not None:
         raise _aborted(state, number)
-    said = state["participants"].get(participant)
-    if said is None:
+    entry = state["participants"].get(participant)
+    if entry is None:
         known = ", ".join(state["participants"])
-        text = f"{participant} takes no part in transaction {number}, but {known}"
+        text = f"{participant} is not a participant of transaction {number}; participants: {known}"
         raise UnknownParticipant(text, participant=participant)
-    if said["vote"] is not None:
-        text = f"{participant} has voted {said['vote']} already in transaction {number}"
-        raise VoteConflict(text, id=number, participant=participant, vote=said["vote"])
+    if entry["vote"] is not None:
+        text = f"{participant} has voted {entry['vote']} already in transaction {number}"
+        raise VoteConflict(text, id=number, participant=participant, vote=entry["vote"])
 
 
 def _aborted(state: Mapping[str, Any], number: int) -> TransactionDecided:

@@ -1,0 +1,281 @@
+"""Fast path for acquiring and releasing one lock: a single request, without a task or a timer.
+
+Almost every acquire and release completes with its first response. After an error or a lost
+connection, `Locker` takes over and applies the retry rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from raftcoord.client.leases import Lease
+from raftcoord.client.locks.locker import FirstRequest, Locker
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.locks.release import holder_fields, path_of
+from raftcoord.client.options import LockSpec
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.stream import Outcome, Response, SentRequest, Stream, trace_headers
+from raftcoord.errors import RaftcoordError
+
+
+class FastAcquire:
+    """The first request of an acquire. It is used only in the event loop of its `Locker`.
+
+    Args:
+        args: spec, owner, wait and key, as for `Locker.acquire`.
+        headers: request headers.
+        done: called when the request completes. Unless `held` is set, `finish` must follow.
+
+    Attributes:
+        held: the grant, or None.
+    """
+
+    __slots__ = (
+        "_args",
+        "_began",
+        "_done",
+        "_headers",
+        "_lease",
+        "_locker",
+        "_number",
+        "_sent",
+        "_stream",
+        "held",
+    )
+
+    def __init__(
+        self,
+        locker: Locker,
+        args: tuple[LockSpec, str, float, object],
+        headers: dict[str, str],
+        done: Callable[[], None],
+    ) -> None:
+        self.held: HeldLock | None = None
+        self._locker = locker
+        self._args = args
+        self._headers = headers
+        self._done = done
+        self._sent: SentRequest | None = None
+        self._lease: Lease | None = None
+        self._stream: Stream
+
+    def send(self) -> bool:
+        """Send the request. Return False, without side effects, if the fast path does not apply."""
+        (spec, owner, wait, _), locker = self._args, self._locker
+        stream = locker.connection.stream()
+        if stream is None or not spec.is_simple:
+            return False
+        paths = spec.paths
+        if not locker.registry.claim_new(owner, paths[0]):
+            return False
+        lease = locker.leases.find(spec.ttl, self)
+        if lease is None:
+            locker.registry.unclaim(owner, paths)
+            return False
+        self._stream, self._lease, self._began = stream, lease, now()
+        try:
+            self._number = stream.send(
+                "POST",
+                path_of("locks", spec.names[0], "acquire"),
+                spec.request_body(lease.id, owner, wait),
+                self._headers,
+                self._end,
+                timeout=locker.timeout_for(wait),
+            )
+        except Exception:  # noqa: BLE001  # `Locker.acquire` will raise the same error
+            lease.detach(self)
+            self._lease = None
+            locker.registry.unclaim(owner, paths)
+            return False
+        return True
+
+    def _end(self, outcome: Outcome) -> None:
+        lease = self._lease
+        assert lease is not None
+        token = _fields(outcome).get("token")
+        if token is not None:
+            (spec, owner, _, key), locker = self._args, self._locker
+            held = HeldLock("locks", {spec.names[0]: token}, owner, lease, spec.sharing, None, key)
+            if lease.transfer(self, held, held.mark_lost):
+                self.held = held
+                locker.register(held)
+                locker.registry.unclaim(owner, held.paths)
+        if self.held is None:
+            self._sent = SentRequest(self._stream, outcome)
+        done = self._done
+        del self._done  # break the reference cycle
+        done()
+
+    def finish(self) -> Coroutine[Any, Any, HeldLock]:
+        """Continue on the slow path after a request that did not get the lock."""
+        assert self._sent is not None
+        assert self._lease is not None
+        first = FirstRequest(self._began, self._lease, self, self._sent)
+        return self._locker.acquire(*self._args, first)
+
+    def cancel(self) -> None:
+        """Withdraw the request and release any grant it gets. Do not call this after `finish`."""
+        (spec, owner, _, key), sweeper = self._args, self._locker.sweeper
+        if self._lease is None:  # it was not sent
+            return
+        if self.held is None:
+            self._stream.cancel(self._number)
+            self._lease.detach(self)
+            sweeper.clean(spec.kind, spec.names, owner, self._lease)
+        elif self.held.remove_hold(key):
+            sweeper.retry_release(self.held, claimed=False)
+
+
+class FastRelease:
+    """The first request of a release. It is used only in the event loop of its `Locker`.
+
+    Args:
+        key: as for `Locker.release`.
+        headers: request headers.
+        done: called when the request completes. Unless `is_released`, `finish` must follow.
+
+    Attributes:
+        was_held: whether the lock was still held when the release began.
+    """
+
+    __slots__ = (
+        "_done",
+        "_headers",
+        "_held",
+        "_key",
+        "_locker",
+        "_sent",
+        "_stream",
+        "is_released",
+        "was_held",
+    )
+
+    def __init__(
+        self,
+        locker: Locker,
+        held: HeldLock,
+        key: object,
+        headers: dict[str, str],
+        done: Callable[[], None],
+    ) -> None:
+        self.is_released = self.was_held = False
+        self._locker = locker
+        self._held = held
+        self._key = key
+        self._headers = headers
+        self._done = done
+        self._sent: SentRequest | None = None
+        self._stream: Stream
+
+    def send(self) -> bool:
+        """Send the request. Return False, without side effects, if the fast path does not apply."""
+        held, locker = self._held, self._locker
+        stream = locker.connection.stream()
+        if stream is None or held.kind != "locks" or len(held.tokens) > 1 or held.lease.end_reason:
+            return False
+        if not locker.registry.claim(held.owner, held.paths):
+            return False
+        self.was_held = held.remaining() > 0
+        if not held.remove_hold(self._key):  # already released, or another hold remains
+            locker.registry.unclaim(held.owner, held.paths)
+            return False
+        locker.registry.remove(held)
+        self._stream = stream
+        ((name, token),) = held.tokens.items()
+        body = {**holder_fields(held), "token": token}
+        try:
+            target = path_of("locks", name, "release")
+            stream.send("POST", target, body, self._headers, self._end)
+        except Exception as error:  # noqa: BLE001  # `finish` raises it, and the sweeper retries
+            self._end(error)
+        return True
+
+    def _end(self, outcome: Outcome) -> None:
+        held, fields = self._held, _fields(outcome)
+        if fields and not fields.get("count"):
+            held.lease.detach(held)
+            self._locker.registry.unclaim(held.owner, held.paths)
+            self.is_released = True
+        else:
+            self._sent = SentRequest(self._stream, outcome)
+        done = self._done
+        del self._done  # break the reference cycle
+        done()
+
+    async def finish(self) -> bool:
+        """Wait for the response, and continue on the slow path if it did not release the lock.
+
+        Returns whether the lock was held until the release.
+        """
+        if self._sent is None and not self.is_released:
+            ended = asyncio.get_running_loop().create_future()
+            self._done = lambda: ended.set_result(None)
+            await ended
+        if self._sent is None:
+            return self.was_held
+        return await self._locker.release_after(self._held, self._sent, was_held=self.was_held)
+
+
+async def acquire(
+    locker: Locker, spec: LockSpec, owner: str, wait: float, key: object = None
+) -> HeldLock:
+    """Acquire a lock like `Locker.acquire`, trying the fast path first."""
+    args = spec, owner, wait, key
+    ended, done = _future()
+    fast = FastAcquire(locker, args, trace_headers(), done)
+    if not fast.send():
+        return await locker.acquire(*args)
+    try:
+        await ended
+    except asyncio.CancelledError:
+        fast.cancel()
+        raise
+    return fast.held or await fast.finish()
+
+
+async def release(locker: Locker, held: HeldLock, key: object = None) -> bool:
+    """Release a lock like `Locker.release`, even if the caller is cancelled meanwhile."""
+    ended, done = _future()
+    fast = FastRelease(locker, held, key, trace_headers(), done)
+    if not fast.send():
+        return await _shielded(locker.release(held, key))
+    try:
+        await ended
+    except asyncio.CancelledError:
+        with suppress(RaftcoordError):
+            await _shielded(fast.finish())
+        raise
+    return fast.was_held if fast.is_released else await _shielded(fast.finish())
+
+
+async def _shielded(releasing: Coroutine[Any, Any, bool]) -> bool:
+    """Await a release, delaying the caller's cancellation until it has completed."""
+    task = asyncio.ensure_future(releasing)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()
+        raise
+
+
+def _fields(outcome: Outcome) -> dict[str, Any]:
+    """Return the fields of a successful response, or an empty dict for any other outcome."""
+    if isinstance(outcome, Response) and outcome.status < 300 and isinstance(outcome.value, dict):
+        return outcome.value
+    return {}
+
+
+def _future() -> tuple[asyncio.Future[None], Callable[[], None]]:
+    """Return a future and a function that resolves it unless it was cancelled."""
+    future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def end() -> None:
+        if not future.done():
+            future.set_result(None)
+
+    return future, end

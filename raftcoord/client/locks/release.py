@@ -1,0 +1,106 @@
+"""Release requests, retried until the cluster confirms them."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, Final
+from urllib.parse import quote
+
+from raftcoord.client.leases import Lease
+from raftcoord.client.locks.registry import HeldLock
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.retries import Backoff, requested_delay
+from raftcoord.client.transport.stream import SentRequest
+from raftcoord.errors import AlreadyHeld, NotHolder, OutcomeUnknown, RateLimited, SessionGone
+
+RATE_LIMIT_TIMEOUT: Final = 30.0
+"""Seconds for which a rate-limited release is retried, since other clients wait for the lock."""
+
+
+def path_of(kind: str, name: str, verb: str) -> str:
+    """Return the API path of an action on a lock or an election."""
+    return f"/v1/{kind}/{_quoted(name)}/{verb}"
+
+
+@lru_cache(1_024)
+def _quoted(name: str) -> str:
+    return quote(name, safe="")
+
+
+def holder_fields(held: HeldLock) -> dict[str, Any]:
+    """Return the fields that name a holder."""
+    return {"session": held.lease.id, "owner": held.owner}
+
+
+async def release(
+    connection: ClusterConnection, held: HeldLock, sent: SentRequest | None = None
+) -> bool:
+    """Release a grant until its hold count is zero: a retried acquire may have counted twice.
+
+    Args:
+        sent: the first request, if the fast path has sent it. Only for a single lock.
+
+    Returns:
+        False if the lock, or one of several, was already lost.
+
+    Raises Unavailable, OutcomeUnknown.
+    """
+    unsure = False
+    holder = holder_fields(held)
+    if len(held.tokens) > 1:
+        count = await _release_once(
+            connection, "/v1/locks:release", {**holder, "tokens": held.tokens}
+        )
+        if count == 0:
+            return True
+        # The request is all-or-nothing. One lock was lost, so release the others one by one.
+        unsure = count is not None
+    verb, was_held = "resign" if held.kind == "elections" else "release", True
+    for name, token in held.tokens.items():
+        target, body = path_of(held.kind, name, verb), {**holder, "token": token}
+        while left := await _release_once(connection, target, body, sent):
+            sent = None
+        was_held = was_held and left is not None
+    return was_held or unsure
+
+
+async def _release_once(
+    connection: ClusterConnection,
+    target: str,
+    body: dict[str, Any],
+    sent: SentRequest | None = None,
+) -> int | None:
+    """Release one hold.
+
+    Returns:
+        The remaining hold count; None if the lock was not held; -1 if the outcome of a multi-lock
+            release is unknown.
+    """
+    unsure, until, backoff, started = False, 0.0, Backoff(), now()
+    while True:
+        first, sent = sent, None
+        try:
+            response = await connection.request("POST", target, body, once=True, sent=first)
+        except (NotHolder, SessionGone):
+            if not unsure:
+                return None
+            return 0 if "token" in body else -1  # the unanswered request released it
+        except RateLimited as error:
+            if now() > started + RATE_LIMIT_TIMEOUT:
+                raise
+            await backoff.sleep(started + RATE_LIMIT_TIMEOUT, requested_delay(error))
+        except OutcomeUnknown:
+            until = until or now() + connection.retry_timeout
+            if now() > until:
+                raise
+            unsure = True
+            await backoff.sleep(until)
+        else:
+            return int(response.value.get("count", 0))
+
+
+def grant_from_error(kind: str, error: AlreadyHeld, lease: Lease) -> HeldLock:
+    """Return the grant that an AlreadyHeld error describes."""
+    name, grant = error.fields["name"], error.fields["grant"]
+    return HeldLock(kind, {name: grant["token"]}, grant["owner"], lease)

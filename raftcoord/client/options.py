@@ -1,0 +1,327 @@
+"""Option types of the public API, and their validation before any request is sent."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from functools import lru_cache
+from typing import Any, Final, Literal, NamedTuple, TypedDict
+
+import msgspec
+
+from raftcoord import arguments
+from raftcoord.errors import Malformed
+
+TTL: Final = 15.0
+WAIT: Final = 30.0
+MAX_WAIT: Final = 3_600.0
+"""Seconds that one request may wait. Longer waits take several requests."""
+MIN_TTL, MAX_TTL = 2.0, 86_400.0
+Duration = float | timedelta
+"""Seconds, or a timedelta."""
+_encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
+_DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
+
+
+class _Default(float):
+    """A default value that can be distinguished from an equal value passed by the caller."""
+
+
+RETRY_TIMEOUT: Final[float] = _Default(10.0)
+"""Default seconds to keep retrying while the cluster cannot serve a request."""
+
+
+class WaitOptions(TypedDict, total=False):
+    """Options that limit the wait for a lock.
+
+    Attributes:
+        wait: seconds to wait; None waits forever.
+        blocking_timeout: alias of `wait`, as in redis-py.
+    """
+
+    wait: Duration | None
+    blocking_timeout: Duration | None
+
+
+class LockOptions(WaitOptions, total=False):
+    """Options of `Client.lock` and `Client.synchronized`. Durations can also be timedeltas.
+
+    Example:
+        client.lock("config", mode="shared")  # a read lock
+        client.lock("gpus", limit=8, permits=2)  # a semaphore
+
+    Attributes:
+        wait: seconds to wait for the lock; None waits forever. Defaults to 30.
+        blocking_timeout: alias of `wait`, as in redis-py.
+        ttl: seconds after which the lock is released if this process dies, from 2 to 86,400.
+            Defaults to 15. A background thread renews the lease, however busy the holder is.
+        mode: `"exclusive"` (default), or `"shared"` to allow other shared holders.
+        permits: number of semaphore permits to acquire. Defaults to 1.
+        limit: total number of permits, which makes the lock a semaphore.
+        reentrant: whether the holder may acquire the lock again. Each acquire needs a release.
+        delay: seconds for which the lock stays unavailable after its holder is lost.
+        hold_at_least: seconds for which no other owner gets the lock, even if it is released.
+        max_hold: seconds after which the lock expires regardless of renewals.
+        meta: JSON object that other clients see with the holder.
+        on_lost: called with the grant if the lock is lost. `AsyncClient` calls it in the event
+            loop, `Client` in a new thread.
+    """
+
+    ttl: Duration
+    mode: Literal["exclusive", "shared"]
+    permits: int
+    limit: int
+    reentrant: bool
+    delay: Duration
+    hold_at_least: Duration
+    max_hold: Duration
+    meta: dict[str, Any]
+    on_lost: Callable[[Any], object]
+
+
+class LeadOptions(WaitOptions, total=False):
+    """Options of `Election.lead` and `Election.run`.
+
+    Attributes:
+        wait: seconds to wait for leadership. Defaults to None, which waits forever.
+        ttl: seconds after which the term ends if this process dies. Defaults to 15.
+        value: JSON value to publish on becoming leader.
+        meta: JSON object that other clients see with the leader.
+        on_lost: called with the term if leadership is lost; see `LockOptions`.
+    """
+
+    ttl: Duration
+    value: Any
+    meta: dict[str, Any]
+    on_lost: Callable[[Any], object]
+
+
+class TransactionFields(TypedDict, total=False):
+    """Optional fields of a transaction; see docs/api.md, "Transactions"."""
+
+    decide: Literal["on_request", "auto"]
+    votes: Mapping[str, str]
+    retention: Duration
+    callbacks: Mapping[str, str]
+    meta: dict[str, Any]
+    key: str
+
+
+class RingOptions(TypedDict, total=False):
+    """Options of `Ring.configure`; see docs/api.md, "Rings".
+
+    Attributes:
+        hash: `"md5"`, `"xxh64"` or `"ketama"`.
+        virtual_nodes: points on the ring for a member of weight 1.
+        replicas: default number of members that `Ring.replicas` returns.
+        handoff: whether a key's new owner waits until the previous owner has stopped serving it.
+    """
+
+    hash: Literal["md5", "xxh64", "ketama"]
+    virtual_nodes: int
+    replicas: int
+    handoff: bool
+
+
+class MemberFields(TypedDict, total=False):
+    """Fields that `Member.update` can change; see `MemberOptions`."""
+
+    weight: float
+    state: Literal["active", "draining"]
+    zone: str
+    address: str
+    meta: dict[str, Any]
+
+
+class MemberOptions(MemberFields, total=False):
+    """Options of `Ring.join`.
+
+    Attributes:
+        weight: relative share of the keys, from 0.01 to 100. Defaults to 1.
+        state: `"active"`, or `"draining"` to stay in the ring without getting keys.
+        zone: failure domain. Replicas are chosen from different zones first.
+        address: address that other clients see with the member.
+        meta: JSON object that other clients see with the member.
+        ttl: seconds after which the member is removed if this process dies. Defaults to 15.
+        on_assigned: called with the ranges that the member may serve from now on.
+        on_revoked: called with the ranges that the member has lost. With `handoff`, no other member
+            serves them until the callback has returned.
+        on_lost: called if the member was removed by force, or another client joined under its name.
+            After an expired session the member rejoins automatically instead.
+    """
+
+    ttl: Duration
+    on_assigned: Callable[[Any], object]
+    on_revoked: Callable[[Any], object]
+    on_lost: Callable[[], object]
+
+
+class LockSpec(msgspec.Struct, frozen=True):
+    """Description of the locks to acquire; see `LockOptions`.
+
+    Args:
+        kind: `locks` or `elections`.
+        fields: further fields of the acquire request.
+    """
+
+    names: tuple[str, ...]
+    ttl: float
+    kind: str = "locks"
+    fields: Mapping[str, Any] = {}
+    reentrant: bool = False
+
+    @property
+    def paths(self) -> list[str]:
+        """The registry path of each name."""
+        return [f"{self.kind}/{name}" for name in self.names]
+
+    @property
+    def is_simple(self) -> bool:
+        """Whether this is a single lock without `max_hold`, as the fast path requires."""
+        return self.kind == "locks" and len(self.names) == 1 and "max_hold" not in self.fields
+
+    @property
+    def sharing(self) -> tuple[Any, ...]:
+        """Mode, permits and limit, which must match in a reentrant acquire."""
+        fields = self.fields
+        return fields.get("mode", "exclusive"), fields.get("permits"), fields.get("limit")
+
+    def request_body(self, session: int, owner: str, wait: float) -> dict[str, Any]:
+        """Return the body of an acquire request that waits for up to `wait` seconds."""
+        body = {**self.fields, "session": session, "owner": owner}
+        if wait:
+            body["wait"] = min(max(round(wait, 3), 0.0), MAX_WAIT)
+        return body
+
+
+class AcquireOptions(NamedTuple):
+    """Validated options of a lock or an election. `wait` is in seconds."""
+
+    spec: LockSpec
+    wait: float
+    on_lost: Callable[[Any], object] | None
+
+
+def parse_lock_options(names: tuple[Any, ...], options: Mapping[str, Any]) -> AcquireOptions:
+    """Validate the arguments of `Client.lock`. Raises Malformed, TypeError."""
+    if not names:
+        raise Malformed("no name was given for the lock", field="name", allowed="one, or up to 64")
+    if isinstance(names[0], list | tuple | set | frozenset):
+        text = "the names of several locks are separate arguments: lock(*names)"
+        raise arguments.WrongType(text, field="name", allowed="a str each")
+    parsed = _parse("locks", names, options, LockOptions, WAIT)
+    if parsed.spec.reentrant and len(names) > 1:
+        text = "reentrant=True is not supported for several locks at once"
+        raise Malformed(text, field="reentrant", allowed="False")
+    return parsed
+
+
+def parse_lead_options(name: str, options: Mapping[str, Any]) -> AcquireOptions:
+    """Validate the arguments of `Election.lead`. Raises Malformed, TypeError."""
+    return _parse("elections", (name,), options, LeadOptions, None)
+
+
+def _parse(
+    kind: str, names: tuple[str, ...], options: Mapping[str, Any], known: type, wait: float | None
+) -> AcquireOptions:
+    names = tuple([arguments.name("name", name) for name in names])
+    hashable = dict(options)
+    on_lost = hashable.pop("on_lost", None)  # the cache must not keep the callback alive
+    cached = None
+    # TypeError: an unhashable value, or an invalid option that the uncached call raises again.
+    with suppress(TypeError):
+        cached = _parse_fields_cached(known, wait, **hashable)
+    ttl, seconds, reentrant, fields = cached or _parse_fields(known, wait, **hashable)
+    return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant), seconds, on_lost)
+
+
+def _parse_fields(
+    known: type, wait: float | None, /, **options: Any
+) -> tuple[float, float, bool, dict[str, Any]]:
+    """Return the TTL, the seconds to wait, `reentrant`, and the other request fields.
+
+    Args:
+        known: TypedDict that lists the allowed options.
+        wait: default of the `wait` option.
+    """
+    check_options(options, known)
+    fields = {key: value for key, value in options.items() if value is not None}
+    for option in WaitOptions.__annotations__:
+        fields.pop(option, None)
+    given = {option: options[option] for option in WaitOptions.__annotations__ if option in options}
+    seconds = parse_wait({"wait": wait, **given})
+    ttl = parse_ttl(fields.pop("ttl", TTL))
+    for option in _DURATIONS:
+        if option in fields:
+            fields[option] = arguments.seconds(option, fields[option])
+    reentrant = fields.pop("reentrant", False)
+    if not isinstance(reentrant, int):  # "false" would be true
+        text = f"reentrant is {arguments.shown(reentrant)}; allowed: True, False"
+        raise arguments.WrongType(text, field="reentrant", allowed="True, False")
+    check_fields(fields)
+    return ttl, seconds, bool(reentrant), fields
+
+
+_parse_fields_cached: Final = lru_cache(256, typed=True)(_parse_fields)
+"""Most programs use only a few distinct sets of options."""
+
+
+def parse_member_options(
+    options: Mapping[str, Any],
+) -> tuple[float, dict[str, Any], dict[str, Any]]:
+    """Return the TTL, the API's fields and the callbacks. Raises Malformed, TypeError."""
+    check_options(options, MemberOptions)
+    fields = {key: value for key, value in options.items() if value is not None}
+    hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
+    ttl = parse_ttl(fields.pop("ttl", TTL))
+    check_fields(fields)
+    return ttl, fields, hooks
+
+
+def parse_retry_timeout(retry_timeout: Duration, patience: Duration) -> float:
+    """Return the seconds given as `retry_timeout` or as its alias `patience`. Raises Malformed."""
+    if patience is RETRY_TIMEOUT:
+        return arguments.seconds("retry_timeout", retry_timeout, positive=True, high=math.inf)
+    if retry_timeout is not RETRY_TIMEOUT:
+        text = "patience is an alias of retry_timeout; pass only retry_timeout"
+        raise Malformed(text, field="patience", allowed="one of retry_timeout and patience")
+    return arguments.seconds("patience", patience, positive=True, high=math.inf)
+
+
+def parse_ttl(value: Duration) -> float:
+    """Return a session's TTL in seconds. Raises Malformed."""
+    return arguments.seconds("ttl", value, low=MIN_TTL, high=MAX_TTL)
+
+
+def check_fields(fields: Mapping[str, Any]) -> None:
+    """Raise WrongType for a field with a value that JSON cannot hold."""
+    for field, value in fields.items():
+        try:
+            _encode(value)
+        except (TypeError, OverflowError, UnicodeEncodeError, RecursionError) as error:
+            text = f"{field} cannot be sent as JSON: {error}"
+            raise arguments.WrongType(text, field=field, allowed="a JSON value") from error
+
+
+def check_options(options: Mapping[str, Any], known: type) -> None:
+    """Raise TypeError for an option that `known`, a TypedDict, does not have."""
+    if "timeout" in options:
+        raise TypeError("timeout= is ambiguous: use ttl= for the lease, wait= for the time to wait")
+    if "blocking" in options:
+        raise TypeError("blocking= is not supported: call try_lock(), or pass wait=0")
+    for option in options:
+        if option not in known.__annotations__:
+            raise TypeError(
+                f"unknown option {option}=; allowed: {', '.join(known.__annotations__)}"
+            )
+
+
+def parse_wait(options: Mapping[str, Any]) -> float:
+    """Return how long to wait, in seconds; infinity means forever. Raises Malformed, TypeError."""
+    check_options(options, WaitOptions)
+    for option in ("blocking_timeout", "wait"):
+        if options.get(option) is not None:
+            return arguments.seconds(option, options[option], high=math.inf)
+    return math.inf

@@ -1,0 +1,397 @@
+"""The client's background thread, which runs its own event loop.
+
+Leases are renewed here, so a holder that computes for a minute or blocks its event loop keeps its
+lock.
+"""
+
+import asyncio
+import math
+import os
+import selectors
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import copy_context
+from time import monotonic
+from typing import Any, Final, Generic, TypeVar
+
+from raftcoord.client.errors import Misused
+from raftcoord.errors import RaftcoordError
+
+T = TypeVar("T")
+Undo = Callable[[T], Coroutine[Any, Any, object]]
+WAKE_AGAIN: Final = 0.05
+"""Seconds after which the loop is woken again if it has not started the queued jobs."""
+
+
+class Job(Generic[T]):
+    """Work that a thread submits to the background loop and waits for.
+
+    All methods except `result` run in that loop, so they need no lock.
+
+    Attributes:
+        error: exception raised by the work, if any.
+    """
+
+    def __init__(self) -> None:
+        self.error: BaseException | None = None
+        self.is_cancelled = False
+        self._is_over = False
+        self._value: Any = None
+        self._context = copy_context()
+        self._task: asyncio.Task[None] | None = None
+        self._undo: Undo[T] | None = None
+        self._waiting = threading.Lock()
+        self._waiting.acquire()
+
+    def start(self) -> None:
+        """Start the work, which ends with `succeed` or `fail`."""
+        raise NotImplementedError
+
+    def discard(self) -> None:
+        """Free the resources of a job that will never start."""
+
+    def succeed(self, value: T) -> None:
+        """Pass a result to the waiting thread."""
+        self._value = value
+        self._end()
+
+    def fail(self, error: BaseException) -> None:
+        """Pass an exception to the waiting thread."""
+        if not self._is_over:
+            self.error = error
+            self._end()
+
+    def _end(self) -> None:
+        self._is_over = True
+        self._waiting.release()
+
+    def result(self) -> T:
+        """Wait for the job, then return its result or raise its exception."""
+        self._waiting.acquire()
+        if self.error is not None:
+            raise self.error
+        value: T = self._value
+        return value
+
+    def run(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> None:
+        """Run a coroutine in a task, and complete the job with its outcome.
+
+        Args:
+            undo: called with the result if the job was cancelled, to revert its effect.
+        """
+        self._undo = undo
+        self._task = asyncio.get_running_loop().create_task(
+            self._run(coroutine), context=self._context
+        )
+        self._task.add_done_callback(lambda _: self._stopped())
+
+    async def _run(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        try:
+            value = await coroutine
+        except asyncio.CancelledError:
+            raise
+        except BaseException as error:  # noqa: BLE001  # re-raised in the waiting thread
+            self.fail(error)
+            return
+        if not self.is_cancelled:
+            self.succeed(value)
+        elif self._undo is not None:
+            await self._undo(value)
+
+    def _stopped(self) -> None:
+        """End the job if its task was cancelled, perhaps before its first step."""
+        self.fail(Misused("the client was closed during the call", reason="closed"))
+
+    def cancel(self) -> None:
+        """Stop or undo the work, because its thread has stopped waiting."""
+        self.is_cancelled = True
+        loop = asyncio.get_running_loop()
+        if self._task is None:
+            self.discard()
+        elif not self._is_over:
+            loop.call_soon(self._task.cancel)  # after its first step: it may have to clean up
+        elif self.error is None and self._undo is not None:
+            _keep(loop.create_task(_ignore_errors(self._undo(self._value))))
+
+
+class _CoroutineJob(Job[T]):
+    """Job that runs a coroutine in a task."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> None:
+        super().__init__()
+        self._coroutine = coroutine
+        self._undo_result = undo
+
+    def start(self) -> None:
+        self.run(self._coroutine, self._undo_result)
+
+    def discard(self) -> None:
+        self._coroutine.close()
+
+
+class _FutureJob(_CoroutineJob[T]):
+    """Job that reports to a future, for callers that do not block on it alone."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        super().__init__(coroutine)
+        self.future: Future[T] = Future()
+
+    def start(self) -> None:
+        if self.future.set_running_or_notify_cancel():
+            super().start()
+        else:
+            self.discard()
+
+    def succeed(self, value: T) -> None:
+        super().succeed(value)
+        self.future.set_result(value)
+
+    def fail(self, error: BaseException) -> None:
+        if not self._is_over:
+            super().fail(error)
+            self.future.set_exception(error)
+
+
+_tasks: set[asyncio.Task[None]] = set()
+"""Strong references to unawaited tasks; the event loop keeps only weak ones."""
+
+
+def _keep(task: asyncio.Task[None]) -> None:
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+
+
+async def _ignore_errors(undoing: Coroutine[Any, Any, object]) -> None:
+    with suppress(RaftcoordError):
+        await undoing
+
+
+async def _cancel_others() -> None:
+    """Cancel all other tasks of the loop: callers that wait for them get Misused."""
+    # A request that fails with its connection may start a new task.
+    while others := asyncio.all_tasks() - {asyncio.current_task()}:
+        for task in others:
+            task.cancel()
+        await asyncio.gather(*others, return_exceptions=True)
+
+
+class _RunningLoop:
+    """Switch for asyncio's per-thread "running loop", so that several loops can share a thread.
+
+    gevent and eventlet run all "threads" as greenlets in one thread, but asyncio allows one running
+    loop per thread. Greenlets switch while a loop waits for its sockets, so the client's loop
+    restores the previous value for the duration of each `select`.
+    """
+
+    def __init__(self) -> None:
+        self._other: asyncio.AbstractEventLoop | None = None
+
+    def swap(self) -> None:
+        """Exchange the client's loop and the other one."""
+        other, self._other = self._other, asyncio._get_running_loop()
+        asyncio._set_running_loop(other)
+
+    def new_loop(self) -> asyncio.AbstractEventLoop:
+        """Create a loop that can share its thread with other loops."""
+        swap = self.swap
+
+        class Selector(selectors.DefaultSelector):  # defined late: the base may be patched
+            def select(
+                self, timeout: float | None = None
+            ) -> list[tuple[selectors.SelectorKey, int]]:
+                swap()
+                try:
+                    return super().select(timeout)
+                finally:
+                    swap()
+
+        return asyncio.SelectorEventLoop(Selector())
+
+
+class Background:
+    """The background thread and its event loop, started by the first job."""
+
+    def __init__(self) -> None:
+        self._process = os.getpid()
+        self._lock = threading.RLock()  # a signal handler may re-enter
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._running_loop = _RunningLoop()
+        self._thread: threading.Thread | None = None
+        self._jobs: deque[Job[Any]] = deque()
+        self._woken_at = -math.inf
+        self._closed = self._is_exiting = self._is_over = False
+
+    @property
+    def is_own_process(self) -> bool:
+        """Whether this process created the object. A forked child lacks the thread."""
+        return os.getpid() == self._process
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `stop` was called."""
+        return self._closed
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the thread is running in this process."""
+        return self._loop is not None and self.is_own_process and not self._closed
+
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Schedule a coroutine. Raises Misused after `stop` and in a forked child."""
+        job = _FutureJob(coroutine)
+        self._send(job)
+        return job.future
+
+    def run(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
+        """Run a coroutine in the background and return its result; see `call`.
+
+        Args:
+            undo: called with the result if the calling thread is interrupted.
+        """
+        return self.call(_CoroutineJob(coroutine, undo))
+
+    def run_shielded(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine like `run`, but let it finish if the calling thread is interrupted."""
+        self._stop_daemons()
+        try:
+            return self.submit(coroutine).result()
+        finally:
+            self._stop_daemons()
+
+    def call(self, job: Job[T]) -> T:
+        """Run a job and return its result. Cancel it if the calling thread is interrupted.
+
+        Raises Misused if the client is closed meanwhile, or if called from the background thread.
+        """
+        if threading.current_thread() is self._thread:
+            job.discard()
+            text = "a blocking call in the client's background thread would deadlock"
+            raise Misused(text, reason="own-thread")
+        self._stop_daemons()
+        try:
+            self._send(job)
+            return job.result()
+        except BaseException:
+            # The exception comes from the job or from a signal handler in this thread, which can
+            # raise at any moment: KeyboardInterrupt, or the program's own time limit.
+            if job.error is None:
+                self._cancel(job)
+            raise
+        finally:
+            self._stop_daemons()
+
+    def end_with_process(self) -> None:
+        """Stop daemon threads at their next use of the client: the process is about to end.
+
+        The interpreter does not wait for such threads, but their locks are released before it
+        stops them. An exception would only add a traceback to each normal exit.
+        """
+        self._is_exiting = True
+
+    def _stop_daemons(self) -> None:
+        # Only used in calls that block anyway: garbage collection may call `submit` in any thread.
+        if self._is_exiting:
+            thread = threading.current_thread()
+            if thread.daemon and thread is not self._thread:
+                threading.Event().wait()
+
+    def _send(self, job: Job[Any]) -> None:
+        """Queue a job for the loop. A burst of jobs causes a single wake-up."""
+        try:
+            # Checked without the lock: the thread that held it at the fork is gone in the child.
+            if not self.is_own_process:
+                text = "the object belongs to the parent of this forked process; create a new one"
+                raise Misused(text, reason="forked")
+            if threading.current_thread() is self._thread:
+                # Avoid the lock: the main thread may hold it while its signal handler closes the
+                # client and waits for this thread.
+                self._ensure_loop().call_soon(self._start, job)
+                return
+            loop = self._loop
+            if loop is None or self._closed:
+                with self._lock:
+                    loop = self._ensure_loop()
+        except Misused as error:
+            job.discard()
+            job.error = error
+            raise
+        self._jobs.append(job)
+        time = monotonic()
+        # Not a plain flag: a signal handler may raise between these lines, and the loop would
+        # never be woken again.
+        if time - self._woken_at > WAKE_AGAIN:
+            self._woken_at = time
+            self._wake(loop, self._start_all)
+        if self._is_over:
+            self._reject_all()
+
+    def _wake(self, loop: asyncio.AbstractEventLoop, call: Callable[[], None]) -> None:
+        try:
+            loop.call_soon_threadsafe(call)
+        except RuntimeError:  # the loop is closed
+            self._reject_all()
+
+    def _start_all(self) -> None:
+        self._woken_at = -math.inf  # reset first, so that a job queued later wakes the loop
+        while self._jobs:
+            self._start(self._jobs.popleft())
+
+    def _start(self, job: Job[Any]) -> None:
+        if job.is_cancelled:
+            return
+        try:
+            job.start()
+        except Exception as error:  # noqa: BLE001  # re-raised in the waiting thread
+            job.fail(error)
+
+    def _reject_all(self) -> None:
+        """Fail the jobs that were queued after the loop stopped."""
+        with suppress(IndexError):
+            while True:
+                job = self._jobs.popleft()
+                job.discard()
+                job.fail(Misused("the client was closed during the call", reason="closed"))
+
+    def _cancel(self, job: Job[Any]) -> None:
+        if self._loop is None:
+            job.discard()
+        else:
+            self._wake(self._loop, self._start_all)
+            self._wake(self._loop, job.cancel)
+
+    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
+        if self._closed:
+            raise Misused("the client is closed", reason="closed")
+        if self._loop is None:
+            self._loop = self._running_loop.new_loop()
+            self._thread = threading.Thread(
+                target=self._serve, name="raftcoord-client", daemon=True
+            )
+            self._thread.start()
+        return self._loop
+
+    def _serve(self) -> None:
+        loop = self._loop
+        assert loop is not None
+        self._running_loop.swap()
+        try:
+            loop.run_forever()
+            loop.run_until_complete(_cancel_others())
+            loop.run_until_complete(loop.shutdown_asyncgens())
+        finally:
+            loop.close()
+            self._running_loop.swap()
+            self._is_over = True
+            self._reject_all()
+
+    def stop(self) -> None:
+        """Stop the thread and cancel its remaining tasks."""
+        if not self.is_own_process:
+            return
+        with self._lock:
+            was_running, self._closed = self.is_running, True
+            if was_running and self._loop is not None:
+                self._loop.call_soon_threadsafe(self._loop.stop)

@@ -1,0 +1,192 @@
+"""Release of everything that a process holds when it ends.
+
+Clients end their sessions at the interpreter's exit, at the end of a `multiprocessing` worker, and
+on SIGTERM and SIGHUP unless the program handles or ignores these itself. After SIGKILL, `os._exit`
+or a crash, other clients have to wait until the lease expires.
+"""
+
+from __future__ import annotations
+
+import _thread
+import atexit
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from pathlib import Path
+from types import BuiltinFunctionType
+from typing import Any, Final, Protocol
+from weakref import WeakSet
+
+from raftcoord.client.errors import Misused
+
+RELEASE_TIMEOUT: Final = 1.5
+"""Seconds that the release may delay the end of the process."""
+_SIGNALS: Final = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
+"""Windows has no SIGHUP."""
+_WAKE_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
+"""Ignored by default; None on Windows."""
+_AFTER_CHILDREN: Final = -100
+"""multiprocessing calls finalizers with a negative priority after it has joined all children."""
+
+
+class Holder(Protocol):
+    """An object with sessions to close at exit."""
+
+    def release_at_exit(self) -> Future[Any] | None:
+        """Start closing all sessions without blocking. Return None if there are none."""
+
+
+_holders: WeakSet[Any] = WeakSet()
+_workers: set[int] = set()
+"""Process ids of the `multiprocessing` workers that release their locks at the exit."""
+
+
+def add(holder: Holder) -> None:
+    """End the client's sessions when this process ends."""
+    _holders.add(holder)
+    multiprocessing = sys.modules.get("multiprocessing.process")
+    is_worker = multiprocessing is not None and multiprocessing.parent_process() is not None
+    if is_worker and os.getpid() not in _workers:
+        # Such workers do not call the functions that the parent has registered with atexit.
+        from multiprocessing.util import Finalize
+
+        _workers.add(os.getpid())
+        Finalize(None, _at_end_of_worker, exitpriority=_AFTER_CHILDREN)
+    if any(map(_is_unhandled, _SIGNALS)):
+        try:
+            _handle_signals()
+        except ValueError:  # only the main thread may do that
+            _call_in_main_thread(_handle_signals)
+
+
+def holders() -> list[Any]:
+    """Return all clients of this process."""
+    return list(_holders)
+
+
+def release_all() -> None:
+    """Close the sessions of all clients, waiting at most `RELEASE_TIMEOUT`."""
+    wait(_releases(), RELEASE_TIMEOUT)
+
+
+def _releases() -> list[Future[Any]]:
+    """Start closing the sessions of all clients."""
+    releases = []
+    for holder in holders():
+        try:
+            releases.append(holder.release_at_exit())
+        except Misused:  # closed meanwhile by another thread
+            continue
+    return [release for release in releases if release is not None]
+
+
+def _at_exit() -> None:
+    util = sys.modules.get("multiprocessing.util")
+    if util is None or util.is_exiting():
+        release_all()
+    else:
+        # Child processes that multiprocessing will now join may rely on the locks of this one.
+        util.Finalize(None, release_all, exitpriority=_AFTER_CHILDREN)
+
+
+def _at_end_of_worker() -> None:
+    """Release when all threads have ended: multiprocessing calls this before it joins them."""
+    if not _other_threads():
+        release_all()
+        return
+
+    def last() -> None:
+        threading.main_thread().join()
+        for thread in _other_threads():
+            thread.join()
+        release_all()
+
+    threading.Thread(target=last, name="raftcoord-exit").start()
+
+
+def _other_threads() -> list[threading.Thread]:
+    """Return the non-daemon threads other than the main thread and the current one."""
+    ignored = (threading.main_thread(), threading.current_thread())
+    return [each for each in threading.enumerate() if not each.daemon and each not in ignored]
+
+
+def _handle_signals() -> None:
+    for number in filter(_is_unhandled, _SIGNALS):
+        signal.signal(number, _terminated)
+
+
+def _is_unhandled(number: signal.Signals) -> bool:
+    """Return whether the signal still has its default action."""
+    if signal.getsignal(number) is not signal.SIG_DFL:
+        return False
+    # Python does not know of handlers that were installed in C after its start, as by uWSGI.
+    try:
+        status = Path("/proc/self/status").read_text(encoding="ascii", errors="replace")
+    except OSError:  # not on Linux
+        return True
+    caught = status.partition("\nSigCgt:")[2].partition("\n")[0]
+    return not int(caught or "0", 16) >> (number - 1) & 1
+
+
+def _terminated(number: int, frame: object) -> None:
+    releases = _releases()
+    if not releases or isinstance(_thread.start_new_thread, BuiltinFunctionType):
+        _exit_by_signal(number, releases)
+    else:
+        # gevent or eventlet has patched `_thread`. They may call signal handlers between two
+        # greenlets, when blocking is impossible.
+        _thread.start_new_thread(_exit_by_signal, (number, releases))
+
+
+def _exit_by_signal(number: int, releases: list[Future[Any]]) -> None:
+    """Wait for the releases, then end the process as the signal would have."""
+    wait(releases, RELEASE_TIMEOUT)
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+    # For PID 1 of a container the kernel ignores a signal without a handler: the program would
+    # continue without its locks.
+    os._exit(128 + number)
+
+
+_pending: list[object] = []
+"""References that keep callbacks alive until C code calls them."""
+
+
+def _call_in_main_thread(call: Callable[[], None]) -> None:
+    """Call a function in the main thread as soon as that executes Python code again.
+
+    If the main thread is blocked in `threading`, as in `Thread.join`, a signal interrupts it. Those
+    waits resume after a signal; others, such as `signal.pause`, would end, so they are left alone.
+    """
+    try:
+        from ctypes import CDLL, PYFUNCTYPE, c_int, c_void_p, cast, pythonapi
+    except ImportError:  # an interpreter without libffi, or without CPython's C API
+        return
+
+    def run(_: object) -> int:
+        call()
+        if interrupts:
+            signal.signal(_WAKE_SIGNAL, signal.SIG_DFL)
+        return 0
+
+    main = threading.main_thread().ident
+    frame = sys._current_frames().get(main or 0)
+    waits = (
+        frame is not None and frame.f_code.co_filename == threading.Thread.join.__code__.co_filename
+    )
+    interrupts = waits and _WAKE_SIGNAL is not None and _is_unhandled(_WAKE_SIGNAL)
+    _pending.append(PYFUNCTYPE(c_int, c_void_p)(run))
+    pythonapi.Py_AddPendingCall(_pending[-1], None)
+    if interrupts and main is not None:
+        # A signal interrupts a wait only if it has a handler: any C function that does nothing.
+        nothing = cast(CDLL(None).abs, c_void_p)
+        pythonapi.PyOS_setsig(c_int(_WAKE_SIGNAL), nothing)
+        signal.pthread_kill(main, _WAKE_SIGNAL)
+
+
+# Registered at import rather than with the first client: atexit runs functions in reverse order,
+# and the program's own exit functions may still need their locks.
+atexit.register(_at_exit)

@@ -1,0 +1,171 @@
+"""Connection settings: node addresses, TLS files and the credential."""
+
+import logging
+import os
+import ssl
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from raftcoord import arguments
+from raftcoord.errors import Malformed
+
+PORT = 8080
+NODES = "RAFTCOORD_NODES"
+"""Environment variable with the default node addresses."""
+CA = "RAFTCOORD_CA"
+"""Environment variable with the path of the CA certificates."""
+CERT, KEY = "RAFTCOORD_CERT", "RAFTCOORD_KEY"
+"""Environment variables with the paths of the client certificate and its key."""
+CREDENTIAL = "RAFTCOORD_CREDENTIAL"
+"""Environment variable with the default credential."""
+DEFAULT = f"http://127.0.0.1:{PORT}"
+_SCHEMES = {"raftcoord": "http", "http": "http", "https": "https"}
+ALLOWED = "host:port or http(s)://host:port, comma-separated or as a list"
+
+File = str | os.PathLike[str] | None
+TlsProvider = Callable[[], ssl.SSLContext | None]
+"""Returns the TLS context for a new connection, or None for the system default."""
+_log: Final = logging.getLogger("raftcoord.client")
+
+
+def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
+    """Return the node URLs in the given order, without duplicates.
+
+    Raises:
+        Malformed: there is not a valid address, or one is invalid.
+    """
+    untyped: Any = addresses
+    if isinstance(untyped, bytes) or not isinstance(untyped, Iterable):
+        raise TypeError(f"addresses must be {ALLOWED}; not {type(untyped).__name__}")
+    given = addresses.split(",") if isinstance(addresses, str) else list(addresses)
+    given = [arguments.name("addresses", address) for address in given]
+    scheme, urls = "raftcoord", dict[str, None]()
+    for address in given:
+        scheme, url = _url(address.strip(), scheme)  # in https://a:1,b:2 both use https
+        urls[url] = None
+    if not urls:
+        raise Malformed("no node address was given", field="addresses", allowed=ALLOWED)
+    return tuple(urls)
+
+
+def check_path(option: str, path: Any) -> None:
+    """Raise WrongType unless `path` is a path or None."""
+    if path is not None and not isinstance(path, str | bytes | os.PathLike):
+        text = f"{option} must be the path of a PEM file, not {type(path).__name__}"
+        raise arguments.WrongType(text, field=option, allowed="a path")
+
+
+def create_tls_context(
+    ca: File, urls: tuple[str, ...], cert: File = None, key: File = None
+) -> ssl.SSLContext | None:
+    """Return the TLS context for https:// addresses, or None for the system default.
+
+    Environment variables apply only if there is an https:// address.
+
+    Args:
+        ca: PEM file with the certificate authorities. Defaults to RAFTCOORD_CA.
+        urls: node URLs.
+        cert: PEM file with the client certificate. Defaults to RAFTCOORD_CERT with RAFTCOORD_KEY.
+        key: PEM file with the private key, unless `cert` contains it.
+
+    Raises:
+        Malformed: a file cannot be used, or is given together with an unencrypted address.
+    """
+    plain = [url for url in urls if not url.startswith("https://")]
+    for given, file in (("ca", ca), ("cert", cert)):
+        if file is not None and plain:
+            text = f"{given} is given, and {plain[0]} is not encrypted: use https://"
+            raise Malformed(text, field="addresses", allowed="https://host:port")
+    if key is not None and cert is None:
+        raise Malformed("key is given without cert", field="key", allowed="both, or cert alone")
+    if cert is None:
+        cert, key = os.environ.get(CERT), os.environ.get(KEY)
+    file = os.environ.get(CA) if ca is None else ca
+    if not (file or cert) or len(plain) == len(urls):
+        return None
+    context = _load_ca(file)
+    if cert:
+        try:
+            context.load_cert_chain(cert, key or None, password="")
+        except OSError as error:
+            is_invalid = isinstance(error, ssl.SSLError)
+            reason = "expected a PEM certificate and its key" if is_invalid else error.strerror
+            text = f"the certificate {os.fspath(cert)} cannot be used: {reason}"
+            raise Malformed(text, field="cert", allowed="PEM files, without a password") from error
+    return context
+
+
+def _load_ca(file: File) -> ssl.SSLContext:
+    try:
+        return ssl.create_default_context(cafile=file or None)
+    except OSError as error:
+        assert file is not None
+        reason = (
+            "it contains no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        )
+        text = f"the CA file {os.fspath(file)} cannot be used: {reason}"
+        raise Malformed(text, field="ca", allowed="a PEM file") from error
+
+
+def _url(address: str, scheme: str) -> tuple[str, str]:
+    parts = urlsplit(address if "://" in address else f"{scheme}://{address}")
+    try:
+        host, port = parts.hostname, parts.port
+    except ValueError:
+        host, port = None, None
+    extra = parts.path.strip("/") or parts.query or parts.fragment or parts.username
+    if not host or port == 0 or extra or parts.scheme not in _SCHEMES:
+        raise Malformed(f"{address!r} is not a valid address", field="addresses", allowed=ALLOWED)
+    name = f"[{host}]" if ":" in host else host
+    return parts.scheme, f"{_SCHEMES[parts.scheme]}://{name}:{port or PORT}"
+
+
+def check_credential(credential: str | None) -> str | None:
+    """Return the stripped credential, or None. Raises Malformed if a header cannot carry it."""
+    if not credential:
+        return None
+    stripped = arguments.text("credential", credential).strip()
+    if not (stripped.isascii() and stripped.isprintable() and " " not in stripped):
+        text = "the credential contains invalid characters"  # never echo the secret
+        raise Malformed(text, field="credential", allowed="the credential as issued")
+    return stripped
+
+
+class ReloadingTls:
+    """A `TlsProvider` that reloads its files when they change, so certificates can be rotated.
+
+    Arguments and errors are those of `create_tls_context`. If a reload fails, the previous context
+    stays in use: a certificate and its key are not replaced at the same instant.
+    """
+
+    def __init__(self, ca: File, urls: tuple[str, ...], cert: File, key: File) -> None:
+        for option, path in (("ca", ca), ("cert", cert), ("key", key)):
+            check_path(option, path)
+        self._args = ca, urls, cert, key
+        own = (cert, key) if cert is not None else (os.environ.get(CERT), os.environ.get(KEY))
+        self._files = [file for file in (ca or os.environ.get(CA), *own) if file]
+        self._seen = self._state()
+        self._context = create_tls_context(*self._args)
+
+    def __call__(self) -> ssl.SSLContext | None:
+        """Return the context for a new connection."""
+        if self._context is not None and (seen := self._state()) != self._seen:
+            self._seen = seen
+            try:
+                self._context = create_tls_context(*self._args)
+            except Malformed as error:
+                _log.warning("%s; keeping the previous TLS settings", error.detail)
+        return self._context
+
+    def _state(self) -> list[tuple[int, ...]]:
+        """Return a fingerprint of each file that changes when the file does."""
+        states: list[tuple[int, ...]] = []
+        for file in self._files:
+            state: tuple[int, ...] = ()
+            with suppress(OSError):
+                found = os.stat(file)
+                state = (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
+            states.append(state)
+        return states

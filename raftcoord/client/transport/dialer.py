@@ -1,0 +1,216 @@
+"""Connection setup: WebSocket handshake, HTTP fallback, and checks of the node's identity."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import aiohttp
+
+from raftcoord.client.errors import Misused
+from raftcoord.client.transport.addresses import TlsProvider
+from raftcoord.client.transport.http_connection import (
+    HttpConnection,
+    NotFromNode,
+    UpgradeRefused,
+    check_upgrade,
+)
+from raftcoord.client.transport.stream import NodeConnection, NoResponse, Response, Stream, error_of
+from raftcoord.errors import (
+    Malformed,
+    MethodNotAllowed,
+    NotFound,
+    RaftcoordError,
+    Unauthenticated,
+    rest_wanted,
+)
+
+CONNECT_TIMEOUT: Final = 3.0
+"""Seconds allowed for connecting to one node."""
+HANDSHAKE_TIMEOUT: Final = 2.0
+"""Part of CONNECT_TIMEOUT allowed for the WebSocket handshake, which some proxies never answer."""
+TOO_MANY_REQUESTS: Final = 429
+STATUS_RETRY_DELAY: Final = 0.05
+"""Seconds before a rate-limited status request is retried; doubled for each retry."""
+UNREACHABLE: Final = (aiohttp.ClientError, OSError, TimeoutError, NoResponse)
+"""Exceptions that mean that no node responds at an address."""
+_UNKNOWN: Final = {"role": "unknown", "leader_http": None}
+"""Placeholder status of a node that rate-limited the request; it is read again later."""
+_NO_STREAM: Final = (Malformed, MethodNotAllowed, NotFound)
+"""A node's errors if a proxy removed the handshake's headers, or if the node has no /v1/stream."""
+_UNKNOWN_SIGNER: Final = frozenset((2, 18, 19, 20, 21))
+"""OpenSSL's error codes for an unknown issuer (x509_vfy.h, X509_V_ERR_*)."""
+
+
+class OtherCluster(NoResponse):
+    """Raised when a node belongs to a different cluster than the client.
+
+    Attributes:
+        successor: name of that cluster if it may replace the client's; otherwise None.
+    """
+
+    def __init__(self, text: str, successor: str | None = None) -> None:
+        super().__init__(text, sent=False)
+        self.successor = successor
+
+
+class Connected(NamedTuple):
+    """A connection, and the status of its node."""
+
+    connection: NodeConnection
+    status: dict[str, Any]
+
+
+class Dialer:
+    """Factory of node connections for one event loop.
+
+    Args:
+        connector: factory for the aiohttp connector; None for TCP.
+        tls: returns the TLS context for https:// addresses.
+        credential: sent with each request and each handshake.
+
+    Attributes:
+        cluster: name of the cluster that nodes must belong to; None until a node has responded.
+    """
+
+    def __init__(
+        self,
+        connector: Callable[[], aiohttp.BaseConnector] | None,
+        tls: TlsProvider,
+        credential: str | None,
+    ) -> None:
+        self.cluster: str | None = None
+        self._connector = connector or partial(aiohttp.TCPConnector, limit=0)
+        self._tls = tls
+        self._headers = {} if credential is None else {"Authorization": f"Bearer {credential}"}
+        self._http: aiohttp.ClientSession | None = None
+
+    async def open(self, url: str) -> Connected:
+        """Connect to a node, by WebSocket if the network allows it.
+
+        Raises:
+            Misused: the server is not a raftcoord node, or belongs to another cluster.
+            RaftcoordError: the node rejected the connection.
+            One of UNREACHABLE: the node does not respond.
+        """
+        if self._http is None:
+            self._http = aiohttp.ClientSession(
+                connector=self._connector(),
+                headers=self._headers,
+                raise_for_status=check_upgrade,
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
+            )
+        tls = self._tls() or True
+        failure: Exception | None = None
+        try:
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT):
+                stream = await Stream.open(self._http, url, tls)
+            return await self._identify(stream)
+        except UpgradeRefused as rejection:
+            if rejection.response and not isinstance(error_of(rejection.response), _NO_STREAM):
+                raise self._rejection(url, rejection.response) from rejection
+        except aiohttp.ClientSSLError as error:
+            raise _tls_error(url, error) from error
+        except (aiohttp.ClientConnectorError, OtherCluster):
+            raise
+        except aiohttp.ServerDisconnectedError:
+            text = "connection closed without a response; the node may require https://"
+            failure = NoResponse(text, sent=False)
+        except UNREACHABLE as error:
+            failure = error
+        # A proxy may decline WebSockets with an error page, or break the connection.
+        plain = HttpConnection(url, self._http, tls, is_fallback=failure is not None)
+        try:
+            return await self._identify(plain)
+        except OtherCluster:
+            raise
+        except UNREACHABLE as error:
+            raise failure or error from error
+
+    async def _identify(self, connection: NodeConnection) -> Connected:
+        """Read the status of the node at the other end; close the connection if that fails."""
+        try:
+            return Connected(connection, await self.status(connection))
+        except BaseException:
+            await connection.close()
+            raise
+
+    async def status(self, connection: NodeConnection) -> dict[str, Any]:
+        """Return the status of a node. Raises as `open`."""
+        try:
+            response = await connection.request("GET", "/v1/status")
+            if response.status == TOO_MANY_REQUESTS and self.cluster is None:
+                return _UNKNOWN  # it is a node, and there is no cluster name to compare yet
+            delay = STATUS_RETRY_DELAY
+            while response.status == TOO_MANY_REQUESTS:  # reconnecting would cost another request
+                wanted = rest_wanted(error_of(response))
+                await asyncio.sleep(max(delay, wanted) * random.uniform(1.0, 2.0))
+                delay *= 2
+                response = await connection.request("GET", "/v1/status")
+        except NotFromNode as error:
+            # If the client has reached the cluster before, the failure is temporary.
+            if error.is_temporary or self.cluster is not None:
+                raise
+            raise _not_a_node(connection.url, f": {error}") from error
+        if response.status != 200:
+            raise self._rejection(connection.url, response)
+        value: dict[str, Any] = response.value
+        if "leader_http" not in value:
+            raise _not_a_node(connection.url)
+        if self.cluster not in (None, value["cluster"]):
+            raise self._other_cluster(connection.url, value)
+        self.cluster = value["cluster"]
+        return value
+
+    def _rejection(self, url: str, response: Response) -> RaftcoordError:
+        """Return the error for a rejected connection, with advice on how to fix it."""
+        error = error_of(response)
+        text = f"{url}: {error.detail}"
+        if isinstance(error, Unauthenticated):
+            text = f"{url} requires authentication: {error.detail}"
+            if self._headers:
+                text = f"{url} does not know this credential: {error.detail}"
+            text += (
+                "; pass credential= (RAFTCOORD_CREDENTIAL), or over https a certificate, cert="
+                " (RAFTCOORD_CERT), which must name an existing identity"
+            )
+        return type(error)(text, **error.fields)
+
+    def _other_cluster(self, url: str, status: dict[str, Any]) -> Exception:
+        """Return the error for a node of another cluster.
+
+        A cluster restored from a backup or from the last member of the client's cluster may replace
+        it, never the reverse. A node that is not ready may not know its ancestors yet.
+        """
+        text = f"{url} belongs to cluster {status['cluster']}, not {self.cluster}"
+        if self.cluster in [each["cluster"] for each in status["ancestors"]]:
+            return OtherCluster(text, status["cluster"])
+        if status["ready"]:
+            return Misused(f"{text}: create a new client for it", reason="foreign", url=url)
+        return OtherCluster(text)
+
+    async def close(self) -> None:
+        """Close the HTTP client."""
+        if self._http is not None:
+            await self._http.close()
+
+
+def _not_a_node(url: str, reason: str = "") -> Misused:
+    return Misused(f"{url} is not a raftcoord node{reason}", reason="foreign", url=url)
+
+
+def _tls_error(url: str, error: aiohttp.ClientSSLError) -> Misused:
+    """Return the error for a failed TLS handshake, which a retry cannot fix."""
+    reason = getattr(error, "certificate_error", None) or error.os_error
+    text = f"the TLS handshake with {url} failed: {reason}"
+    if getattr(reason, "reason", None) == "WRONG_VERSION_NUMBER":
+        text = f"{url} does not use TLS: use http://"
+    elif isinstance(reason, ssl.SSLCertVerificationError):
+        text = f"the certificate of {url} is not trusted here: {reason.verify_message}"
+        if reason.verify_code in _UNKNOWN_SIGNER:
+            text += "; pass its authority's certificate as ca (--ca, RAFTCOORD_CA)"
+    return Misused(text, reason="tls", url=url)
