@@ -1,9 +1,8 @@
-"""Requests below HTTP: the same routes, handlers and gateway, without a byte of HTTP around them.
+"""Direct protocol: reaches the server's routes, handlers and gateway without HTTP.
 
-A connection of the simulated network carries one request at a time, as most clients use HTTP. A
-frame is four bytes of length and MessagePack: [method, target, body, idempotency key?] there,
-[status, revision, body] back. What happens to a connection means the same as with HTTP: one that
-closes cancels the handler, as the door does.
+A connection carries one request at a time. A frame is a four-byte length followed by MessagePack:
+[method, target, body, idempotency key?] for a request, [status, revision, body] for a response. As
+with HTTP, closing the connection cancels the handler.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from raftcoord.server.http.server import HttpApp
 
 LISTEN = 0.5
 OF_MANY = -1
-"""In place of a revision: what a watch tells is of many."""
+"""Placeholder revision for a watch response, which covers many revisions."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode_answer = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
 _to_json = msgspec.json.Encoder().encode
@@ -40,25 +39,25 @@ _decode = msgspec.msgpack.Decoder(_Asked).decode
 
 
 def frame(value: Any) -> bytes:
-    """A value on the wire."""
+    """Encode a value as a frame."""
     data = _encode(value)
     return len(data).to_bytes(4, "big") + data
 
 
 def unframe(buffer: bytes) -> bytes | None:
-    """What the frame at the begin of a buffer holds; None where it is not whole."""
+    """Return the payload of the buffer's first frame, or None if it is incomplete."""
     end = 4 + int.from_bytes(buffer[:4], "big")
     return buffer[4:end] if len(buffer) >= max(end, 4) else None
 
 
 def answer_of(buffer: bytes) -> tuple[int, int, bytes] | None:
-    """Status, revision and body, once all of the answer is here."""
+    """Return (status, revision, body), or None if the response is incomplete."""
     data = unframe(buffer)
     return None if data is None else _decode_answer(data)
 
 
 class _Request:
-    """As much of a request as handlers look at: its body and headers."""
+    """The part of aiohttp's request that handlers use: body and headers."""
 
     __slots__ = ("_body", "headers", "method")
 
@@ -73,25 +72,22 @@ class _Request:
 
     @property
     def content(self) -> _Request:
-        """Its own stream, which has ended."""
+        """The body stream, which is always complete."""
         return self
 
     @property
     def content_length(self) -> int:
-        """Bytes of the body."""
         return len(self._body)
 
     def is_eof(self) -> bool:
-        """All of it is here."""
         return True
 
     def read_nowait(self) -> bytes:
-        """All of it."""
         return self._body
 
 
 class Desk(asyncio.Protocol):
-    """A member's end of a connection."""
+    """Server side of a direct connection."""
 
     def __init__(self, door: HttpApp) -> None:
         self._door = door
@@ -131,9 +127,9 @@ class Desk(asyncio.Protocol):
 
 
 async def _listen(answer: Response) -> Response:
-    """What a watch tells within `LISTEN` seconds, as one answer.
+    """Collect the events of a watch for `LISTEN` seconds into one response.
 
-    since, seen: it is told of all revisions behind the one, up to the other.
+    The response covers the revisions after `since`, up to and including `seen`.
     """
     since = seen = answer.revision
     told: list[Any] = []
@@ -147,14 +143,14 @@ async def _listen(answer: Response) -> Response:
                     elif value is not None:
                         told.append(value)
     except (TimeoutError, RaftcoordError):
-        pass  # it is what was told until then
+        pass  # return the events received so far
     finally:
         answer.messages.close()
     return Response({"since": since, "seen": seen, "told": told}, OF_MANY)
 
 
 async def _answer(door: HttpApp, asked: _Asked) -> Response:
-    """What `HttpApp` makes of a request."""
+    """Route and handle a request as `HttpApp` does."""
     try:
         path, _, query = asked.target.partition("?")
         handler, names = door._router.resolve(asked.method, path)

@@ -12,7 +12,7 @@ _absent: Any = _refuse
 
 
 class BareLoop(asyncio.AbstractEventLoop):
-    """Says so where something real is asked for; the trivial rest of the face is here, too."""
+    """Event loop base that rejects real I/O and stubs the trivial asyncio methods."""
 
     add_reader = remove_reader = add_writer = remove_writer = _absent
     add_signal_handler = remove_signal_handler = _absent
@@ -34,10 +34,10 @@ class BareLoop(asyncio.AbstractEventLoop):
         return False
 
     def set_debug(self, enabled: bool) -> None:
-        """There is no debug mode: it would look at real time."""
+        """Do nothing: debug mode would read the real clock."""
 
     async def shutdown_asyncgens(self) -> None:
-        """For asyncio's Runner."""
+        """Do nothing; `asyncio.Runner` requires this method."""
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """For asyncio's Runner."""
+        """Do nothing; `asyncio.Runner` requires this method."""

@@ -1,8 +1,8 @@
-"""Two builds of the product, for clusters that are upgraded while they work.
+"""An old and a new build of the server, for rolling upgrades.
 
-Both builds run the same code; they differ in the highest feature level that they know. The newer
-one treats a session's `meta` as a field that came with its last level: an older build would not
-understand it, so the log must not contain it before every member is new.
+Both run the same code and differ only in the highest feature level they support. The new build
+treats a session's `meta` as a field introduced by its last level, so the log must not contain that
+field until every member is upgraded.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ NEW = Levels(*OLD.steps, {**LEVELS.steps[-1], "session.open": Change(2, ("meta",
 
 ORDINARY = OpenSession(5_000)
 ADVANCED = OpenSession(5_000, {"host": "a"})
-"""What only the newer build knows."""
+"""A command that only the new build supports."""
 
 
 def without_news(gateway: Gateway) -> None:
-    """Let a gateway refuse what an older build would not understand.
+    """Make a gateway reject commands that the old build does not support.
 
-    That one would say `malformed`, which the judges take for a mistake of the load.
+    A real old build would respond with `malformed`, which the checkers treat as a workload bug.
     """
     send = gateway.send
 

@@ -1,4 +1,4 @@
-"""Many seeds over all cores, and what came of them."""
+"""Campaigns: run many seeds in parallel and summarize the outcomes."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from chaos.simulation.profiles import PROFILES, Profile
 from chaos.simulation.results import Results, kind_hash
 
 BOUND = 120.0
-"""Processor seconds of one seed; the longest seen took a tenth of it."""
+"""CPU seconds allowed per seed; the slowest seed observed took a tenth of this."""
 FIVE_EVERY = 4
-"""With the profile `mixed`, of so many seeds one is played with five members."""
+"""In the `mixed` profile, every Nth seed runs with five members."""
 UPGRADE_EVERY = 20
-"""With the profile `mixed`, of so many seeds one is that of a cluster that is upgraded."""
+"""In the `mixed` profile, every Nth seed runs a rolling upgrade."""
 PROGRESS = 0.5
 CHOICES = ("mixed", *PROFILES, "both")
 
 
 class Job(Struct, frozen=True):
-    """One run: a seed in a kind of world, with its own schedule where `steps` is None."""
+    """A seed and profile to run. If `steps` is None, the seed generates the schedule."""
 
     seed: int
     profile: Profile
@@ -36,7 +36,7 @@ class Job(Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Run:
-    """A job and what came of it. `known`: it was not played, a results file told."""
+    """A job and its outcome. `known` is true if the outcome came from a results file."""
 
     job: Job
     outcome: Outcome | Lost
@@ -44,7 +44,7 @@ class Run:
 
     @property
     def bad(self) -> bool:
-        """Whether a rule was broken, or nobody can say whether."""
+        """Whether the run found a violation or produced no result."""
         return isinstance(self.outcome, Lost) or self.outcome.broken is not None
 
 
@@ -52,7 +52,7 @@ Play = Callable[[Job], Outcome]
 
 
 def play(job: Job) -> Outcome:
-    """One run, here and now."""
+    """Run one job in this process."""
     from chaos.simulation.simulate import simulate
 
     return simulate(job.seed, job.profile, steps=job.steps)
@@ -62,7 +62,7 @@ PRELOAD = ("chaos.simulation.simulate",)
 
 
 def profile_of(seed: int, choice: str) -> tuple[str, ...]:
-    """The names of the profiles that a seed is played in."""
+    """Return the names of the profiles in which a seed runs."""
     if choice == "both":
         return ("three", "five")
     if choice == "mixed" and seed % UPGRADE_EVERY == UPGRADE_EVERY - 1:
@@ -74,7 +74,7 @@ def profile_of(seed: int, choice: str) -> tuple[str, ...]:
 
 @dataclass
 class Summary:
-    """What a campaign comes to."""
+    """Totals over the runs of a campaign."""
 
     runs: int = 0
     known: int = 0
@@ -89,7 +89,6 @@ class Summary:
     undecided: Counter[str] = field(default_factory=Counter)
 
     def add(self, run: Run) -> None:
-        """One run more."""
         self.runs += 1
         outcome = run.outcome
         if isinstance(outcome, Lost):
@@ -108,11 +107,11 @@ class Summary:
 
     @property
     def bad(self) -> int:
-        """Runs in which a rule was broken, or of which nobody can say whether."""
+        """Number of runs that found a violation or produced no result."""
         return self.lost + self.violations.total()
 
     def lines(self, wall: float) -> Iterator[str]:
-        """For the terminal. `wall`: real seconds that the campaign took."""
+        """Yield the summary for the terminal. `wall` is the elapsed real time in seconds."""
         from_file = f" ({self.known} from the results file)" if self.known else ""
         ways = f"{self.ways['http']} of them over HTTP, {self.ways['stream']} by the stream"
         yield f"{self.runs} runs{from_file} in {wall:.0f} s, {ways}"
@@ -143,13 +142,14 @@ def _counted(counter: Counter[str]) -> str:
 
 @dataclass(frozen=True)
 class Campaign:
-    """Seeds, worlds, and how to play them.
+    """A list of jobs and the settings for running them.
 
     Args:
-        jobs: what to play, in this order. processes: how many at a time.
-        results: where the runs are kept, None for nowhere.
-        play: plays one job; a function at the top of a module.
-        bound: processor seconds one job may take.
+        jobs: the jobs, in starting order.
+        processes: number of parallel workers.
+        results: file that records the outcomes, or None.
+        play: module-level function that runs one job.
+        bound: CPU seconds allowed per job.
     """
 
     jobs: Sequence[Job]
@@ -159,11 +159,12 @@ class Campaign:
     bound: float = BOUND
 
     def go(self, told: Callable[[Run, Summary], None], summary: Summary) -> None:
-        """Play them all; `told` hears of each run as it ends, and what there is so far.
+        """Run all jobs, adding each to `summary` and then calling `on_result`.
 
-        Raises CannotRead and Unreadable where the results cannot be read, OSError where they cannot
-        be kept; KeyboardInterrupt passes through, with all processes ended and the summary as far
-        as it came.
+        Raises:
+            CannotRead, Unreadable: the results file cannot be read.
+            OSError: the results file cannot be written.
+            KeyboardInterrupt: all workers are stopped, and `summary` covers the finished runs.
         """
         results = Results(self.results)
         try:
@@ -194,10 +195,10 @@ class Campaign:
 
 
 def describe(run: Run, options: str = "") -> Iterator[str]:
-    """What a bad run comes to, for the terminal, and how to see it again.
+    """Yield a description of a failed run and the commands that reproduce it.
 
     Args:
-        options: what the campaign was given besides, with a space before it.
+        options: the campaign's other command-line options, with a leading space.
     """
     job, outcome = run.job, run.outcome
     if isinstance(outcome, Lost):
@@ -213,11 +214,12 @@ def describe(run: Run, options: str = "") -> Iterator[str]:
 
 
 class Progress:
-    """The line that says how far it is, rewritten where there is a terminal.
+    """Progress line.
 
     Args:
-        total: how many runs there will be. write: puts text on the terminal.
-        live: whether it is one; else a line comes every half a minute.
+        total: number of runs in the campaign.
+        write: writes text to the terminal.
+        live: rewrite the line in place; if false, print a new line every 30 seconds.
     """
 
     def __init__(self, total: int, write: Callable[[str], None], *, live: bool) -> None:
@@ -229,7 +231,7 @@ class Progress:
         self._shown = False
 
     def tick(self, summary: Summary) -> None:
-        """One more has ended."""
+        """Update the line after a run has finished."""
         now = time.monotonic()
         if now - self._last < (PROGRESS if self._live else 30.0):
             return
@@ -247,12 +249,12 @@ class Progress:
             self._write(f"{text}\n")
 
     def clear(self) -> None:
-        """Make room for a line."""
+        """Erase the line so that other output can be printed."""
         if self._shown:
             self._write("\r\x1b[K")
             self._shown = False
 
     @property
     def wall(self) -> float:
-        """Real seconds since it began."""
+        """Elapsed real time in seconds."""
         return time.monotonic() - self._began

@@ -1,6 +1,6 @@
-"""Simulated clients: each a host of its own, with an agent for each load.
+"""Simulated clients: one host per client, with one agent per workload.
 
-They run the loads of `chaos.workloads` as they are and write the same history as real ones.
+Agents run the workloads of `chaos.workloads` unchanged and record the same history as real clients.
 """
 
 from __future__ import annotations
@@ -31,22 +31,23 @@ if TYPE_CHECKING:
     from chaos.simulation.loop import VirtualLoop
 
 BREATHLESS = 0.5
-"""The share of operations that begin right after the one before; the time is made up for later."""
+"""Share of operations that start right after the previous one; later pauses compensate."""
 STEP = 0.05
 BEAT = 10 * STEP
-"""Virtual seconds between the instants at which the agents of a host in step send requests: those
-that follow their last answer at once, and all others."""
+"""Time grids, in virtual seconds, on which the lockstep host sends requests: `STEP` for
+back-to-back requests, `BEAT` for all others.
+"""
 SHARE = 4
-"""How many times as much as another host that host does."""
+"""Load of the lockstep host, as a multiple of any other host's load."""
 USUAL = ("locks", "sessions", "keyed", "simple")
-"""What the agents of that host do. In a world without any of these no host is in step."""
+"""Workloads of the lockstep host. A run with none of them has no lockstep host."""
 UNCONTENDED = 4
-"""Further agents of that host, each with its own lock: nodes answer their requests in groups."""
+"""Extra lockstep agents with one private lock each, which nodes respond to in groups."""
 IMPATIENT = 0.01
-"""The share of requests whose caller hangs up soon."""
+"""Share of requests for which the client disconnects early."""
 
 OF_THE_LIBRARY = OfTheLibrary.name
-"""What the clients do by the client library; they do where they use the stream."""
+"""The workload that uses the client library; it runs only in stream mode."""
 
 Write = Callable[[Invoke | Result], None]
 
@@ -55,14 +56,15 @@ class SimAgent(Caller):
     """An agent in virtual time.
 
     Args:
-        ports: node → the port of its desk or door.
-        pause: mean seconds from the begin of one operation to that of the next, at least.
-        streams: the connections that it shares with others; it has its own where there are none.
-        native: the client library of its host.
-        write: puts a line into the history.
-        credential: shown where a request has none of its own.
-        in_step: it sends its requests at the same instants as the others of its host, and to the
-            same node, which makes batches of them.
+        ports: node → its direct or HTTP port.
+        write: appends a line to the history.
+        pause: minimum mean interval between the starts of two operations, in seconds.
+        streams: connections shared with other agents; if None, the agent opens its own.
+        native: the host's instance of the client library.
+        impatient: share of requests for which the agent disconnects early.
+        credential: sent with requests that have no credential of their own.
+        lockstep: send at the same instants and to the same node as the host's other agents, so that
+            the node batches the requests.
     """
 
     def __init__(
@@ -107,7 +109,7 @@ class SimAgent(Caller):
         return await self._native.grasp(name, self.name, ttl=ttl, wait=wait)
 
     def stop(self) -> None:
-        """Finish what was begun, and rest no more."""
+        """Let the current step finish, skipping its pauses."""
         self.stopping = True
         if self._resting is not None and not self._resting.done():
             self._resting.set_result(None)
@@ -124,9 +126,9 @@ class SimAgent(Caller):
         timer.cancel()
 
     def close(self) -> None:
-        """Close its connections, and with that take back what is under way."""
+        """Close the agent's connections, which cancels its request in flight."""
         if self._limit is not None:
-            with suppress(RuntimeError):  # the answer is there
+            with suppress(RuntimeError):  # the response has already arrived
                 self._limit.reschedule(self._loop.time())
         if self._streams is not None:
             self._streams.leave()
@@ -187,17 +189,20 @@ def _wake(resting: asyncio.Future[None]) -> None:
 
 
 class Clients:
-    """All clients of a world.
+    """All clients of a simulation.
 
     Args:
-        ports: node → where the clients speak to it. doors: node → its port for HTTP.
-        count: how many hosts, the last of which is in step (see `SimAgent`) and speaks HTTP.
-        load: operations of all together in a virtual second.
-        loads: names of workloads; all where it is empty. credential: as of `SimAgent`.
+        ports: node → the port that clients connect to.
+        http_ports: node → its HTTP port.
+        count: number of hosts. The last one runs in lockstep (see `SimAgent`) and never uses the
+            direct protocol.
+        load: total operations per virtual second.
+        loads: workload names; empty means all.
+        credential: see `SimAgent`.
 
     Attributes:
-        counts: outcome → how many operations.
-        waiting: operations that have no outcome yet, by their ids.
+        counts: outcome → number of operations.
+        waiting: id → operation that has not completed.
     """
 
     def __init__(
@@ -236,7 +241,7 @@ class Clients:
         self._tasks: list[asyncio.Task[None]] = []
 
     def begin(self) -> None:
-        """Start them."""
+        """Start all agents."""
         if self._in_step is not None:
             self._loop.net.in_step.add(self._in_step)
         for number in range(1, self._count + 1):
@@ -254,7 +259,7 @@ class Clients:
                     self._tasks.append(self._loop.create_task(_work(agent, kind(agent))))
 
     def _kinds_of(self, host: str) -> list[type[Workload]]:
-        """Return what the agents of a host do. Those in step do what most traffic consists of."""
+        """Return a host's workloads. The lockstep host runs only the most common ones."""
         if host != self._in_step:
             return self._kinds
         usual = [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
@@ -268,7 +273,7 @@ class Clients:
         pause: float = 0.0,
         impatient: float = 0.0,
     ) -> SimAgent:
-        """A caller, of these nodes; of all where it is None."""
+        """Create an agent that connects to `nodes`, by default to all nodes."""
         streams, native, host = None, None, name.partition(".")[0]
         in_step, way, known = host == self._in_step, self._way, self._ports
         if in_step and way == "desk":
@@ -294,13 +299,13 @@ class Clients:
         )
 
     def stop(self) -> None:
-        """Let all of them finish."""
+        """Let all agents finish."""
         for agent in self._agents:
             agent.stop()
 
     @property
     def done(self) -> bool:
-        """Whether all have finished."""
+        """Whether all agents have finished."""
         return all(task.done() for task in self._tasks)
 
     def _note(self, line: Invoke | Result) -> None:

@@ -1,4 +1,4 @@
-"""`python3 -m chaos simulate`: seeds in, a verdict out."""
+"""Command line of `python3 -m chaos simulate`."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ NOT_TOLD = {
     "trace": "for the trace hash of one seed give --seeds SEED",
     "schedule": "a story is told of the seed's own faults; for those of a file give --seeds SEED",
 }
-"""Options that mean nothing to a story, and what to do instead."""
+"""Options that conflict with --explain, each with advice for the user."""
 
 
 class Explain(Protocol):
-    """Writes the story of a seed; the exit code."""
+    """A function that writes the report for a seed and returns the exit status."""
 
     def __call__(self, seed: int, profile: Profile, out: Path, say: Say) -> int: ...
 
@@ -41,10 +41,10 @@ def register(
     explain: Explain,
     play: Play | None = None,
 ) -> None:
-    """Add `simulate` to the commands.
+    """Add the `simulate` subcommand.
 
     Args:
-        play: plays one job, for tests; a function at the top of a module.
+        play: module-level function that runs one job; tests replace it.
     """
     from chaos.simulation import campaign
 
@@ -79,7 +79,9 @@ def register(
 
 
 def _go(options: argparse.Namespace, explain: Explain, play: Play) -> int:
-    """Raises OSError, Unreadable, CannotRead, and KeyboardInterrupt where nothing is known yet."""
+    """Run the command. Raises OSError, Unreadable, CannotRead, or KeyboardInterrupt outside a
+    campaign.
+    """
     problem = _problem(options)
     if problem is not None:
         return _refuse(problem)
@@ -120,7 +122,7 @@ def _refuse(sentence: str) -> int:
 
 
 def _profile(name: str, options: argparse.Namespace) -> Profile:
-    """Raises ValueError for a workload that there is not."""
+    """Apply the options to a profile. Raises ValueError for an unknown workload."""
     values: dict[str, Any] = {}
     if options.seconds is not None:
         values["seconds"] = options.seconds
@@ -134,7 +136,7 @@ def _profile(name: str, options: argparse.Namespace) -> Profile:
 
 
 def _again(options: argparse.Namespace) -> str:
-    """What has to be said again to see the same."""
+    """Return the options needed to reproduce a run."""
     given = ""
     if options.seconds is not None:
         given += f" --seconds {options.seconds:g}"

@@ -1,11 +1,13 @@
-"""A disk that forgets what was not synced, and can be made to fail.
+"""Simulated disk that loses unsynced data and can inject I/O errors.
 
-`SimDisk` stands where `RealDisk` does. It keeps what is on the platter and what is only in the
-page cache apart: a killed process loses nothing it wrote; a power cut leaves of each file a
-random prefix of the writes since its last sync, the last one of them perhaps torn at 512-byte
-sectors, or any of their sectors, and of each folder a random prefix of the creations, renames and
-removals since its last sync. After a failed sync the kernel calls the lost pages clean, so a
-repeated sync succeeds and the data is gone all the same; so it is here.
+`SimDisk` replaces `RealDisk` and keeps the page cache separate from durable storage:
+
+- A killed process loses none of its writes.
+- After a power cut, each file keeps a random prefix of its unsynced writes (the last one possibly
+  torn at 512-byte sectors) or a random subset of their sectors. Each directory keeps a random
+  prefix of its unsynced creations, renames and removals.
+- After a failed sync the lost pages count as clean, as in the kernel: a second sync succeeds
+  although the data is gone.
 """
 
 import errno
@@ -18,23 +20,24 @@ from chaos.simulation.inodes import Inode, Resize, Write
 
 Moment = Literal["before", "middle", "after"]
 Hook = Callable[[int, str, str, Moment], None]
-"""Called with the operation's number, name, path and the moment; may raise `Killed`.
+"""Called with the operation's number, name, path and moment; may raise `Killed`.
 
-"middle" comes only in a write, when half of its bytes are written.
+Only a write has a "middle", when half of its bytes are written.
 """
 Watch = Callable[[str, str, int], None]
-"""Called with name, path and size in bytes (of a write, a truncate, an allocation; else 0) of
-each changing operation that was done."""
+"""Called after each mutating operation with its name, path and size in bytes (0 except for write,
+truncate and allocate).
+"""
 
 
 class Killed(BaseException):
-    """The process was killed here. Whatever it still does to the disk raises this again."""
+    """Raised when the process is killed, and again by each of its later disk operations."""
 
 
 def kill_at(number: int, moment: Moment) -> Hook:
-    """A hook that kills the process at one moment of one operation.
+    """Return a hook that kills the process at the given moment of the given operation.
 
-    A moment that the operation does not have ("middle" of a sync) is never reached.
+    The hook never fires if the operation has no such moment, e.g. the "middle" of a sync.
     """
 
     def hook(at: int, operation: str, path: str, now: Moment) -> None:
@@ -45,11 +48,11 @@ def kill_at(number: int, moment: Moment) -> Hook:
 
 
 _FolderChange = Callable[[dict[str, "Inode | None"]], None]
-"""Changes the names: path → file, or None for a folder."""
+"""A change to the name table, which maps a path to its inode, or to None for a directory."""
 
 
 class SimFile:
-    """An open file of a `SimDisk`; it dies with its process."""
+    """An open file of a `SimDisk`, valid until its process dies."""
 
     def __init__(self, disk: "SimDisk", path: str, inode: Inode) -> None:
         self._disk = disk
@@ -79,13 +82,13 @@ class SimFile:
         self._offset = offset + size
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes."""
+        """Read up to `size` bytes."""
         inode = self._alive()
         self._disk.check_read(self._path)
         return inode.cached.read(offset, size)
 
     def write_durable(self, offset: int, data: bytes) -> None:
-        """Two operations: the process may be killed between them."""
+        """Write and sync as two operations, so that the process can be killed between them."""
         self.seek(offset)
         self.write(data)
         self.sync()
@@ -96,14 +99,14 @@ class SimFile:
         self._offset = offset
 
     def truncate(self, size: int) -> None:
-        """Cut or extend."""
+        """Shrink or extend the file."""
         inode = self._alive()
         self._disk.operate(
             "truncate", self._path, lambda: inode.change(Resize(size, False)), size=size
         )
 
     def allocate(self, size: int) -> None:
-        """Reserve; a full disk leaves the file as it was."""
+        """Reserve space. If the disk is full, the file is unchanged."""
         inode = self._alive()
 
         def grow() -> None:
@@ -113,7 +116,7 @@ class SimFile:
         self._disk.operate("allocate", self._path, grow, size=size)
 
     def sync(self) -> None:
-        """What was written so far survives a power cut."""
+        """Make all writes so far durable."""
         inode = self._alive()
 
         def sync() -> None:
@@ -126,27 +129,25 @@ class SimFile:
         self._disk.operate("sync", self._path, sync)
 
     def size(self) -> int:
-        """Length in bytes."""
         return self._alive().cached.size
 
     def close(self) -> None:
-        """Nothing is synced by it. What a dead process had open is closed already, and its objects
-        may try that late."""
+        """Do nothing: closing does not sync, and objects of a dead process may call this late."""
 
 
 class SimDisk:
-    """One machine's disk. `crash` ends the process that uses it and starts the next one.
+    """The disk of one host. `crash` ends the current process and admits the next one.
 
     Attributes:
-        operations: how many changing operations were begun.
-        hook: called around each of them; it ends with the process.
-        watch: told of each of them that was done; it stays.
-        capacity: bytes that all files together may take; None for no limit.
-        fail_next_sync: let the next file sync raise EIO.
-        fail_next: operation of which the next one raises EIO: "write", of which half is done,
-            "sync_dir", "create", "rename", "remove" … of which nothing is.
-        failing_reads: how many of the next reads raise EIO.
-        life: how often it crashed.
+        operations: number of mutating operations started.
+        hook: called around each mutating operation; cleared by a crash.
+        watch: called after each mutating operation; survives a crash.
+        capacity: limit on the total size of all files in bytes, or None.
+        fail_next_sync: make the next file sync raise EIO.
+        fail_next: name of an operation that raises EIO once. A failing "write" is half done;
+            "sync_dir", "create", "rename", "remove" and the others have no effect.
+        failing_reads: number of upcoming reads that raise EIO.
+        life: number of crashes so far.
     """
 
     def __init__(self) -> None:
@@ -164,10 +165,10 @@ class SimDisk:
         self._unsynced: dict[str, list[_FolderChange]] = {}
         self._locks: set[str] = set()
 
-    # What a test does to it.
+    # Fault injection and inspection.
 
     def crash(self, rng: Random | None = None, *, power: bool = False) -> None:
-        """End the process: kill keeps everything written, a power cut what `rng` leaves of it."""
+        """End the process. With `power`, `rng` decides which unsynced changes survive."""
         self.life += 1
         self._dead = False
         self.hook = None
@@ -190,31 +191,31 @@ class SimDisk:
         self._names = dict(reachable)
 
     def flip(self, path: str, offset: int, bit: int = 0) -> None:
-        """Damage one bit, in the cache and on the platter."""
+        """Flip one bit, both in the cache and in durable storage."""
         inode = self._inode(path)
         for image in (inode.cached, inode.durable):
             if offset < image.size:
                 image.put(offset, bytes([image.read(offset, 1)[0] ^ 1 << bit]))
 
     def content(self, path: str) -> bytes:
-        """What a reader would see."""
+        """Return the file's content as a reader would see it."""
         image = self._inode(path).cached
         return image.read(0, image.size)
 
     def used(self) -> int:
-        """Bytes that all files together take."""
+        """Return the total size of all files in bytes."""
         return sum(inode.cached.size for inode in self._names.values() if inode is not None)
 
-    # What its files ask it.
+    # Used by SimFile.
 
     def check_read(self, path: str) -> None:
-        """A file is read; EIO where that is to fail."""
+        """Raise EIO if this read is set to fail."""
         if self.failing_reads:
             self.failing_reads -= 1
             raise OSError(errno.EIO, os.strerror(errno.EIO), path)
 
     def need(self, inode: Inode, size: int) -> None:
-        """The file wants to be `size` bytes; ENOSPC where they are not there."""
+        """Raise ENOSPC if the file cannot grow to `size` bytes."""
         more = size - inode.cached.size
         if self.capacity is not None and more > 0 and self.used() + more > self.capacity:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -228,7 +229,7 @@ class SimDisk:
         *,
         size: int = 0,
     ) -> None:
-        """Do one counted operation, with the hook around it."""
+        """Run and count one mutating operation, calling the hook around it."""
         if self._dead:
             raise Killed(f"{name} of {path} by a process that is dead")
         self.operations += 1
@@ -262,14 +263,14 @@ class SimDisk:
             whole()
             hook(number, name, path, "after")
         except Killed:
-            # A hook may have ended the process itself: then the disk is the next one's already.
+            # If the hook called `crash` itself, the disk already belongs to the next process.
             self._dead = self.life == life
             raise
 
-    # Disk, see raftcoord.consensus.environment.
+    # The Disk interface of raftcoord.consensus.environment.
 
     def open(self, path: str, *, create: bool = False) -> SimFile:
-        """Open a file; with `create` make it."""
+        """Open an existing file, or with `create` a new one."""
         if not create:
             return SimFile(self, path, self._inode(path))
         if path in self._names:
@@ -280,7 +281,7 @@ class SimDisk:
         return SimFile(self, path, inode)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename within a folder."""
+        """Rename a file within its directory."""
         inode = self._inode(old)
 
         def change(names: dict[str, Inode | None]) -> None:
@@ -290,8 +291,7 @@ class SimDisk:
         self._change("rename", new, change)
 
     def remove(self, path: str) -> None:
-        """Remove a file."""
-        self._inode(path)  # there has to be one
+        self._inode(path)  # raises if the file does not exist
 
         def change(names: dict[str, Inode | None]) -> None:
             names.pop(path, None)
@@ -299,23 +299,22 @@ class SimDisk:
         self._change("remove", path, change)
 
     def list(self, path: str) -> list[str]:
-        """Names in a folder, sorted."""
+        """Return the sorted names in a directory."""
         self._check_folder(path or ".", path)
         return sorted(os.path.basename(p) for p in self._names if _folder(p) == path)
 
     def exists(self, path: str) -> bool:
-        """Whether it is there."""
         return path in self._names or _is_root(path)
 
     def make_dir(self, path: str) -> None:
-        """Make a folder and its parents."""
+        """Create a directory and its parents."""
         if self.exists(path):
             return
         self.make_dir(_folder(path))
         self._change("make_dir", path, lambda names: names.update({path: None}))
 
     def sync_dir(self, path: str) -> None:
-        """What changed in the folder survives a power cut."""
+        """Make the directory's changes durable."""
         self._check_folder(path or ".", path)
 
         def sync() -> None:
@@ -325,7 +324,7 @@ class SimDisk:
         self.operate("sync_dir", path, sync)
 
     def lock(self, path: str) -> bool:
-        """Held until the process ends."""
+        """Take a lock until the process ends. Return False if it is already held."""
         if path in self._locks:
             return False
         self._locks.add(path)

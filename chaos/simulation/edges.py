@@ -1,4 +1,4 @@
-"""The edges of a simulated process: virtual time, a simulated disk, a seeded generator."""
+"""Environment of a simulated process: virtual clock, simulated disk and seeded randomness."""
 
 from collections.abc import Callable
 from random import Random
@@ -10,21 +10,21 @@ from chaos.simulation.loop import VirtualLoop
 from raftcoord.consensus.environment import FAILED, JobDone
 
 _OLDEST = 1e5
-"""Seconds for which a host may have run when a process begins on it."""
+"""Maximum uptime of a host, in seconds, when a process starts on it."""
 
 
 class Exit(BaseException):
-    """The process ended itself. Nothing of it runs any more."""
+    """Raised when a simulated process exits by itself."""
 
 
 class SimEdges:
-    """What one life of one host may touch.
+    """The `Environment` of one simulated process.
 
     Args:
-        rate: how fast its monotonic clock runs; 1.01 gains a hundredth. Where it begins is drawn:
-            its zero means nothing, also not to the next process on the same host.
-        sync: seconds a job of the disk takes, least and most.
-        stopped: told why the process ended itself.
+        rate: speed of the monotonic clock; 1.01 is 1% fast. Each process gets a random origin, so
+            readings are not comparable across restarts.
+        sync: minimum and maximum duration of a disk job, in seconds.
+        stopped: called with the reason when the process exits by itself.
     """
 
     def __init__(
@@ -51,46 +51,40 @@ class SimEdges:
         self._stalled_until = 0.0
 
     def monotonic(self) -> float:
-        """Virtual seconds at this host's rate."""
+        """Return this host's clock reading in seconds."""
         return self._shown + (self._loop.now - self._since) * self.rate
 
     def run_clock_at(self, rate: float) -> None:
-        """From now on the monotonic clock shows `rate` seconds in a second.
-
-        Timers that are set from now on follow it, where it runs at all.
-        """
+        """Set the speed of the monotonic clock. New timers follow it unless `rate` is 0."""
         self._shown, self._since = self.monotonic(), self._loop.time()
         self.rate = rate
         if self._host is not None and rate:
             self._host.pace = 1 / rate
 
     def jump_clock(self, seconds: float) -> None:
-        """The monotonic clock leaps forward."""
+        """Move the monotonic clock forward."""
         self._shown += seconds
 
     def stall(self, seconds: float) -> None:
-        """No job of the disk that is given from now on ends before then."""
+        """Delay all new disk jobs until `seconds` from now."""
         self._stalled_until = max(self._stalled_until, self._loop.time() + seconds)
 
     @property
     def is_stalled(self) -> bool:
-        """Whether a stall is in force."""
         return self._stalled_until > self._loop.time()
 
     def go_on(self) -> None:
-        """End a stall for what is given from now on."""
+        """End the stall for new disk jobs."""
         self._stalled_until = 0.0
 
     def random(self) -> float:
-        """A draw of the seed's."""
         return self._rng.random()
 
     def random_bytes(self, count: int) -> bytes:
-        """Bytes of the seed's."""
         return self._rng.randbytes(count)
 
     def run(self, job: Callable[[], Any], done: JobDone, *, lane: str = "journal") -> None:
-        """The job happens all at once, when the disk gets to it."""
+        """Run a job atomically after the lane's earlier jobs and a random disk latency."""
         start = max(self._loop.time(), self._free_at.get(lane, 0.0), self._stalled_until)
         least, most = self.sync
         when = self._free_at[lane] = start + least + (most - least) * self._rng.random()
@@ -108,7 +102,7 @@ class SimEdges:
         self._loop.call_at(when, work)
 
     def fork(self, job: Callable[[], None], done: Callable[[int], None]) -> None:
-        """The child sees the state of now, and ends a while later."""
+        """Run the job on the current state, as a forked child would, and report its exit later."""
         status = 0
         try:
             job()
@@ -117,6 +111,6 @@ class SimEdges:
         self._loop.call_at(self._loop.time() + self._rng.uniform(0.001, 0.2), done, status)
 
     def stop(self, reason: str, status: int = 70) -> NoReturn:
-        """End this life."""
+        """Exit the process."""
         self._stopped(reason)
         raise Exit(reason)

@@ -1,9 +1,9 @@
-"""One end of a simulated TCP connection: asyncio's transport above, a kernel's socket below.
+"""One end of a simulated TCP connection: an asyncio transport on top of a kernel socket.
 
-The kernel's half (`receive`, `break_off`, what is on its way) goes on while the host is paused;
-the process's half (reading, moving unsent bytes, telling the protocol) are callbacks of the
-host. As in TCP, a receiver that does not read stops the sender: at most WINDOW bytes are on
-their way or unread, the rest waits in the sender's transport and is lost with its process.
+The kernel half (`receive`, `break_off`, bytes in flight) keeps working while the host is paused.
+The process half (reading, flushing, protocol callbacks) runs in the host's callbacks. As in TCP, a
+receiver that does not read blocks the sender: at most `WINDOW` bytes are in flight or unread. The
+rest waits in the sender's transport and is lost if its process dies.
 """
 
 import asyncio
@@ -20,37 +20,41 @@ _HIGH, _LOW = 64 << 10, 16 << 10
 _READ = 256 << 10
 
 FIN = b""
-"""What stands in a stream for its end."""
+"""End-of-stream marker."""
 
 AnyProtocol = asyncio.Protocol | asyncio.BufferedProtocol
 
 
 class Wire(Protocol):
-    """The network, as an endpoint sees it."""
+    """The network interface that an endpoint uses."""
 
     def carry(self, source: "Endpoint", parts: list[bytes]) -> None:
-        """Bring these, the last of which may be FIN, to the other end, in order.
+        """Deliver `parts` to the peer in order; the last one may be FIN.
 
-        What is written at this instant yet is added to the list.
+        Further writes at the same instant are appended to the list.
         """
 
     def carry_reset(self, source: "Endpoint") -> None:
-        """Bring a reset to the other end; it may overtake data."""
+        """Deliver a reset to the peer; it may overtake data."""
 
     def delivered(self, endpoint: "Endpoint", data: bytes, sent: float) -> None:
-        """A protocol was given these bytes, the first of which left at `sent`."""
+        """Report that a protocol received `data`, with its first byte sent at `sent`."""
 
     def closed(self, endpoint: "Endpoint") -> None:
-        """The socket is gone."""
+        """Report that the socket is closed."""
 
 
 class Endpoint(asyncio.Transport):
-    """A socket of `host` and its transport. `peer` is the other end.
+    """A socket of `host` and its transport.
 
-    For the network: `leaving`, what was written at the instant `left_at` and travels together;
-    `last_arrival`, when the last of what was sent arrives; `held`, what waits on its way, with
-    the times at which it left; `is_late`, whether all that is sent waits; `is_in_step`, whether
-    one of the hosts is in step; `tape`, the first bytes that were sent.
+    Attributes:
+        peer: the other end.
+        leaving: data written at the instant `left_at`, which travels as one segment.
+        last_arrival: arrival time of the last segment sent.
+        held: delayed segments, each with its send time.
+        is_late: whether all outgoing segments are held back.
+        is_lockstep: whether either host runs in lockstep.
+        tape: the first bytes sent, recorded for replay.
     """
 
     peer: "Endpoint"
@@ -78,7 +82,7 @@ class Endpoint(asyncio.Transport):
         self._wire = wire
         self._protocol: AnyProtocol | None = None
         self._fills_buffers = False
-        # Kernel: bytes that came, bytes of ours between here and the peer's process.
+        # Kernel: received bytes, and our bytes in flight.
         self._arrived = bytearray()
         self._came, self._taken = 0, 0
         self._sent: deque[tuple[int, float]] = deque()
@@ -103,7 +107,7 @@ class Endpoint(asyncio.Transport):
     # Kernel.
 
     def receive(self, data: bytes, sent: float) -> None:
-        """Bytes of the peer's, or FIN, are here; they left at `sent`."""
+        """Accept bytes or FIN that the peer sent at `sent`."""
         self.peer._on_the_way -= len(data)
         if not self.is_open:
             self._wire.carry_reset(self)
@@ -118,7 +122,7 @@ class Endpoint(asyncio.Transport):
             self._wake_reader()
 
     def break_off(self, reason: OSError) -> None:
-        """A reset is here, or the kernel gave the connection up."""
+        """Break the connection after a reset or a timeout."""
         if not self.is_open or self._broken is not None:
             return
         self._broken = reason
@@ -127,7 +131,7 @@ class Endpoint(asyncio.Transport):
         self._wake_reader()
 
     def vanish(self) -> None:
-        """The process is gone and the socket with it."""
+        """Drop the socket of a dead process and reset the peer."""
         self.is_open = False
         self._wire.closed(self)
         self._wire.carry_reset(self)
@@ -144,10 +148,10 @@ class Endpoint(asyncio.Transport):
         self.leaving, self.left_at = [data], now
         self._wire.carry(self, self.leaving)
 
-    # Process: beginning and reading.
+    # Process: starting and reading.
 
     def begin(self, protocol: AnyProtocol) -> None:
-        """Give the socket its protocol: connection_made is its first callback."""
+        """Attach the protocol and schedule its `connection_made`."""
         self.set_protocol(protocol)
         self._loop.on_host(self.context, self._begin)
 
@@ -247,7 +251,7 @@ class Endpoint(asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def _move(self) -> None:
-        """Hand unsent bytes to the kernel, as many as it takes."""
+        """Pass as many unsent bytes to the kernel as the window allows."""
         room = self._room()
         if self._unsent and room > 0:
             self._push(bytes(self._unsent[:room]))
@@ -287,7 +291,7 @@ class Endpoint(asyncio.Transport):
             high = _HIGH if low is None else 4 * low
         self._limits = (high // 4 if low is None else low, high)
 
-    # Process: the end.
+    # Process: closing.
 
     def is_closing(self) -> bool:
         return self._closing
@@ -332,5 +336,4 @@ class Endpoint(asyncio.Transport):
 
 
 def reset_error() -> OSError:
-    """What a process is told after a reset."""
     return ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")

@@ -10,13 +10,13 @@ from chaos.simulation.violation import Violation
 
 
 class Guard(Observer):
-    """Stands before all observers of a world, who are told one after the other.
+    """Fan-out to several observers that intercepts their exceptions.
 
-    They are called from the midst of the product, which has a way of its own with exceptions:
-    none of an observer's gets there.
+    Observers are called from inside server code, which must never see or handle their exceptions.
 
     Args:
-        fail: told of a violation. bug: told of anything else that an observer raised.
+        fail: called with a violation.
+        bug: called with any other exception.
     """
 
     def __init__(

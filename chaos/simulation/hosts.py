@@ -1,4 +1,4 @@
-"""Hosts of a simulated world, and what the network asks of the loop that runs them."""
+"""Simulated hosts, and the scheduler interface that the network uses."""
 
 import asyncio
 import contextvars
@@ -10,10 +10,12 @@ from weakref import WeakSet
 
 
 class Host:
-    """One life of one machine's process: after `kill`, the same name is another Host.
+    """One process lifetime on a machine. After a kill, the same name gets a new `Host`.
 
-    `blocked`: none of its callbacks runs now; while it is alive they wait in `held`. `pace`: how
-    many virtual seconds its timers take for a second.
+    Attributes:
+        blocked: whether the host is paused or dead.
+        held: callbacks that wait for a paused host to resume.
+        pace: virtual seconds per second of the host's timers.
     """
 
     def __init__(self, name: str) -> None:
@@ -30,22 +32,22 @@ class Host:
 
 
 CURRENT: contextvars.ContextVar[Host | None] = contextvars.ContextVar("host", default=None)
-"""The host whose code runs. Callbacks, timers and tasks inherit it."""
+"""The host that is currently running. Callbacks, timers and tasks inherit it."""
 
 
 class Scheduler(Protocol):
-    """The loop, as the network sees it."""
+    """The part of the event loop that the network uses."""
 
     rng: Random
     now: float
 
     def time(self) -> float:
-        """Virtual seconds."""
+        """Return the virtual time in seconds."""
 
     def later(self, when: float, event: Callable[..., object], *args: Any) -> None:
-        """Something that happens in the network at a time, whatever state the hosts are in."""
+        """Schedule a network event, which runs regardless of the hosts' state."""
 
     def on_host(
         self, context: contextvars.Context, callback: Callable[..., object], *args: Any
     ) -> None:
-        """A callback of the host whose context it is; waits while that is paused."""
+        """Schedule a callback on the context's host; it waits while the host is paused."""

@@ -1,10 +1,10 @@
-"""What one simulated file holds: in the page cache, on the platter, and on the way between."""
+"""Contents of a simulated file: page cache, durable storage and unsynced operations."""
 
 from random import Random
 
 SECTOR = 512
 SCATTERED = 0.3
-"""How often a power cut leaves any sectors of what was not synced, and not a prefix."""
+"""Probability that a power cut keeps random sectors of the unsynced writes instead of a prefix."""
 
 
 class Write:
@@ -15,11 +15,10 @@ class Write:
         self.data = data
 
     def apply(self, image: "Image") -> None:
-        """All of it reaches the image."""
         image.put(self.offset, self.data)
 
     def tear(self, image: "Image", rng: Random) -> None:
-        """Some of its sectors reach the disk, others do not."""
+        """Apply a random subset of the write's sectors."""
         at, end = self.offset, self.offset + len(self.data)
         while at < end:
             border = min(end, (at // SECTOR + 1) * SECTOR)
@@ -36,46 +35,43 @@ class Resize:
         self.grow_only = grow_only
 
     def apply(self, image: "Image") -> None:
-        """It reaches the image."""
         if not self.grow_only or self.size > image.size:
             del image.data[self.size :]
             image.size = self.size
 
     def tear(self, image: "Image", rng: Random) -> None:
-        """It reaches the image, or not."""
+        """Apply the resize with probability 0.5."""
         if rng.random() < 0.5:
             self.apply(image)
 
 
 class Image:
-    """Bytes of a file; those behind `data` up to `size` are zero and take no memory."""
+    """The bytes of a file. Those between `len(data)` and `size` are implicit zeros."""
 
     def __init__(self) -> None:
         self.data = bytearray()
         self.size = 0
 
     def put(self, offset: int, data: bytes) -> None:
-        """Write."""
         if offset > len(self.data):
             self.data.extend(bytes(offset - len(self.data)))
         self.data[offset : offset + len(data)] = data
         self.size = max(self.size, len(self.data))
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes."""
+        """Read up to `size` bytes."""
         end = min(self.size, offset + size)
         found = bytes(self.data[offset:end])
         return found + bytes(max(0, end - offset - len(found)))
 
     def copy(self) -> "Image":
-        """Another one with the same bytes."""
         image = Image()
         image.data, image.size = bytearray(self.data), self.size
         return image
 
 
 class Inode:
-    """A file, whatever its name is."""
+    """A file, independent of its name."""
 
     def __init__(self) -> None:
         self.cached = Image()
@@ -83,20 +79,20 @@ class Inode:
         self.unsynced: list[Write | Resize] = []
 
     def change(self, operation: Write | Resize) -> None:
-        """It happens in the cache; the platter does not know yet."""
+        """Apply an operation to the cache only."""
         operation.apply(self.cached)
         self.unsynced.append(operation)
 
     def sync(self) -> None:
-        """All of it reaches the platter."""
+        """Make all operations durable."""
         for operation in self.unsynced:
             operation.apply(self.durable)
         self.unsynced.clear()
 
     def lose_power(self, rng: Random) -> None:
-        """A prefix of what was not synced reached the platter, perhaps a torn write behind it.
+        """Keep a random prefix of the unsynced operations and tear the next one.
 
-        Or some sectors of each of them: a kernel writes dirty pages back in any order.
+        Sometimes tear all of them instead, because a kernel writes dirty pages back in any order.
         """
         kept = rng.randint(0, len(self.unsynced))
         scattered = kept < len(self.unsynced) and rng.random() < SCATTERED

@@ -1,7 +1,6 @@
-"""A simulated client's end of a connection to a member, below HTTP or in HTTP.
+"""Client side of a direct or HTTP connection, with one request in flight at a time.
 
-One request is under way at a time. Whatever breaks the connection ends it with an unknown outcome:
-from the first byte on nobody can say how far it went.
+If the connection breaks after the first byte is sent, the request's outcome is unknown.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _END = b"\r\n\r\n"
 
 
 class Line(asyncio.Protocol):
-    """A connection. `open`: it may be used for another request."""
+    """A client connection. `open` is true while it can be reused."""
 
     def __init__(self, port: int) -> None:
         self.open = True
@@ -28,7 +27,7 @@ class Line(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
 
     async def ask(self, request: Request, patience: float) -> Heard:
-        """Send a request and wait for its answer, at most `patience` seconds; then hang up."""
+        """Send a request and return the response; disconnect if none arrives in time."""
         loop = asyncio.get_running_loop()
         waiting: asyncio.Future[Heard] = loop.create_future()
         self._waiting = waiting
@@ -57,7 +56,6 @@ class Line(asyncio.Protocol):
         self._tell(Heard("unknown", why=why))
 
     def close(self) -> None:
-        """Hang up."""
         self.open = False
         if self._transport is not None:
             self._transport.close()
@@ -72,15 +70,15 @@ class Line(asyncio.Protocol):
 
     @abstractmethod
     def _bytes(self, request: Request) -> bytes:
-        """A request on the wire."""
+        """Encode a request."""
 
     @abstractmethod
     def _whole(self, buffer: bytes) -> Heard | None:
-        """The answer, once all of it is there."""
+        """Parse the response, or return None if it is incomplete."""
 
 
 class DeskLine(Line):
-    """To a member's desk (`chaos.simulation.ask`)."""
+    """A connection that uses the direct protocol of `chaos.simulation.ask`."""
 
     def _bytes(self, request: Request) -> bytes:
         key = () if request.key is None else (request.key,)
@@ -95,7 +93,7 @@ class DeskLine(Line):
 
 
 class HttpLine(Line):
-    """To a member's door, in HTTP/1.1 (RFC 9112), kept alive between requests."""
+    """A keep-alive HTTP/1.1 connection (RFC 9112)."""
 
     def _bytes(self, request: Request) -> bytes:
         content = "".join(f"{name}: {text}\r\n" for name, text in request.headers.items())

@@ -1,4 +1,4 @@
-"""The processes of a simulated cluster: how they begin, end, and stand still."""
+"""Starting, stopping, killing and pausing the processes of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -22,26 +22,28 @@ from raftcoord.errors import DataDamaged, NodeTooOld
 from raftcoord.server.process import Process
 
 AGAIN = 1.0
-"""Virtual seconds after which a process that could not start is started again."""
+"""Virtual seconds before a failed start is retried."""
 FOREVER = float("inf")
 STOPPED = 8
-"""Seconds of its own, and of a disk that works, in which a process that is told to stop ends."""
+"""Seconds allowed for a graceful shutdown, not counting pauses and disk stalls."""
 
 
 class Lives:
-    """All hosts, and what runs on them.
+    """All hosts and their processes.
 
     Args:
-        members: how many nodes begin the cluster. spares: how many more hosts there are.
-        sync: seconds that a job of a disk takes, least and most.
-        observers: told of everything; one that raises `Violation` ends the run.
+        members: initial cluster size.
+        spares: number of additional hosts.
+        sync: minimum and maximum duration of a disk job, in seconds.
+        observers: receive all events; raising `Violation` ends the run.
 
     Attributes:
-        hosts: all machines; members: those that belong to the cluster, or are being taken in.
-        clocks_honest: no clock ran faster or slower than by the hundredth that leases allow for.
+        hosts: all machines.
+        members: the hosts that belong to the cluster or are joining it.
+        clocks_honest: whether all clocks stayed within the 1% error that leases tolerate.
         lines: the history so far.
-        violation: what ended the run.
-        began: the virtual time of its begin.
+        violation: the violation that ended the run.
+        began: virtual time at the start of the run.
     """
 
     def __init__(
@@ -74,10 +76,10 @@ class Lives:
             self._watch_disk(member)
 
     def now(self) -> int:
-        """Nanoseconds on the history's clock."""
+        """Return the history timestamp in nanoseconds."""
         return round(self.loop.time() * SECOND)
 
-    # Lives.
+    # Process lifecycle.
 
     def start(self, name: str) -> None:
         """Start a process on the host's disk."""
@@ -110,7 +112,7 @@ class Lives:
                 self.fail(Violation("crash", f"{member.name} refuses to start: {refusal}"))
             return
         except OSError as failure:
-            # A full or failing disk: the process ends, and whoever watches starts it again.
+            # The disk is full or failing: the process exits and the supervisor restarts it.
             self._end(member, f"{failure.strerror} at the start", kill=True)
             self.loop.later(self.loop.time() + AGAIN, self.start_again, member.name)
             return
@@ -118,19 +120,19 @@ class Lives:
             member.start_as = "normal"
 
     def start_again(self, name: str) -> None:
-        """Start a process where none runs."""
+        """Start the member's process unless it is running."""
         if name in self.members and not self.loop.is_alive(name):
             self.start(name)
 
     def kill(self, name: str, *, power: bool = False) -> None:
-        """SIGKILL, or a power cut that takes unsynced writes along."""
+        """Send SIGKILL, or with `power` cut the power and lose unsynced writes."""
         self._end(self.hosts[name], "power cut" if power else "kill", power=power)
 
     def stop(self, name: str, ended: Callable[[], None]) -> bool:
-        """SIGTERM: the process takes nothing new, finishes what is under way and ends.
+        """Send SIGTERM: the process rejects new requests, finishes pending ones and exits.
 
-        `ended` is called then, unless something else ends it first. False where no process has its
-        data open, or it was told before.
+        `ended` is called after the exit, unless the process is killed first. Return False if the
+        process has not opened its data or is already stopping.
         """
         member = self.hosts[name]
         process = member.process
@@ -144,7 +146,7 @@ class Lives:
             ended()
 
         async def watch() -> None:
-            # Second by second: a process that stands still meanwhile has the time behind it.
+            # Count single seconds, so that a pause does not use up the allowance.
             left = STOPPED
             while left:
                 await asyncio.sleep(1.0)
@@ -168,7 +170,7 @@ class Lives:
             self.observers.stopped(self.loop.time(), member.name, member.life, why)
 
     def wipe(self, name: str) -> None:
-        """Lose the data folder; the node will come back as a learner, as documented."""
+        """Delete the data directory; the node will rejoin as a learner."""
         self.kill(name)
         member = self.hosts[name]
         member.disk = SimDisk()
@@ -176,18 +178,18 @@ class Lives:
         member.start_as, member.damaged = "join", False
 
     def pause(self, name: str) -> None:
-        """SIGSTOP."""
+        """Send SIGSTOP."""
         self.hosts[name].paused = True
         self.loop.pause(name)
 
     def resume(self, name: str) -> None:
-        """SIGCONT."""
+        """Send SIGCONT."""
         if self.hosts[name].paused:
             self.hosts[name].paused = False
             self.loop.resume(name)
 
     def expect_stop(self, name: str, part: str, seconds: float = FOREVER) -> None:
-        """A process may end itself for a reason with this part, for so long from now on."""
+        """Allow the process to exit within `seconds` with a reason that contains `part`."""
         self._expected.append((name, part, self.loop.time() + seconds))
 
     def _stopped(self, name: str, reason: str) -> None:
@@ -200,8 +202,7 @@ class Lives:
             self.fail(Violation("crash", f"{name} ended itself: {reason}"))
 
     def _upgrade(self, member: Member, reason: str) -> bool:
-        """Do what a node of the older build asks for that says it is too old; False where it has no
-        reason to."""
+        """Upgrade and restart an old build that exited as too old. Return whether it did."""
         if "upgrade this node" not in reason or member.runs is not OLD:
             return False
         member.levels = NEW
@@ -209,11 +210,11 @@ class Lives:
         return True
 
     def alive(self) -> list[str]:
-        """Members that run and are not paused."""
+        """Return the members that are running and not paused."""
         return [m.name for m in self.members.values() if m.process is not None and not m.paused]
 
     def leader(self) -> str | None:
-        """Who leads the highest term, among those that run."""
+        """Return the live leader with the highest term."""
         leads = [
             (m.node.raft.term, m.name)
             for m in self.members.values()
@@ -221,27 +222,27 @@ class Lives:
         ]
         return max(leads)[1] if leads else None
 
-    # What ends a run.
+    # Ending a run.
 
     def fail(self, violation: Violation) -> None:
-        """The run is over."""
+        """End the run with a violation."""
         self.violation = self.violation or violation
         self.loop.stop()
 
     def raise_violation(self) -> None:
-        """Raise what ended the run, if something did."""
+        """Raise the exception that ended the run, if any."""
         if self._bugs:
             raise self._bugs[0]
         if self.violation is not None:
             raise self.violation
 
     def _bug(self, error: BaseException) -> None:
-        """An observer, a client or a fault is wrong: that is no property of the product."""
+        """End the run because of a bug in an observer, client or fault."""
         self._bugs.append(error)
         self.loop.stop()
 
     def _raised(self, error: CallbackError) -> None:
-        """A callback or a task of the product raised."""
+        """Handle an exception from a callback or task."""
         if isinstance(error.exception, Violation):
             self.fail(error.exception)
         elif error.host not in self.hosts:
@@ -250,7 +251,7 @@ class Lives:
             text = f"a callback of {error.host} raised {error.exception!r}\n{error.text}"
             self.fail(Violation("crash", text))
 
-    # What is seen from outside.
+    # Network and disk events.
 
     def _delivered(self, source: str, target: str, sent: float, data: bytes) -> None:
         self.observers.delivered(self.loop.now, source, target, sent, data)

@@ -1,16 +1,15 @@
-"""An event loop whose time is a number (`timeline`) and whose network is `network`.
+"""Deterministic asyncio event loop with virtual time and a simulated network.
 
-A run is a function of its seed; nothing depends on the hash seed, on real time or on threads.
+A run depends only on its seed, never on the hash seed, real time or threads.
 
     loop = VirtualLoop(seed=7)
     with loop.host("n1"):
         loop.create_task(serve())
     loop.run_until(loop.time() + 60)
 
-Every callback belongs to a host. `loop.host(name)` says whose code runs, and all that it
-schedules (callbacks, timers, tasks, connections) is that host's. So a host can be paused, as by
-SIGSTOP: its callbacks wait, timers fire late, data waits in its sockets; or killed, as by
-SIGKILL: none of its callbacks ever runs again. The same name is then another life.
+Callbacks, timers, tasks and connections created under `loop.host(name)` belong to that host. While
+a host is paused (SIGSTOP), its callbacks and timers wait and data queues in its sockets. After it
+is killed (SIGKILL), none of its callbacks runs again, and its name refers to a new process.
 """
 
 import asyncio
@@ -38,7 +37,7 @@ class _Task(asyncio.Task[Any]):
 
 @dataclass(frozen=True)
 class CallbackError:
-    """What a callback raised, or what asyncio reported of a task or future nobody looked at."""
+    """An exception from a callback, or one never retrieved from a task or future."""
 
     time: float
     host: str
@@ -48,16 +47,17 @@ class CallbackError:
 
 
 class VirtualLoop(Timeline):
-    """The loop, with its `net`.
+    """The event loop and its network, `net`.
 
     Args:
-        seed: of `rng`, which draws latencies and breaks ties.
-        latency: least and most seconds between hosts.
-        patience: seconds of a cut after which the connections across it break.
-        start: the first virtual time.
+        seed: seeds `rng`, which draws latencies and breaks ties between timers.
+        latency: minimum and maximum seconds between hosts.
+        tcp_timeout: seconds after which a partition breaks the connections across it.
+        start: initial virtual time.
 
-    `errors`: what callbacks raised so far and nobody has raised yet.
-    `on_error`: told of each at once.
+    Attributes:
+        errors: callback exceptions that have not been re-raised yet.
+        on_error: called immediately for each callback exception.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class VirtualLoop(Timeline):
 
     @contextmanager
     def host(self, name: str) -> Iterator[Host]:
-        """Run the block as code of a host; after `kill` it begins a new life."""
+        """Run the block on a host. After `kill`, this starts a new process."""
         host = self._hosts.get(name)
         if host is None:
             host = self._hosts[name] = Host(name)
@@ -97,50 +97,46 @@ class VirtualLoop(Timeline):
         self._hosts[name].blocked = True
 
     def resume(self, name: str) -> None:
-        """Let it go on with all that waited."""
+        """Resume a paused host and its waiting callbacks."""
         host = self._hosts[name]
         host.blocked = False
         self._ready.extend(cast(deque[HostHandle | HostTimer], host.held))
         host.held.clear()
 
     def kill(self, name: str) -> None:
-        """End a host as SIGKILL does. A callback of its own that calls this still returns."""
+        """End a host as SIGKILL does. If it kills itself, the current callback still finishes."""
         host = self._hosts.pop(name, None)
         if host is None:
             return
         host.alive, host.blocked = False, True
         host.held.clear()
-        # Its tasks are kept: destroyed, they would run their `finally` blocks.
+        # Keep the tasks referenced: collecting them would run their `finally` blocks.
         self._buried += list(host.tasks)
         self.net.lose_host(host)
 
     def is_alive(self, name: str) -> bool:
-        """Whether a host of this name runs or is paused."""
+        """Return whether the host is running or paused."""
         return name in self._hosts
 
     def tasks(self) -> list[asyncio.Task[Any]]:
-        """Those of all hosts that are alive, and are not done. asyncio knows them among those of
-        every loop that ever was."""
+        """Return the unfinished tasks of live hosts, without scanning asyncio's global set."""
         hosts = (self._outside, *self._hosts.values())
         return [task for host in hosts for task in host.tasks if not task.done()]
 
     # Running.
 
     def run_until(self, when: float, *, check: bool = True) -> None:
-        """Run all that happens up to virtual time `when`.
-
-        With `check`, raises an exception group of what callbacks raised.
-        """
+        """Run until virtual time `when`. With `check`, raise callback exceptions as a group."""
         self._run(when, None, check)
 
     def run_until_condition(
         self, condition: Callable[[], bool], limit: float, *, check: bool = True
     ) -> bool:
-        """Run until the condition holds, at most `limit` seconds; whether it holds."""
+        """Run until the condition holds, for at most `limit` seconds. Return whether it holds."""
         return condition() or self._run(self.now + limit, condition, check)
 
     def run_until_complete(self, future: Generator[Any, None, _T] | Awaitable[_T]) -> _T:
-        """Run until the future is done; its result. For asyncio's Runner."""
+        """Run until the future is done and return its result."""
         task = asyncio.ensure_future(cast(Awaitable[_T], future), loop=self)
         self._run(float("inf"), task.done, check=False)
         if not task.done():
@@ -148,11 +144,11 @@ class VirtualLoop(Timeline):
         return task.result()
 
     def run_forever(self) -> None:
-        """Run until `stop` is called or nothing is left that could happen."""
+        """Run until `stop` is called or nothing is scheduled."""
         self._run(float("inf"), None, check=False)
 
     def raise_errors(self) -> None:
-        """Raise what callbacks raised, as an exception group, and forget it."""
+        """Raise the collected callback exceptions as a group and clear them."""
         if self.errors:
             errors, self.errors = self.errors, []
             raise BaseExceptionGroup(
@@ -182,19 +178,19 @@ class VirtualLoop(Timeline):
         return self._closed
 
     def close(self) -> None:
-        """End the world. Tasks that are left never go on."""
+        """Close the loop and abandon the remaining tasks."""
         self._closed = True
         for task in (*self._buried, *self.tasks()):
             coroutine = task.get_coro()
             if inspect.iscoroutine(coroutine) and (
                 inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
             ):
-                coroutine.close()  # it never began, and Python would say that it was forgotten
+                coroutine.close()  # avoids the "never awaited" warning
         self._ready.clear()
         self._timers.clear()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        # Of tasks asyncio reports when they are collected, whoever runs then.
+        # asyncio reports a task when it is collected, possibly while another host is running.
         owner = context.get("task") or context.get("future")
         host = owner.host if isinstance(owner, _Task) else self._running
         if self._closed or not host.alive:
@@ -241,10 +237,7 @@ class VirtualLoop(Timeline):
         sock: Any = None,
         **_: Any,
     ) -> Listener:
-        """Listen; the port is the current host's from now on. Raises OSError if it is in use.
-
-        sock: where there is one, it says the port.
-        """
+        """Listen on `port`, or on the port of `sock`. Raises OSError if it is in use."""
         if sock is not None:
             port = sock.getsockname()[1]
         here = self._host_of(None)
@@ -257,7 +250,7 @@ class VirtualLoop(Timeline):
         port: int | None = None,
         **_: Any,
     ) -> tuple[Endpoint, _P]:
-        """Connect to whoever listens on the port. Raises OSError."""
+        """Connect to the listener on `port`. Raises OSError."""
         connected: asyncio.Future[Endpoint] = self.create_future()
         here = self._host_of(None)
         self.net.connect(here, contextvars.copy_context(), port or 0, connected)

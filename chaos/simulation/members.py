@@ -1,4 +1,4 @@
-"""A host of a simulated cluster, and the whole product as one process of it."""
+"""A host of a simulated cluster and the server process on it."""
 
 from __future__ import annotations
 
@@ -34,52 +34,53 @@ if TYPE_CHECKING:
 
 ADDRESS = "127.0.0.1"
 PEER_PORT, HTTP_PORT, DESK_PORT = 7000, 8000, 9000
-"""Of host number 0; the desk takes requests below HTTP."""
+"""Base ports, to which the host's number is added."""
 MOVE, MOVES = 20, 40
-"""How far the peer port moves each time, and after how many moves the first one is used again."""
+"""Peer port increment per move, and the number of moves after which the ports repeat."""
 RATES = (0.99, 1.0, 1.0, 1.01)
-"""How fast the monotonic clock of a process may run."""
+"""Possible clock rates of a process."""
 PROMOTE_WITHIN = 20
-"""Entries; so few that it matters."""
+"""Maximum lag of a learner at promotion, in entries; small enough to matter in a short run."""
 
 HEARTBEAT = 0.1
-"""Seconds; twice the default: an idle second costs half, and elections take no longer."""
+"""Heartbeat interval in seconds. Twice the default halves the cost of idle time without slowing
+elections.
+"""
 
 KNOWN = b"known to all members"
-"""Their secret."""
 
 Start = Literal["normal", "init", "join"]
 
 
 class Listener:
-    """What `Process.start` is handed for the port of its callers."""
+    """Fake listening socket for `Process.start`."""
 
     def __init__(self, port: int) -> None:
         self._port = port
 
     def getsockname(self) -> tuple[str, int]:
-        """Address and port."""
         return (ADDRESS, self._port)
 
     def listen(self, backlog: int) -> None:
-        """The loop does, when it serves."""
+        """Do nothing; the virtual loop listens in `create_server`."""
 
 
 class Member:
-    """One host: its disk, and the process that runs on it, if one does.
+    """One host: its disk and its current process, if any.
 
     Attributes:
-        life: how many processes were started, this one included.
-        process, node, machine, gateway: None while no process has its data open.
-        edges: of the process that was started last.
-        start_as: how the next process is started.
-        damaged: a fault damaged what was durable: a process may refuse to start.
-        stopped_for: why the last process ended itself.
-        stopping: the process was told to stop.
-        sizes: of whatever has one.
-        levels: the feature levels that the build of the next process knows; runs: of the last one.
-        cluster: the name of the one that it belongs to.
-        moves: how often it got another peer port.
+        life: number of processes started so far.
+        process, node, machine, gateway: None unless a process has opened its data.
+        env: environment of the latest process.
+        start_as: start mode of the next process.
+        damaged: whether a fault corrupted durable data, so that a start may be refused.
+        stopped_for: the reason why the last process exited by itself.
+        stopping: whether the process has received SIGTERM.
+        sizes: limits and buffer sizes.
+        levels: feature levels that the next process supports.
+        runs: feature levels that the latest process supports.
+        cluster: cluster name.
+        moves: number of times the peer port has changed.
     """
 
     def __init__(self, name: str, number: int, seed: int) -> None:
@@ -102,34 +103,31 @@ class Member:
 
     @property
     def node(self) -> Node | None:
-        """Its consensus, where its data is open."""
         return None if self.process is None else self.process.node
 
     @property
     def machine(self) -> Machine | None:
-        """Its state, where its data is open."""
         return None if self.process is None else self.process.machine
 
     @property
     def gateway(self) -> Gateway | None:
-        """Its gateway, where its data is open."""
         return None if self.process is None else self.process.gateway
 
     @property
     def peer_port(self) -> int:
-        """The port for peers of its next process."""
+        """The peer port of the next process."""
         return PEER_PORT + self.number + MOVE * (self.moves % MOVES)
 
     @property
     def addresses(self) -> tuple[str, str]:
-        """For peers and for callers, "host:port" each."""
+        """The peer address and the HTTP address, each as "host:port"."""
         return (
             f"{ADDRESS}:{self.peer_port}",
             f"{ADDRESS}:{HTTP_PORT + self.number}",
         )
 
     def make(self, edges: SimEdges, known: dict[str, tuple[str, str]], outside: Outside) -> Process:
-        """The parts of a process, wired as the product wires them; `known`: members' addresses."""
+        """Build a server process. `known` maps each member to its addresses."""
         config = Config(
             id=self.name,
             data="data",
@@ -157,7 +155,7 @@ class Member:
         return process
 
     async def open(self, process: Process, loop: VirtualLoop, watch: Watch) -> None:
-        """Open the data and answer callers. Raises what `Process.start` does."""
+        """Open the data and start serving. Propagates the errors of `Process.start`."""
         await process.start(cast("socket.socket", Listener(HTTP_PORT + self.number)))
         process.node.raft._queue._limit = self.sizes.queue
         watch.opened()
@@ -167,7 +165,7 @@ class Member:
     def edges_for(
         self, loop: VirtualLoop, sync: tuple[float, float], stopped: Callable[[str], None]
     ) -> SimEdges:
-        """The edges of its next process; it is told why that ended itself."""
+        """Create the next process's environment. `stopped` receives its exit reason."""
         self.edges = SimEdges(
             loop, self.disk, self.rng, rate=self.rng.choice(RATES), sync=sync, stopped=stopped
         )

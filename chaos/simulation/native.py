@@ -1,6 +1,4 @@
-"""The client library in a simulated host: its callers, leases and locks run as they are, in the
-loop of the world instead of a thread of their own.
-"""
+"""The real client library, running on the virtual loop instead of its own thread."""
 
 from __future__ import annotations
 
@@ -25,15 +23,15 @@ T = TypeVar("T")
 
 
 class _Loop:
-    """`raftcoord.client.background` without a thread."""
+    """Threadless replacement for the library's background loop."""
 
     def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        # A future of the loop, which whoever waits for the other kind takes as well.
+        # Callers that await a concurrent future accept an asyncio task too.
         return cast("Future[T]", asyncio.get_running_loop().create_task(coroutine))
 
 
 class Native:
-    """One client. ports: node → the port of its door."""
+    """One instance of the client library. `ports` maps each node to its HTTP port."""
 
     def __init__(self, name: str, ports: Mapping[str, int]) -> None:
         urls = tuple([f"http://{HOST}:{port}" for port in ports.values()])
@@ -46,11 +44,11 @@ class Native:
         self._users = 0
 
     def join(self) -> None:
-        """One agent more uses it."""
+        """Register an agent as a user."""
         self._users += 1
 
     def leave(self) -> None:
-        """One less; the last one closes it."""
+        """Unregister an agent; the last one closes the client."""
         self._users -= 1
         if not self._users:
             asyncio.get_running_loop().create_task(self._close())
@@ -60,7 +58,7 @@ class Native:
         await self._locker.caller.close()
 
     async def grasp(self, name: str, owner: str, *, ttl: float, wait: float) -> Grasp | None:
-        """See `chaos.workloads.caller.Caller.grasp`."""
+        """Acquire a lock through the library. Return None on failure."""
         try:
             held = await fast_path.acquire(self._locker, Terms((name,), ttl), owner, wait)
         except RaftcoordError:

@@ -1,9 +1,8 @@
-"""A network between hosts that behaves as TCP does, and misbehaves when told to.
+"""Simulated TCP network: listeners, connection setup and delivery.
 
-Ports stand for hosts: a port belongs to the host that listened on it last. Each direction of a
-connection is a FIFO stream of segments with a latency of its own; what is written at one instant
-travels together and may be cut anywhere. A connection across a cut loses nothing at once: TCP
-sends again, so bytes wait; when the cut lasts longer than `patience`, both kernels give up.
+Hosts are addressed by port: a port belongs to the host that last listened on it. Each direction of
+a connection is a FIFO stream of segments with random latencies. Bytes written at the same instant
+travel together and may be split anywhere. `links` adds the faults.
 """
 
 import asyncio
@@ -29,11 +28,11 @@ _SYN_TRIES = 7
 ADDRESS = "127.0.0.1"
 
 Watch = Callable[[str, str, float, bytes], None]
-"""Called with the hosts from and to, when the first byte left, and the bytes."""
+"""Called with source host, target host, send time of the first byte, and the bytes."""
 
 
 class Listener(asyncio.AbstractServer):
-    """A listening port; what `create_server` returns."""
+    """A listening port, as returned by `create_server`."""
 
     def __init__(
         self,
@@ -52,11 +51,10 @@ class Listener(asyncio.AbstractServer):
 
     @property
     def sockets(self) -> tuple["Listener", ...]:
-        """One thing with a name, where asyncio has sockets."""
+        """The listener itself, which provides `getsockname` in place of a socket."""
         return (self,) if self.is_serving() else ()
 
     def getsockname(self) -> tuple[str, int]:
-        """Address and port."""
         return (ADDRESS, self.port)
 
     def is_serving(self) -> bool:
@@ -70,26 +68,23 @@ class Listener(asyncio.AbstractServer):
         return asyncio.get_running_loop()
 
     async def serve_forever(self) -> None:
-        """It serves without being asked; this waits until the caller is cancelled."""
+        """Wait until cancelled."""
         await self.get_loop().create_future()
 
     async def start_serving(self) -> None:
-        """It does already."""
+        """Do nothing; a listener serves from its creation."""
 
     async def wait_closed(self) -> None:
-        """It is, once `close` was called."""
+        """Do nothing; `close` takes effect immediately."""
 
 
 class Network(Links):
-    """All listeners and connections of one world.
-
-    `latency`: least and most seconds of a segment. `patience`: seconds of a cut until the
-    connections across it are given up.
+    """All listeners and connections of a simulation. See `Links` for the arguments.
 
     Attributes:
-        watch: told of each delivery.
-        trace: where nobody watches, a CRC-32 of all that was delivered, when and to whom.
-        recordings: port → the first bytes that somebody sent there on a connection.
+        watch: called for each delivery.
+        trace: CRC-32 over time, target and bytes of all deliveries made while `watch` is None.
+        recordings: port → the first bytes of a connection to that port.
     """
 
     def __init__(self, loop: Scheduler, latency: tuple[float, float], patience: float) -> None:
@@ -102,20 +97,20 @@ class Network(Links):
         self._ports = _FIRST_PORT
 
     def lose_host(self, host: Host) -> None:
-        """A process is gone: its connections break at their other ends, its ports are free."""
+        """Reset a dead process's connections and free its ports."""
         for port in [p for p, listener in self.listeners.items() if listener.host is host]:
             del self.listeners[port]
         for endpoint in [e for e in self._endpoints if e.host is host]:
             endpoint.vanish()
 
     def connections(self, a: str, b: str) -> int:
-        """How many connections there are between two hosts."""
+        """Return the number of connections between two hosts."""
         return len(self._between(a, b)) // 2
 
-    # What the endpoints ask for (endpoint.Wire).
+    # The endpoint.Wire interface.
 
     def carry(self, source: Endpoint, parts: list[bytes]) -> None:
-        """Bring these, the last of which may be FIN, to the other end, in order."""
+        """Deliver `parts` to the peer in order; the last one may be FIN."""
         loop = self._loop
         now, draw = source.left_at, loop.rng.random
         if self._slow or self.loss or source.is_in_step:
@@ -123,7 +118,7 @@ class Network(Links):
         else:
             least, most = self.latency
             when = now + least + (most - least) * draw()
-        # Never at the same instant as the one before: equals come in any order.
+        # Arrive strictly after the previous segment: simultaneous timers fire in random order.
         if when <= source.last_arrival:
             when = math.nextafter(source.last_arrival, math.inf)
         if draw() < _SPLIT:
@@ -134,7 +129,7 @@ class Network(Links):
         source.last_arrival = when
 
     def _arrive(self, source: Endpoint, parts: list[bytes], sent: float, whole: bool) -> None:
-        """All that is left of the parts is there, or a piece of it that was cut anywhere."""
+        """Deliver the remaining parts, or a random prefix of them unless `whole`."""
         if source.leaving is parts:
             source.leaving = None
         data = parts[0] if len(parts) == 1 else b"".join(parts)
@@ -158,7 +153,7 @@ class Network(Links):
             source.tape = None
 
     def delivered(self, endpoint: Endpoint, data: bytes, sent: float) -> None:
-        """Tell who watches, or take it down in the trace."""
+        """Report a delivery to `watch`, or add it to `trace`."""
         host = endpoint.host.name
         if self.watch is not None:
             self.watch(endpoint.peer.host.name, host, sent, data)
@@ -167,7 +162,7 @@ class Network(Links):
         self.trace = zlib.crc32(data, zlib.crc32(moment, self.trace))
 
     def closed(self, endpoint: Endpoint) -> None:
-        """Forget a connection both of whose ends are closed."""
+        """Forget the connection once both ends are closed."""
         if not endpoint.peer.is_open:
             self._endpoints.pop(endpoint, None)
             self._endpoints.pop(endpoint.peer, None)
@@ -181,7 +176,7 @@ class Network(Links):
         factory: Callable[[], asyncio.BaseProtocol],
         port: int,
     ) -> Listener:
-        """Raises OSError where somebody listens there."""
+        """Create a listener. Raises OSError if the port is in use."""
         if port in self.listeners:
             raise OSError(errno.EADDRINUSE, f"address already in use: port {port}")
         listener = Listener(self, host, context, factory, port or self._new_port())
@@ -197,7 +192,7 @@ class Network(Links):
         connected: "asyncio.Future[Endpoint]",
         tries: int = 0,
     ) -> None:
-        """Set the future's result to an endpoint, or its exception to the OSError."""
+        """Resolve `connected` with an endpoint, or fail it with an OSError."""
         if not host.alive or connected.done():
             return
         owner = self._owners.get(port, "")

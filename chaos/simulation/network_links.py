@@ -1,8 +1,7 @@
-"""What is wrong with the links between hosts: cuts, slowness, losses, damage, late bytes.
+"""Link faults: partitions, latency, loss, corruption and delayed bytes.
 
-A connection across a cut loses nothing at once: TCP sends again, so bytes wait; when the cut
-lasts longer than `patience`, both kernels give up. What waits on its way stays in the order in
-which it was sent.
+A partition loses no data at first, because TCP retransmits: the bytes wait, in order. If it lasts
+longer than `tcp_timeout`, both kernels drop the connection.
 """
 
 import errno
@@ -12,19 +11,20 @@ from chaos.simulation.endpoint import FIN, Endpoint, reset_error
 from chaos.simulation.hosts import Scheduler
 
 SENT_AGAIN = 0.2
-"""Seconds after which TCP sends a lost segment again (RFC 6298 with Linux's smallest RTO)."""
+"""Retransmission timeout in seconds (RFC 6298 with Linux's minimum RTO)."""
 
 Way = tuple[str, str]
-"""From, to."""
+"""Source and target host."""
 
 
 class Links:
-    """All connections of one world, and the faults between hosts.
+    """All connections of a simulation and the faults that affect them.
 
-    `latency`: least and most seconds of a segment. `patience`: seconds of a cut until the
-    connections across it are given up. `loss`: probability that a segment is lost and sent again.
-    `in_step`: hosts that all segments take the same time to and from, so that requests which were
-    sent at one instant arrive at one instant.
+    Attributes:
+        latency: minimum and maximum seconds per segment.
+        tcp_timeout: seconds after which a partition breaks the connections across it.
+        loss: probability that a segment is lost and retransmitted.
+        lockstep: hosts with constant latency, so that requests sent together arrive together.
     """
 
     def __init__(self, loop: Scheduler, latency: tuple[float, float], patience: float) -> None:
@@ -43,7 +43,7 @@ class Links:
 
     @property
     def is_whole(self) -> bool:
-        """Whether nothing is wrong with any link now."""
+        """Whether no link fault is active."""
         hurt = self._rough or self._slow or self.loss
         return not hurt and not any(end.is_late or end.held for end in self._endpoints)
 
@@ -58,13 +58,13 @@ class Links:
         self._look()
 
     def _look(self) -> None:
-        """Note whether segments may do anything but arrive."""
+        """Cache whether any active fault needs the slow delivery path."""
         self._rough = bool(self._cuts or self._loss_reset or self._narrow or self._damage)
 
-    # Silence.
+    # Partitions.
 
     def cut(self, a: str, b: str, *, both: bool = True) -> None:
-        """Let nothing through from host `a` to host `b`, and back if `both`."""
+        """Block traffic from host `a` to host `b`, and back if `both`."""
         now = self._loop.time()
         for way in ((a, b), (b, a)) if both else ((a, b),):
             self._cuts.setdefault(way, now)
@@ -74,7 +74,7 @@ class Links:
             self._loop.later(now + wait, self._give_up, endpoint, now)
 
     def heal(self, a: str, b: str, *, both: bool = True) -> None:
-        """End the cut from `a` to `b`, and back if `both`. What waited arrives within a second."""
+        """Unblock `a` to `b`, and back if `both`. Delayed bytes arrive within a second."""
         ways = ((a, b), (b, a)) if both else ((a, b),)
         since = [self._cuts.pop(way) for way in ways if way in self._cuts]
         if not since:
@@ -86,11 +86,11 @@ class Links:
             self._loop.later(now + wait, self._send_again, endpoint)
 
     def is_cut(self, a: str, b: str) -> bool:
-        """Whether nothing gets from `a` to `b`."""
+        """Return whether traffic from `a` to `b` is blocked."""
         return (a, b) in self._cuts
 
     def heal_all(self) -> None:
-        """End everything that is wrong with the links."""
+        """End all link faults."""
         self._slow.clear()
         self._narrow.clear()
         self._damage.clear()
@@ -114,9 +114,9 @@ class Links:
         while source.held:
             target.receive(*source.held.popleft())
         if not source.is_open:
-            self.carry_reset(source)  # the one that was lost in the cut
+            self.carry_reset(source)  # replaces the reset lost in the partition
 
-    # Slowness.
+    # Latency and bandwidth.
 
     def slow(self, a: str, b: str, seconds: float, *, both: bool = False) -> None:
         """Add seconds to the latency from `a` to `b`; 0 ends it."""
@@ -127,7 +127,7 @@ class Links:
                 self._slow.pop(way, None)
 
     def narrow(self, a: str, b: str, rate: float) -> None:
-        """Let through so many bytes a second from `a` to `b` on each connection; 0 ends it."""
+        """Limit each connection from `a` to `b` to `rate` bytes per second; 0 lifts the limit."""
         if rate:
             self._narrow[a, b] = rate
         else:
@@ -135,7 +135,7 @@ class Links:
         self._look()
 
     def _drain(self, source: Endpoint) -> None:
-        """The first of what waits at a narrow place is through."""
+        """Deliver the next segment queued on a bandwidth-limited link."""
         way = source.host.name, source.peer.host.name
         if source.is_late or way in self._cuts or not source.held:
             return
@@ -156,7 +156,7 @@ class Links:
             seconds += SENT_AGAIN * (1 if self._loop.rng.random() < 0.8 else 3)
         return seconds
 
-    # Breaks and damage.
+    # Resets and corruption.
 
     def reset(self, a: str, b: str) -> None:
         """Break all connections between two hosts."""
@@ -164,7 +164,7 @@ class Links:
             self._break_soon(endpoint)
 
     def reset_all(self) -> None:
-        """Break all connections there are."""
+        """Break all connections."""
         for endpoint in list(self._endpoints):
             self._break_soon(endpoint)
 
@@ -178,17 +178,16 @@ class Links:
         self._look()
 
     def spare(self, a: str, b: str) -> None:
-        """Do it not, if no segment has come."""
+        """Cancel a bit flip that has not happened yet."""
         self._damage.pop((a, b), None)
         self._look()
 
     # Late bytes of an old connection.
 
     def hold_back(self, a: str, b: str) -> list[Endpoint]:
-        """Let all that `a` sends to `b` on the connections of now wait on its way.
+        """Hold back traffic from `a` to `b` on existing connections; new ones are unaffected.
 
-        Connections that are made later are not touched. The ends at `a`, for `forsake` and
-        `let_go`.
+        Return the endpoints at `a`, for `abandon` and `deliver_held`.
         """
         ends = [e for e in self._endpoints if (e.host.name, e.peer.host.name) == (a, b)]
         for end in ends:
@@ -196,11 +195,11 @@ class Links:
         return ends
 
     def forsake(self, end: Endpoint) -> None:
-        """This end's kernel gives the connection up; the other end is not told, and still open."""
+        """Time out this end of a connection without notifying the other end."""
         end.break_off(_timed_out())
 
     def let_go(self, end: Endpoint) -> None:
-        """What was held back arrives, if the other end is still open; then the end of it all."""
+        """Deliver the held bytes if the peer is still open, then a reset if this end is closed."""
         if end.is_late:
             end.is_late = False
             self._send_again(end)
@@ -208,7 +207,7 @@ class Links:
     # Segments.
 
     def _deliver(self, source: Endpoint, data: bytes, sent: float) -> None:
-        """A segment, or FIN, is at the other end, or wherever the links let it go."""
+        """Deliver, delay, corrupt or drop a segment or FIN, according to the active faults."""
         way = source.host.name, source.peer.host.name
         if source.held or source.is_late or way in self._cuts:
             source.held.append((data, sent))
@@ -226,7 +225,7 @@ class Links:
             source.peer.receive(data, sent)
 
     def carry_reset(self, source: Endpoint) -> None:
-        """Bring a reset to the other end, unless that is cut off."""
+        """Deliver a reset to the peer, unless the link is cut."""
         when = self._loop.time() + self._latency(source.host.name, source.peer.host.name)
         self._loop.later(when, self._arrive_reset, source)
 

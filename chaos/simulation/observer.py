@@ -1,8 +1,8 @@
-"""What there is to see in a simulated world, told to whoever watches.
+"""The events of a simulated run.
 
-Judges and recorders are observers. Each method is called at the moment it happens, and does
-nothing here; `time` is in virtual seconds. An observer that raises `Violation` ends the run. It
-changes nothing: no method may draw from a generator of the world's or touch a node.
+Judges and recorders subclass `Observer`. Each method is called when its event happens, with `time`
+in virtual seconds. Raising `Violation` ends the run. Observers must not modify a node or draw from
+the simulation's random generators.
 """
 
 from __future__ import annotations
@@ -14,49 +14,50 @@ if TYPE_CHECKING:
     from raftcoord.machine.machine import Applied, Machine
 
 World = Any
-"""A `chaos.simulation.world.World`, which is built upon this file and not the other way round."""
+"""`chaos.simulation.world.World`, which cannot be imported here without a cycle."""
 
 
 class Observer:
-    """Sees everything and says nothing."""
+    """Base class that ignores every event."""
 
     def began(self, world: World) -> None:
-        """The world is there; no member runs yet."""
+        """Called once before any member starts."""
 
     def looked(self, time: float, world: World) -> None:
-        """Half a virtual second more is over."""
+        """Called every half virtual second."""
 
     def ended(self, time: float, world: World) -> None:
-        """Faults are over, all members run and agree, no caller waits any more."""
+        """Called once after recovery: all members agree and no request is pending."""
 
     def started(self, time: float, member: str, life: int) -> None:
-        """A process began; `life` counts the processes of a member from 1."""
+        """Called when a process starts. `life` numbers a member's processes from 1."""
 
     def opened(
         self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
     ) -> None:
-        """It has opened its data: its log is (index, term, command) of each entry."""
+        """Called when a process has opened its data. `log` holds (index, term, command)."""
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        """The process is gone: `kill`, `power cut`, or the reason for which it ended itself."""
+        """Called when a process ends. `why` is "kill", "power cut" or its exit reason."""
 
     def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
-        """A host's protocol was given bytes of another's, the first of which left at `sent`."""
+        """Called when a protocol receives bytes. `sent` is the send time of the first byte."""
 
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
-        """A changing operation of a member's disk: write, sync, rename …"""
+        """Called after a mutating disk operation, such as write, sync or rename."""
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
-        """A member's role or term is another: leader, follower, candidate, learner."""
+        """Called when the term or role (leader, follower, candidate, learner) changes."""
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
-        """An entry was put into a member's log, not durable yet."""
+        """Called when an entry is appended to a member's log, before it is durable."""
 
     def cut(self, time: float, member: str, index: int) -> None:
-        """A member's log lost this entry and all behind it."""
+        """Called when a member truncates its log from `index` on."""
 
     def reset(self, time: float, member: str, index: int, term: int, kept: bool) -> None:
-        """A member's log begins behind this entry, by a snapshot; `kept`: what matched stays."""
+        """Called when a snapshot replaces the log up to `index`. If `kept`, later entries
+        remain."""
 
     def applied(
         self,
@@ -69,36 +70,36 @@ class Observer:
         applied: Applied,
         machine: Machine,
     ) -> None:
-        """A member's machine was given an entry; `stamp` is its cluster time in ms."""
+        """Called when a member applies an entry. `stamp` is its cluster time in ms."""
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
-        """A member's machine took a snapshot's state, on opening or from the leader."""
+        """Called when a member restores a snapshot, at startup or from the leader."""
 
     def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
-        """A member's caller learns what became of its proposal: applied, refused, unknown."""
+        """Called when a proposal gets its outcome: "applied", "refused" or "unknown"."""
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
-        """A member's reader learns the index at which it may read, None where nobody can tell."""
+        """Called when a read barrier completes. `index` is None if it failed."""
 
     def heard(self, time: float, member: str, message: dict[str, Any], status: int | None) -> None:
-        """A participant outside hears from a member what was decided; then, what it answers."""
+        """Called when a participant receives a decision (`status` None) and when it responds."""
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        """A fault was done, or ended."""
+        """Called when a fault starts or ends."""
 
     def invoked(self, time: float, line: Invoke) -> None:
-        """A client began a request."""
+        """Called when a client starts an operation."""
 
     def answered(self, time: float, line: Result) -> None:
-        """A client knows what became of it, or that it never will."""
+        """Called when a client's operation completes, possibly with an unknown outcome."""
 
 
 OBSERVED = tuple(name for name, value in vars(Observer).items() if callable(value))
-"""The names of all methods."""
+"""Names of all event methods."""
 
 
 class Observers(Observer):
-    """Several, told one after the other; a method that nobody overrides costs one empty loop."""
+    """Fan-out to several observers, which are called in order."""
 
     def __init__(self, observers: tuple[Observer, ...] = ()) -> None:
         for name in OBSERVED:

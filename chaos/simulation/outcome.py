@@ -1,4 +1,4 @@
-"""What a simulated run was and how it ended; plain values that travel between processes."""
+"""The result of a simulated run, as plain values that can be sent between processes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True):
     """One fault of a schedule.
 
     Args:
-        at: virtual seconds since the begin of the run.
-        fault: its name.
-        seed: of whatever it draws (victims, durations), so that a step does the same kind of
-            thing whichever others are left out.
+        at: virtual seconds since the start of the run.
+        fault: name of the fault.
+        seed: seeds the step's random choices (victims, durations), so that removing other steps
+            does not change them.
     """
 
     at: float
@@ -21,7 +21,7 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Broken(Struct, frozen=True):
-    """The violation that ended a run. `at`: virtual seconds since the begin of the run."""
+    """The violation that ended a run, `at` virtual seconds after its start."""
 
     judge: str
     text: str
@@ -29,17 +29,18 @@ class Broken(Struct, frozen=True):
 
 
 class Outcome(Struct, frozen=True):
-    """One run.
+    """The result of one run.
 
     Args:
-        trace: hash of all messages, disk operations, applied entries and replies, as hex.
-        broken: None where no rule was broken.
-        steps: the schedule.
-        done: fault → how often it was done.
-        counts: outcome of operations (ok, refused, unknown, never-sent) → how many.
-        seconds: virtual seconds. took: real seconds.
-        way: how the clients spoke to the nodes.
-        undecided: judge → of how many objects it could not tell whether a rule was broken.
+        trace: hex hash of all messages, disk operations, applied entries and responses.
+        broken: the violation, or None if the run is valid.
+        steps: the fault schedule.
+        done: fault → number of injections.
+        counts: operation outcome (ok, refused, unknown, never-sent) → number of operations.
+        seconds: duration in virtual seconds.
+        took: duration in real seconds.
+        way: the clients' protocol.
+        undecided: checker → number of objects with an unknown verdict.
     """
 
     seed: int

@@ -1,8 +1,8 @@
-"""Work spread over processes, none of which can take the others along.
+"""Process pool that isolates failures.
 
-A worker is a process of its own, forked from one that has only imported: nothing of one task is
-left for the next where `fresh` is asked for. One that dies, raises or takes longer than it may is
-reported with its task, and another takes its place.
+Workers are forked from a process that has only imported modules, so with `fresh` no state leaks
+between tasks. If a worker dies, raises or times out, its task is reported as lost and the worker is
+replaced.
 """
 
 from __future__ import annotations
@@ -26,17 +26,16 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 RECYCLE = 200
-"""Tasks after which a worker makes room for a new one, so that nothing piles up in it."""
+"""Number of tasks after which a worker is replaced, to bound leaks."""
 PATIENCE = 8.0
-"""So many times as long as it may work a task may last by the clock on the wall: other programs
-want the processor too."""
+"""Wall-clock limit of a task as a multiple of its CPU limit, allowing for a busy machine."""
 GRACE = 10.0
-"""Seconds in which a worker that takes too long may say where it stands."""
+"""Seconds that a timed-out worker gets to report its stack."""
 
 
 @dataclass(frozen=True)
 class Lost:
-    """A task without a result: its process died, or it raised or took too long (`late`)."""
+    """A task without a result: it raised, timed out (`late`), or its process died."""
 
     why: str
     late: bool = False
@@ -52,18 +51,18 @@ class _Worker(Generic[T]):
 
 
 def cores() -> int:
-    """How many this process may use."""
+    """Return the number of cores available to this process."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 class Pool(Generic[T, R]):
-    """Runs `work(task)` for many tasks in `jobs` processes.
+    """A pool of `jobs` processes that run `work(task)`.
 
     Args:
-        work: a function at the top of a module; task and result are pickled.
-        bound: seconds that a task may work, of the processor's time.
-        fresh: a new process for every task.
-        preload: modules that are imported once, before the processes are forked.
+        work: module-level function; tasks and results are pickled.
+        bound: CPU seconds allowed per task.
+        fresh: use a new process for every task.
+        preload: modules to import once, before forking.
     """
 
     def __init__(
@@ -88,9 +87,9 @@ class Pool(Generic[T, R]):
         self._workers: list[_Worker[T]] = []
 
     def run(self, tasks: Iterable[T]) -> Generator[tuple[T, R | Lost], None, None]:
-        """Each task with its result, in the order in which they end.
+        """Yield each task with its result, in completion order.
 
-        All processes are gone when this is over, closed or left by an exception.
+        All workers are stopped when the generator finishes, is closed or raises.
         """
         waiting = iter(tasks)
         more = True
@@ -127,7 +126,7 @@ class Pool(Generic[T, R]):
         try:
             worker.pipe.send(task)
         except (BrokenPipeError, ConnectionResetError):
-            return  # it has died; who collects will see that
+            return  # the worker died; `_collect` reports it
 
     def _collect(self) -> Iterator[tuple[T, R | Lost]]:
         busy = self._busy()
@@ -165,14 +164,14 @@ class Pool(Generic[T, R]):
 
     def _end(self) -> None:
         for worker in self._workers:
-            worker.process.kill()  # all, before any is waited for: that may be interrupted again
+            worker.process.kill()  # kill all first: the joins below may be interrupted
         for worker in list(self._workers):
             self._dismiss(worker)
 
 
 @contextmanager
 def _undisturbed() -> Iterator[None]:
-    """Let signals wait: half a request would leave the server of processes with a traceback."""
+    """Defer signals: a half-written request would crash the fork server with a traceback."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
     try:
         yield
@@ -191,16 +190,14 @@ def _ending(code: int | None) -> str:
 def _serve(
     pipe: Connection, work: Callable[[Any], Any], bound: float, path: list[str], fresh: bool
 ) -> None:
-    """A worker: tasks in, results out, until nobody listens."""
+    """Run tasks in a worker until the pipe closes."""
     if fresh:
-        gc.disable()  # all that it makes goes with the process, which costs nothing
+        gc.disable()  # process exit frees everything at no cost
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_IGN)  # sent to all of a group: for who gives the tasks
+        signal.signal(number, signal.SIG_IGN)  # the parent handles process-group signals
     sys.path[:] = path
     logging.disable(logging.CRITICAL)
-    sys.unraisablehook = lambda _: (
-        None
-    )  # generators of processes that were killed in the simulation
+    sys.unraisablehook = lambda _: None  # raised by generators of killed simulated processes
     while True:
         try:
             task = pipe.recv()
@@ -220,7 +217,7 @@ def _serve(
 
 
 class _Watch:
-    """Ends a worker that works longer than it may, and says where it stands. Of the main thread."""
+    """Timer that reports the main thread's stack and exits if a task exceeds its limit."""
 
     def __init__(self, pipe: Connection, bound: float) -> None:
         self._pipe = pipe
@@ -253,7 +250,7 @@ class _Watch:
         os._exit(1)
 
     def end(self) -> None:
-        """The task is done."""
+        """Disarm the watchdog."""
         with self._lock:
             self._over = True
             self._timer.cancel()

@@ -1,4 +1,4 @@
-"""What kind of world a seed is played in."""
+"""Profiles: the cluster size, load and fault mix of a simulation."""
 
 from __future__ import annotations
 
@@ -11,28 +11,29 @@ from chaos.workloads import WORKLOADS
 
 SLOWEST_SYNC = 0.001
 Way = Literal["desk", "http", "stream"]
-"""How clients speak to nodes: below HTTP, by HTTP, or by the client library's stream."""
+"""The clients' protocol: direct (bypassing HTTP), HTTP, or the client library's stream."""
 
 
 class Profile(Struct, frozen=True):
-    """A kind of world.
+    """Parameters of a simulation.
 
     Args:
-        members: nodes that begin the cluster. spares: nodes that may become members, too.
-        seconds: virtual seconds under faults.
-        load: operations of all clients in a virtual second. clients: how many there are.
+        members: initial cluster size.
+        spares: additional hosts that may join.
+        seconds: virtual seconds during which faults are injected.
+        load: total operations per virtual second.
+        clients: number of client hosts.
         pause: mean virtual seconds between faults.
-        sync: virtual seconds that a job of the disk takes, least and most.
-        faults: fault → its weight in the draw; all with the weights they bring where it is empty.
-        http_every: of so many seeds one has its clients speak HTTP to the nodes, or use the
-            stream, in turn; 0 for none.
-        way: how clients speak to nodes; the seed says it where it is None.
-        workloads: what the clients do; all where it is empty.
-        sizes: of `chaos.simulation.sizes`; the seed draws those that are not given.
-        further: fault → its weight beside those that were drawn.
-        old: all members begin with a build that knows fewer feature levels.
-        asks: clients show the operator's credential, where they have no other; by HTTP or by the
-            stream.
+        sync: minimum and maximum duration of a disk job, in virtual seconds.
+        faults: fault → weight; if empty, the seed draws a mix from the default weights.
+        http_every: one seed in this many uses HTTP or the stream, in turn; 0 means none.
+        way: the clients' protocol; if None, the seed decides.
+        workloads: workload names; empty means all.
+        sizes: fixed fields of `Sizes`; the seed draws the others.
+        extra_faults: fault → weight, added to the drawn mix.
+        old: start all members with the old build.
+        auth: enable access control. Clients use HTTP or the stream, and send the operator's
+            credential by default.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Those who are told of decisions: they hear, answer, fail and hang by the seed."""
+"""Simulated transaction participants that receive decision callbacks and randomly fail or hang."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECRET = b"known to the receivers"
 
 
 class Receivers:
-    """All of them. Once they are `calm` they answer what they are asked."""
+    """Shared state of all participants. While `calm` is set, they always succeed."""
 
     def __init__(self, loop: VirtualLoop, seed: int) -> None:
         self.calm = False
@@ -26,7 +26,7 @@ class Receivers:
 
 
 class Outside:
-    """The world outside as a member has it."""
+    """One member's callback sender."""
 
     def __init__(self, receivers: Receivers, member: str, tell: Observer) -> None:
         self._receivers = receivers
@@ -34,11 +34,11 @@ class Outside:
         self._tell = tell
 
     def time(self) -> float:
-        """Seconds since the world began; nobody compares them with another clock."""
+        """Return the virtual time, which is never compared with another clock."""
         return self._receivers.loop.time()
 
     async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
-        """Hear it, or not, and answer after a while."""
+        """Deliver a callback and return the HTTP status, or raise NotDelivered."""
         receivers, message = self._receivers, msgspec.json.decode(body)
         random = receivers.random
         self._heard(message, None)
@@ -58,4 +58,4 @@ class Outside:
         self._tell.heard(self._receivers.loop.time(), self._member, message, status)
 
     async def close(self) -> None:
-        """There is nothing to let go of."""
+        """Do nothing; there are no connections to close."""

@@ -1,8 +1,7 @@
-"""Results that stay: JSON lines, one for each run that ended, so that a long campaign goes on where
-it was left.
+"""Results file with one JSON line per finished run, so that a campaign can be resumed.
 
-A line counts for the same seed, the same kind of world and the same code only: `code` is a hash
-over the sources of product and chaos, `kind` one over the profile and the schedule.
+A line is reused only if its seed, `code` (hash of the sources) and `kind` (hash of profile and
+schedule) all match.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ from chaos.simulation.profiles import Profile, replace
 
 _HEX = 16
 _CHAOS = ("history.py", "checkers", "simulation", "workloads")
-"""What of chaos takes part in a run."""
+"""The parts of `chaos` that affect a run."""
 _BEGIN = b'{"line":"run",'
 
 
 class Saved(Struct, frozen=True, forbid_unknown_fields=True, tag="run", tag_field="line"):
-    """One line. The schedule is left out where the run was good: the seed draws it again."""
+    """One line of the file. A valid run omits its schedule, which the seed regenerates."""
 
     code: str
     kind: str
@@ -37,7 +36,7 @@ class Saved(Struct, frozen=True, forbid_unknown_fields=True, tag="run", tag_fiel
 
 
 def code_hash() -> str:
-    """Over all sources that decide what a seed does."""
+    """Hash all sources that affect a run."""
     digest = hashlib.sha256()
     product, chaos = Path(raftcoord.__file__).parent, Path(__file__).parents[1]
     for root in (product, *(chaos / name for name in _CHAOS)):
@@ -48,15 +47,15 @@ def code_hash() -> str:
 
 
 def kind_hash(profile: Profile, steps: Sequence[Step] | None) -> str:
-    """Over the kind of world, and the schedule where it is not the seed's own."""
+    """Hash the profile and the explicit schedule, if any."""
     encoded = msgspec.json.encode((profile, steps), order="sorted")
     return hashlib.sha256(encoded).hexdigest()[:_HEX]
 
 
 class Results:
-    """A results file, read and appended to; without a path it holds nothing.
+    """An append-only results file. If `file` is None, nothing is stored.
 
-    Raises CannotRead, and Unreadable with the line that is no result.
+    Raises CannotRead if the file cannot be opened, and Unreadable for an invalid line.
     """
 
     def __init__(self, file: Path | None) -> None:
@@ -84,7 +83,7 @@ class Results:
             for number, line in enumerate(stream, 1):
                 begun = line.startswith(_BEGIN) or _BEGIN.startswith(line)
                 if begun and not line.endswith(b"\n"):
-                    # Whoever wrote it was killed in the midst of it: that run is played again.
+                    # The writer was killed mid-line; that run will be repeated.
                     os.ftruncate(fd, whole)
                     return
                 whole += len(line)
@@ -97,7 +96,7 @@ class Results:
                     self._known[saved.kind, saved.outcome.seed] = saved.outcome
 
     def known(self, kind: str, seed: int) -> Outcome | None:
-        """What became of the seed, where the file says so for this code."""
+        """Return the seed's recorded outcome for the current code, if any."""
         return self._known.get((kind, seed))
 
     def add(self, kind: str, outcome: Outcome) -> None:
@@ -108,7 +107,6 @@ class Results:
             os.write(self._fd, line)
 
     def close(self) -> None:
-        """Close the file."""
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None

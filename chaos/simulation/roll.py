@@ -1,4 +1,4 @@
-"""Who belongs to a simulated cluster, by the configuration that was committed last."""
+"""Tracking of a simulated cluster's committed membership."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ if TYPE_CHECKING:
     from raftcoord.machine.machine import Applied, Machine
 
 FIRST = 1
-"""Where the configuration stands that all members of a new cluster begin with, as committed."""
+"""Log index of a new cluster's initial configuration, which counts as committed."""
 
 
 class Roll(Observer):
-    """Remembers the newest configuration that any member applied: no member alone can be asked,
-    the one that would know may be down, and a leader that stands still may be none any more."""
+    """The newest configuration that any member has applied.
+
+    No single member is a reliable source: the most current one may be down, and a paused leader may
+    have been deposed.
+    """
 
     def __init__(self, hosts: Mapping[str, Member]) -> None:
         self._hosts = hosts
@@ -27,7 +30,7 @@ class Roll(Observer):
         self._newest: Configuration | None = None
         self._applied = 0
         self._ends: dict[str, tuple[int, Configuration, object]] = {}
-        """Member → the last configuration of its log: index, what it says, on which disk."""
+        """Member → index, content and disk of the last configuration in its log."""
 
     def opened(
         self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
@@ -68,18 +71,18 @@ class Roll(Observer):
             self._index, self._newest = index, decode_configuration(entry[0][HEADER:])
 
     def committed(self) -> Configuration | None:
-        """The newest; None while a member has one behind it that may take its place."""
+        """Return the committed configuration, or None while a newer one may still commit."""
         for name, host in self._hosts.items():
             if host.node is None and self._waits(name, host):
                 return None
             history = None if host.node is None else host.node.raft.history
-            # One that came in a snapshot stands at the snapshot's end, wherever its entry was.
+            # A configuration restored from a snapshot has the snapshot's index, not its entry's.
             newer = history is not None and history.index > self._index
             if history is not None and newer and history.current != self._newest:
                 return None
         return self._newest
 
     def _waits(self, name: str, host: Member) -> bool:
-        """Whether a member that does not run may come back with another one."""
+        """Return whether a stopped member may restart with a different, newer configuration."""
         index, known, disk = self._ends.get(name, (0, None, None))
         return index > self._applied and known != self._newest and disk is host.disk

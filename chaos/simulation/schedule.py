@@ -1,7 +1,7 @@
-"""Which faults happen when: drawn from a seed, or read from a file; and the doing of them.
+"""Fault schedules, generated from a seed or read from a file, and the nemesis that runs them.
 
-A schedule is explicit, so that one that breaks a rule can be made shorter step by step. What a
-step draws it draws from a generator of its own. A schedule file is JSON lines, one for each step:
+A schedule is an explicit list so that it can be shrunk. Each step has its own random generator. A
+schedule file has one JSON line per step:
 
     {"at": 2.51, "fault": "kill_leader", "seed": 1804289383}
 """
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from chaos.simulation.world import World
 
 BEGIN = 1.5
-"""Virtual seconds of peace at the begin of a run: a first leader, and something in the log."""
+"""Virtual seconds without faults at the start, to elect a leader and append some entries."""
 LONGEST = 86_400.0
 _MOODS = (0, 0, 1, 1, 1, 3)
-"""By how much a seed multiplies the weight of a fault (Groce et al., "Swarm Testing", ISSTA 2012):
-what is left out cannot hide what another fault would show."""
+"""Factors by which a seed scales each fault's weight (Groce et al., "Swarm Testing", ISSTA 2012). A
+fault that is left out cannot mask a bug that another would expose.
+"""
 _RARE = (0, 0, 0, 0, 0, 0, 0, 1)
 _HURRY = (0.4, 0.7, 1.0, 1.0, 2.0)
 
 
 def weights(rng: Random, profile: Profile) -> dict[str, int]:
-    """Fault → its weight in this run.
+    """Return each fault's weight for one run: the profile's weights, or else a random mix.
 
-    Those that the profile gives are kept as they are; else the seed draws some and leaves out
-    others. Raises ValueError for a fault that there is not.
+    Raises ValueError if the profile names an unknown fault.
     """
     unknown = [name for name in {**profile.faults, **profile.further} if name not in FAULTS]
     if unknown:
@@ -56,9 +56,9 @@ def weights(rng: Random, profile: Profile) -> dict[str, int]:
 
 
 def draw(seed: int, profile: Profile) -> tuple[Step, ...]:
-    """The schedule of a seed: times spread as those of independent accidents are.
+    """Generate a seed's schedule, with fault times from a Poisson process.
 
-    Raises ValueError where the profile names a fault that there is not.
+    Raises ValueError if the profile names an unknown fault.
     """
     rng = Random(f"{seed}/schedule")
     weighed = weights(rng, profile)
@@ -81,12 +81,12 @@ def write(file: Path, steps: Iterable[Step]) -> None:
 
 
 def read(file: Path) -> tuple[Step, ...]:
-    """A schedule from a file. Raises OSError, and Unreadable with the line that is wrong."""
+    """Read a schedule. Raises OSError, or Unreadable for an invalid line."""
     return tuple(read_checked(file, Step, _reason))
 
 
 def _reason(step: Step, before: list[Step]) -> str | None:
-    """What is wrong with a step, if anything is."""
+    """Return why a step is invalid, or None."""
     if not 0 <= step.at <= LONGEST:
         return f"`at` is seconds, 0 to {LONGEST:g}"
     if before and step.at < before[-1].at:
@@ -99,15 +99,15 @@ def _reason(step: Step, before: list[Step]) -> str | None:
 
 
 class Trouble:
-    """Carries a schedule out in a world, from now on.
+    """Injector of a schedule's faults. Step times count from its creation.
 
     Args:
-        said: told the name of each fault that is done or over, and what it does to whom; the
-            world's observers are, where it is None.
+        report: called with name and details when a fault starts or ends; by default the world's
+            observers are notified.
 
     Attributes:
-        done: fault → how often it was done.
-        cuts: (from, to) → how many acts keep that direction silent.
+        done: fault → number of injections.
+        cuts: (source, target) → number of faults that currently cut this direction.
     """
 
     def __init__(
@@ -135,17 +135,17 @@ class Trouble:
             self.done[step.fault] += 1
 
     def end(self) -> None:
-        """No more faults; what they left behind is undone, in the order in which it was done."""
+        """Stop injecting faults and undo the active ones, oldest first."""
         self._over = True
         while self._undone:
             self._undone.pop(next(iter(self._undone)))()
 
-    # What acts ask for (faults.act.Stage).
+    # The FaultScheduler interface.
 
     def later(
         self, seconds: float, what: Callable[..., object], *args: object, at_end: bool
     ) -> None:
-        """Do something then; with `at_end` when faults are over, if that is earlier."""
+        """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
         if self._over:
             if at_end:
                 what(*args)
@@ -169,5 +169,5 @@ class Trouble:
             what(*args)
 
     def note(self, name: str, detail: str) -> None:
-        """Tell whoever watches."""
+        """Report a fault to the observers."""
         self._said(name, detail)

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 LARGEST = (1 << 63) - 1
 MOST = 10_000_000
-"""Seeds of one command at most."""
 
 
 class BadSeeds(ValueError):
-    """A text names no seeds.
+    """Raised for an invalid seed range.
 
     Args:
-        text: as it was given.
-        position: of the part that is wrong, in characters from 1.
-        reason: what is wrong with it.
+        text: the input.
+        position: 1-based character position of the error.
+        reason: description of the error.
     """
 
     def __init__(self, text: str, position: int, reason: str) -> None:
@@ -23,7 +22,7 @@ class BadSeeds(ValueError):
 
 
 def parse(text: str) -> list[int]:
-    """The seeds, in the order given, none twice. Raises BadSeeds."""
+    """Parse a range like `1..10,17` into distinct seeds, in order. Raises BadSeeds."""
     seeds: dict[int, None] = {}
     position = 1
     for part in text.split(","):

@@ -1,8 +1,12 @@
-"""How a run ends: faults are over, so everything must come right within a bounded time.
+"""Final phase of a run: once faults stop, the cluster must recover within bounded time.
 
-In this order: all members vote; with one of them down a bare majority goes on; every caller is
-answered; all members hold the same state, and come to rest; then all that can be read is read
-through every node, as at the end of a real run.
+The checks, in order:
+
+1. All members are voters.
+2. The cluster accepts writes with one member down.
+3. All client operations complete.
+4. All members converge and become quiescent.
+5. Everything can be read through every node, as at the end of a run on a real cluster.
 """
 
 from __future__ import annotations
@@ -18,24 +22,24 @@ if TYPE_CHECKING:
     from chaos.simulation.world import World
 
 RECOVERY = 15.0
-"""Virtual seconds in which a majority must accept a write once faults are over."""
+"""Virtual seconds within which a majority must accept a write after faults stop."""
 LONGEST_LEASE = 30.0
-"""Longer than any lease, wait or timeout of the loads lasts, with what a fault adds to it."""
+"""Upper bound in seconds on the workloads' leases, waits and timeouts, including fault delays."""
 REST = 0.5
-"""Virtual seconds without a new revision after which a cluster counts as at rest."""
+"""Virtual seconds without a new revision after which the cluster is quiescent."""
 SOON = 60_000
-"""Milliseconds of cluster time; what is kept for longer (decisions, stored answers) is no lease."""
+"""Deadlines further away than this (ms of cluster time) are retention periods, not leases."""
 FINAL = "final"
-"""The host and the agent of the last look."""
+"""Name of the host and agent that do the final reads."""
 
 
 def settle(world: World) -> None:
-    """Bring a world to its end. Raises the first violation."""
+    """Heal all faults and check that the cluster recovers. Raises the first violation."""
     _calm(world)
     world.until(lambda: _all_vote(world), RECOVERY * 2, "all members vote again")
     down = world.rng.choice(sorted(world.members))
     power = world.rng.random() < 0.5
-    if len(world.members) > 2:  # a change of members may have left fewer
+    if len(world.members) > 2:  # membership changes may have left fewer
         world.kill(down, power=power)
         _must_write(world, "a bare majority accepts a write")
         world.start_again(down)
@@ -46,7 +50,7 @@ def settle(world: World) -> None:
     rest = _Rest(world)
     world.until(rest.reached, LONGEST_LEASE, "the cluster comes to rest")
     _look_at_everything(world)
-    # Something may have become due meanwhile, and the others hear a moment later that it counts.
+    # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")
     world.observers.ended(world.loop.time(), world)
     world.raise_violation()
@@ -77,8 +81,10 @@ def _running(world: World) -> list[Member]:
 
 
 def _all_vote(world: World) -> bool:
-    """All members run under a leader, and the configuration names exactly them, all as voters that
-    may vote: one whose journal was cut at its end may not, until it holds again what it had."""
+    """Return whether there is a leader and the voters are exactly the members, all able to vote.
+
+    A member that lost its journal's tail cannot vote until it has caught up.
+    """
     _start_missing(world)
     known = world.configuration()
     if known is None or world.leader() is None or len(_running(world)) < len(world.members):
@@ -99,7 +105,7 @@ def _must_write(world: World, what: str) -> None:
 
 
 async def _write(world: World) -> None:
-    """Take and free a lock at a member that runs, until both are accepted."""
+    """Acquire and release a lock, retrying until both succeed."""
     name = f"{FINAL}.{len(world.lines)}"
     agent = world.clients.agent(name, nodes=tuple(m.name for m in _running(world)))
     while not agent.stopping:
@@ -115,14 +121,14 @@ async def _write(world: World) -> None:
 
 
 def _agree(world: World) -> bool:
-    """All members have applied the same entries, to the same effect."""
+    """Return whether all members have the same applied index and digest."""
     members = _running(world)
     seen = {(m.node.applied, m.machine.digest()) for m in members if m.node and m.machine}
     return len(members) == len(world.members) and len(seen) == 1
 
 
 class _Rest:
-    """Whether nothing is appended any more, and nothing would be soon: all leases are over."""
+    """Detector for a cluster that appends nothing and has no lease left to expire."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -130,7 +136,7 @@ class _Rest:
         self._since = world.loop.time()
 
     def reached(self) -> bool:
-        """All members have been at one revision for a while."""
+        """Return whether all members have been idle at the same index for `REST` seconds."""
         world = self._world
         revisions = {m.node.applied for m in _running(world) if m.node is not None}
         now = world.loop.time()
@@ -141,8 +147,7 @@ class _Rest:
 
 
 def _due_soon(member: Member) -> bool:
-    """Whether something of its state ends by itself before long, or somebody is yet to be told of a
-    decision and will acknowledge it."""
+    """Return whether a deadline is near or a decision callback is still unacknowledged."""
     machine = member.machine
     if machine is None:
         return False

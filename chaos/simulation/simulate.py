@@ -1,4 +1,4 @@
-"""One run: a seed, played to its end and judged."""
+"""Run one seed and check the result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from chaos.simulation.violation import Violation
 from chaos.simulation.world import World
 
 NOT_OF_A_PART = frozenset(("coverage",))
-"""Judges over histories that have nothing to say of a run that was cut off."""
+"""History checkers that do not apply to a run that was cut short."""
 
 
 def simulate(
@@ -29,15 +29,15 @@ def simulate(
     observers: Sequence[Observer] = (),
     until: float | None = None,
 ) -> Outcome:
-    """Play a seed.
+    """Run one seed.
 
     Args:
-        steps: the schedule of faults; the seed's own where it is None.
-        observers: further ones, in front of all judges: they see the call that breaks a rule.
-        until: virtual seconds after which the run is cut off, and does not settle.
+        steps: the fault schedule; if None, the seed generates it.
+        observers: extra observers. They run before the judges, so they see the violating event.
+        until: stop after this many virtual seconds and skip the recovery phase.
 
     Returns:
-        What it came to; a violation is in it. What else is raised is a fault of the simulation.
+        The outcome, including any violation. An exception indicates a bug in the simulation.
     """
     schedule = tuple(draw(seed, profile) if steps is None else steps)
     with no_collections():
@@ -76,8 +76,10 @@ def _simulate(
 
 
 def way_of(seed: int, profile: Profile) -> Way:
-    """How the clients of this seed speak: even and odd seeds in turn, as campaigns may give one
-    profile to seeds of one sort."""
+    """Return the clients' protocol for a seed.
+
+    HTTP and the stream each get even and odd seeds, because campaigns pick profiles by seed number.
+    """
     if profile.asks and profile.way is None:
         return "stream" if seed % 3 == 0 else "http"
     every = profile.http_every

@@ -1,7 +1,6 @@
-"""How large everything is in a world: bounds and steps so small that they are met in a short run.
+"""Randomized limits, small enough for a short run to reach them (like FoundationDB's knobs).
 
-Some are settings of a process. Others are constants of the product, which hold for the whole world
-while it is played (`in_force`), and are what they were behind it.
+Some are process settings. The others are module constants that `in_force` patches during a run.
 """
 
 from __future__ import annotations
@@ -22,17 +21,19 @@ from raftcoord.server.gateway import pending_commands as submissions
 
 
 class Sizes(Struct, frozen=True):
-    """Bytes, entries and requests.
+    """Limits and buffer sizes of one run.
 
     Args:
-        segment: bytes of a segment of the journal. snapshot: bytes of the journal after which one
-            is packed. keep: entries that stay behind it.
-        chunk: bytes of a snapshot that travel together.
-        checkpoint: entries between two comparisons of digests.
-        in_flight: commands of a gateway without an outcome. waiting: acquires, and as many reads.
-        queue: proposals that wait in a member for their turn, of either priority.
-        retention: milliseconds for which a decided transaction is remembered.
-        window: numbers of requests above the lowest open one that a gateway gives out.
+        segment: bytes per journal segment.
+        snapshot: journal bytes that trigger a snapshot.
+        keep: log entries kept after a snapshot.
+        chunk: bytes per snapshot chunk.
+        checkpoint: entries between digest comparisons.
+        in_flight: pending commands per gateway.
+        waiting: waiting acquires per gateway, and separately waiting reads.
+        queue: queued proposals per member and priority.
+        window: request numbers that a gateway may use above its lowest open one.
+        retention: milliseconds for which a decided transaction is kept.
     """
 
     segment: int = 1 << 14
@@ -48,17 +49,17 @@ class Sizes(Struct, frozen=True):
 
     @property
     def crowded(self) -> bool:
-        """Whether the bounds of requests are so small that the load meets them."""
+        """Whether the request limits are low enough for the load to reach them."""
         return self.in_flight < 100
 
     @property
     def forgetful(self) -> bool:
-        """Whether transactions are forgotten while a run lasts."""
+        """Whether transaction retention can expire during a run."""
         return self.retention < 60_000
 
     @contextmanager
     def in_force(self) -> Iterator[None]:
-        """Constants of the product are these in the block."""
+        """Patch the server's constants for the duration of the block."""
         stored = bounds.STORED_ANSWERS - submissions.WINDOW + self.window
         with (
             _being(serving, "CHECKPOINT", self.checkpoint),
@@ -85,11 +86,11 @@ _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
 _SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
 _RETENTIONS = (bounds.RETENTION, bounds.RETENTION, 2_000)
 _CROWDED = 0.2
-"""The share of seeds in which there is room for hardly any request."""
+"""Share of seeds with very low request limits."""
 
 
 def sizes_of(seed: int, given: dict[str, int]) -> Sizes:
-    """The sizes of a seed; `given` are kept as they are. Raises TypeError for one there is not."""
+    """Draw a seed's sizes, overridden by `given`. Raises TypeError for an unknown field."""
     rng = Random(f"{seed}/sizes")
     snapshot, keep = rng.choice(_SNAPSHOTS)
     drawn = {

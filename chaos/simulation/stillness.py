@@ -1,4 +1,4 @@
-"""What of the real world would get into a run, and is kept out while it lasts."""
+"""Patches that remove sources of nondeterminism during a run."""
 
 from __future__ import annotations
 
@@ -25,15 +25,17 @@ _LOGS = ("raftcoord", "asyncio", "aiohttp")
 
 @contextmanager
 def no_collections() -> Iterator[None]:
-    """No garbage is collected at a moment of its own; all that was made in the block is at its
-    end, which costs least where nothing refers to it any more."""
+    """Disable garbage collection in the block and collect at its end.
+
+    The final collection is cheapest if nothing refers to the block's objects any more.
+    """
     collects = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
         if collects:
-            # What the finalizers of tasks that never ended bring back goes the second time.
+            # The second pass frees objects resurrected by finalizers of unfinished tasks.
             gc.collect(0)
             gc.collect(1)
             gc.enable()
@@ -41,7 +43,7 @@ def no_collections() -> Iterator[None]:
 
 @contextmanager
 def stillness(time: Callable[[], float], seed: int) -> Iterator[None]:
-    """No clock but `time`, no chance but the seed's, and no log of nodes."""
+    """Make clocks follow `time` and randomness follow `seed`, and silence node logs."""
     with _no_logs(), _date_of(time), _no_phrases(), _tasks_of_the_loop(), _chance_of(seed):
         with _clock_of(time):
             yield
@@ -49,7 +51,7 @@ def stillness(time: Callable[[], float], seed: int) -> Iterator[None]:
 
 @contextmanager
 def _clock_of(time: Callable[[], float]) -> Iterator[None]:
-    """The clock by which the client library says whether a lease lives."""
+    """Replace the clock that the client library uses for leases."""
     module = cast(Any, clock)
     real = module.time
     module.time = SimpleNamespace(monotonic=time, clock_gettime=lambda _: time())
@@ -61,7 +63,7 @@ def _clock_of(time: Callable[[], float]) -> Iterator[None]:
 
 @contextmanager
 def _chance_of(seed: int) -> Iterator[None]:
-    """What the client library and its WebSockets draw, and what credentials are made of."""
+    """Seed the randomness of the client library, its WebSockets and new credentials."""
     state, module, door = random.getstate(), cast(Any, client), cast(Any, auth)
     real, real_secrets = module.os, door.secrets
     drawn = Random(f"{seed}/credentials")
@@ -71,7 +73,7 @@ def _chance_of(seed: int) -> Iterator[None]:
     )
     random.seed(seed)
     module.os = SimpleNamespace(urandom=random.randbytes)
-    # One generator for the masks of all WebSockets of the process.
+    # All WebSockets of the process share one generator for their masks.
     signature(WebSocketWriter).parameters["random"].default.seed(seed)
     try:
         yield
@@ -94,13 +96,13 @@ def _no_logs() -> Iterator[None]:
 
 
 class _Date:
-    """The Date header of virtual time, as `raftcoord.server.api.response` makes it of a wall clock."""
+    """Replacement for the server's Date header that uses virtual time."""
 
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
 
     def line(self) -> bytes:
-        """The header and the end of its line."""
+        """Return the header line, including CRLF."""
         return f"Date: {formatdate(int(self._time()), usegmt=True)}\r\n".encode()
 
 
@@ -116,7 +118,7 @@ def _date_of(time: Callable[[], float]) -> Iterator[None]:
 
 @contextmanager
 def _no_phrases() -> Iterator[None]:
-    """The words behind a status are Python's, and another one's are others."""
+    """Omit HTTP reason phrases, which differ between Python versions."""
     real = answers._STATUS_LINES
     answers._STATUS_LINES = {status: b"HTTP/1.1 %d \r\n" % status for status in real}
     try:
@@ -127,9 +129,9 @@ def _no_phrases() -> Iterator[None]:
 
 @contextmanager
 def _tasks_of_the_loop() -> Iterator[None]:
-    """From Python 3.12 on aiohttp makes its tasks past the loop, and runs their first step at once.
+    """Make aiohttp create tasks through the loop, so that all Python versions run alike.
 
-    Here they are the loop's on every Python, which then all play the same run.
+    On Python 3.12 and later it would bypass the loop and start its tasks eagerly.
     """
     module: Any = web_protocol
     real = module.sys

@@ -1,5 +1,6 @@
-"""A simulated client's connections by `/v1/stream`: the client library's own, on the simulated
-network. All agents of a host share one to each node, with many requests under way.
+"""The client library's `/v1/stream` connections on the simulated network.
+
+All agents of a host share one multiplexed connection per node.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ HOST = "127.0.0.1"
 
 
 class Connector(aiohttp.BaseConnector):
-    """Connects to whoever listens on a port of the simulated network."""
+    """aiohttp connector for the simulated network."""
 
     async def _create_connection(
         self, req: aiohttp.ClientRequest, traces: Any, timeout: aiohttp.ClientTimeout
@@ -37,8 +38,12 @@ class Connector(aiohttp.BaseConnector):
 
 
 class Streams:
-    """One host's connections. ports: node → the port of its door. credential: with which they are
-    opened."""
+    """The stream connections of one host.
+
+    Args:
+        ports: node → its HTTP port.
+        credential: sent when a connection is opened.
+    """
 
     def __init__(self, ports: Mapping[str, int], credential: str | None = None) -> None:
         self._ports = ports
@@ -49,11 +54,11 @@ class Streams:
         self._users = 0
 
     def join(self) -> None:
-        """One agent more uses them."""
+        """Register an agent as a user."""
         self._users += 1
 
     def leave(self) -> None:
-        """One less; with the last one they are closed."""
+        """Unregister an agent; the last one closes the connections."""
         self._users -= 1
         if not self._users:
             for stream in self._open.values():
@@ -69,8 +74,8 @@ class Streams:
         """Send a request to a node.
 
         Args:
-            patience: seconds for the connection, and for the answer.
-            limited: is given what ends the wait for the answer.
+            patience: seconds allowed for connecting, and again for the response.
+            limited: receives the response's timeout, so that the caller can cancel the wait.
         """
         try:
             async with asyncio.timeout(patience):
@@ -109,7 +114,7 @@ class Streams:
 
 
 async def _listen(stream: Stream, request: Request) -> Heard:
-    """What a watch tells within `LISTEN` seconds, as the desk answers it."""
+    """Collect the events of a watch for `LISTEN` seconds, as the direct protocol does."""
     since = seen = 0
     told: list[Any] = []
 

@@ -1,7 +1,7 @@
-"""What is to run, and when: callbacks in their order, timers by time, and the turns of the loop.
+"""Scheduling core of the virtual loop: ready queue, timers and virtual time.
 
-Callbacks are FIFO; timers are ordered by their time, then by a draw of the seeded generator, then
-by their number. Time moves only when nothing is ready, and jumps to the next timer.
+Callbacks run in FIFO order. Timers are ordered by time, then by a seeded random number, then by
+creation. When no callback is ready, time jumps to the next timer.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from chaos.simulation.hosts import CURRENT, Host
 _Ts = TypeVarTuple("_Ts")
 
 STANDSTILL = 1_000_000
-"""Callbacks at one instant after which the run is given up: something never waits."""
+"""Number of callbacks at one instant after which the run aborts as a livelock."""
 
 
 _copy_context = contextvars.copy_context
@@ -27,7 +27,7 @@ _push, _pop = heapq.heappush, heapq.heappop
 
 
 def _nothing() -> None:
-    """What a cancelled handle would call: it lets go of all that it held."""
+    """Replace a cancelled handle's callback, so that its references are released."""
 
 
 class HostHandle(asyncio.Handle):
@@ -43,7 +43,7 @@ class HostHandle(asyncio.Handle):
         context: contextvars.Context,
         host: Host,
     ) -> None:
-        # What asyncio's own does, less what it does for debugging; there are very many of these.
+        # asyncio's constructor without the debug support, because this is a hot path.
         self._context = context
         self._loop = loop
         self._callback = callback
@@ -92,8 +92,12 @@ class HostTimer(asyncio.TimerHandle):
 
 
 class Timeline(BareLoop):
-    """Ready callbacks, timers and the running of them. `steps`: callbacks so far. `now`: what
-    `time` says."""
+    """Scheduler of callbacks and timers.
+
+    Attributes:
+        steps: number of callbacks so far.
+        now: virtual time in seconds.
+    """
 
     def __init__(self, seed: int, start: float) -> None:
         self.rng = Random(seed)
@@ -111,23 +115,23 @@ class Timeline(BareLoop):
         self._network_context = contextvars.Context()
         self._network_context.run(CURRENT.set, self._network_host)
 
-    # What the network asks for (hosts.Scheduler).
+    # The hosts.Scheduler interface.
 
     def later(self, when: float, event: Callable[..., object], *args: Any) -> None:
-        """Something that happens in the network at a time."""
+        """Schedule a network event, which runs regardless of the hosts' state."""
         self._add_timer(when, event, args, self._network_context, self._network_host)
 
     def on_host(
         self, context: contextvars.Context, callback: Callable[..., object], *args: Any
     ) -> None:
-        """A callback of the host whose context it is."""
+        """Schedule a callback on the context's host."""
         host = context.get(CURRENT) or self._outside
         self._ready.append(HostHandle(callback, args, self, context, host))
 
-    # asyncio's face.
+    # The asyncio interface.
 
     def time(self) -> float:
-        """Virtual seconds, the same for all hosts."""
+        """Return the virtual time in seconds, which is the same on all hosts."""
         return self.now
 
     def call_soon(
@@ -197,7 +201,7 @@ class Timeline(BareLoop):
         return timer
 
     def timer_cancelled(self) -> None:
-        """One of the timers will not ring; when most are such, they are thrown out."""
+        """Count a cancelled timer, and purge the heap once most timers are cancelled."""
         self._cancelled += 1
         if self._cancelled > 100 and self._cancelled * 2 > len(self._timers):
             self._timers = [entry for entry in self._timers if not entry[3]._cancelled]
@@ -205,13 +209,13 @@ class Timeline(BareLoop):
             self._cancelled = 0
 
     def stop(self) -> None:
-        """End the run at the end of this turn."""
+        """Stop after the current iteration."""
         self._stopping = True
 
-    # Turns.
+    # Loop iterations.
 
     def _turns(self, until: float, condition: Callable[[], bool] | None) -> bool:
-        """Run turns until the condition holds (True), or time or all there is to do is over."""
+        """Run until the condition holds (True), or until time or work runs out (False)."""
         ready = self._ready
         here = 0
         while True:
@@ -251,7 +255,7 @@ class Timeline(BareLoop):
                 return False
 
     def _advance(self, until: float) -> bool:
-        """Move time to the next timer and make it and its equals ready."""
+        """Advance time to the next timer and make all timers of that instant ready."""
         timers = self._timers
         while timers and timers[0][3]._cancelled:
             self._cancelled -= 1

@@ -20,8 +20,10 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Trace(Observer):
-    """All messages with their times and ends, disk operations, applied entries, and what clients
-    asked and heard."""
+    """Hash of all messages, disk operations, applied entries and client operations.
+
+    Two runs with the same hash behaved identically.
+    """
 
     def __init__(self) -> None:
         self._hash = hashlib.blake2b(digest_size=16)

@@ -1,12 +1,12 @@
-"""What ends a run: something happened that must never happen."""
+"""The exception that ends a run when an invariant is violated."""
 
 
 class Violation(Exception):
-    """A rule was broken.
+    """Raised when an invariant is violated.
 
     Args:
-        judge: who found it; one of `JUDGES`, or a judge of `chaos.checkers`.
-        text: one sentence: what should be, and what was.
+        judge: one of `JUDGES`, or the name of a history checker in `chaos.checkers`.
+        text: one sentence that describes the violation.
     """
 
     def __init__(self, judge: str, text: str) -> None:
@@ -34,4 +34,4 @@ JUDGES = (
     "liveness",
     "crash",
 )
-"""The judges inside a simulated world; `crash`: a node raised, or ended itself without a cause."""
+"""Invariants checked during a run. "crash" means that a node raised or exited unexpectedly."""

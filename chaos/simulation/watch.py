@@ -1,8 +1,7 @@
-"""Sees one process of a member from inside, and tells the observers.
+"""Instrumentation that reports a server process's internal events to the observers.
 
-Nothing of the product is changed: methods of its objects are wrapped, each does what it did. What
-is told comes from where it happens: an entry when the journal has it, an outcome before its caller
-hears of it.
+It wraps methods of the server's objects without changing their behaviour. An entry is reported once
+the journal has it, and an outcome before its caller receives it.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ if TYPE_CHECKING:
 
 
 def wrap(target: Any, name: str, replacement: Callable[..., Any]) -> None:
-    """Let an object's method be another, of this object alone."""
+    """Replace a method on this instance only."""
     setattr(target, name, replacement)
 
 
 class Watch:
-    """One process. `life`: as the observers count it."""
+    """Instrumentation of one process. `life` numbers the member's processes from 1."""
 
     def __init__(
         self, loop: VirtualLoop, observers: Observer, member: str, life: int, process: Process
@@ -42,7 +41,7 @@ class Watch:
         self._node()
 
     def opened(self) -> None:
-        """The data is open: what is in the log, and from now on what happens to it."""
+        """Report the recovered log and start reporting changes to it."""
         raft = self._process.node.raft
         entries = [(index, term, command) for command, index, term in raft.log[:]]
         self._tell.opened(self._loop.time(), self._member, self._life, entries)
@@ -50,7 +49,7 @@ class Watch:
         self._look()
 
     def _look(self) -> None:
-        """Tell of another role or term."""
+        """Report a change of role or term."""
         raft = self._process.node.raft
         seen = self._seen
         if raft.term == seen[0] and raft.role == seen[1] and raft.history.current is seen[2]:
@@ -77,7 +76,7 @@ class Watch:
 
         def become_told(prepared: Machine) -> Iterator[None]:
             former = become(prepared)
-            # It took all attributes of another machine; these are still of the instance.
+            # The machine has taken over another's attributes, but our wrappers remain in place.
             self._tell.restored(time(), member, machine)
             return former
 

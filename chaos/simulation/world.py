@@ -1,8 +1,8 @@
-"""Whole clusters of the product in one process, from one seed.
+"""A simulated cluster with its clients.
 
-Each member runs the product as `raftcoord.server.process` wires it: node, core, journal, snapshots,
-transport, machine, gateway, routes. The loop, the disk, the clock and the randomness are simulated.
-Clients do their work while faults do theirs; observers watch. `settling` says how a run ends.
+Each member runs the full server as `raftcoord.server.process` assembles it; only the event loop,
+disk, clock and randomness are simulated. Clients run workloads while the nemesis injects faults and
+observers check invariants. `recovery` ends the run.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ from raftcoord.errors import AccessBegun
 from raftcoord.server.api.auth import operators
 
 GLANCE = 0.01
-"""Virtual seconds between two looks at a condition that is waited for."""
+"""Polling interval of `World.until`, in virtual seconds."""
 LOOK = 0.5
-"""Virtual seconds between two looks at everything."""
+"""Virtual seconds between calls of `Observer.tick`."""
 FIRST = "first"
-"""The host and the agent that let access begin."""
+"""Name of the host and agent that enable access control."""
 BEGINNING = 15.0
-"""Virtual seconds for that."""
+"""Virtual seconds allowed for enabling access control."""
 AGAIN = 1.0
-"""Virtual seconds after which the leader is asked again."""
+"""Virtual seconds between attempts to remove a member."""
 
 
 class World(Lives):
-    """A cluster, its clients and its members' comings and goings.
+    """A cluster, its clients, and the operator's membership actions.
 
     Args:
-        observers: told of everything; one that raises `Violation` ends the run.
-        way: how the clients speak to the nodes.
+        observers: receive all events; raising `Violation` ends the run.
+        way: the clients' protocol.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class World(Lives):
         return [name for name in self.hosts if name not in self.members]
 
     def add(self, name: str) -> bool:
-        """Let a spare join, as documented: empty, as a learner that votes when it has caught up."""
+        """Add an empty spare as a learner, to be promoted once it has caught up."""
         if name in self.members:
             return False
         self.members[name] = self.hosts[name]
@@ -103,14 +103,14 @@ class World(Lives):
         return True
 
     def promote(self, name: str) -> bool:
-        """Ask the leader to give a learner its vote; whether there was one to ask."""
+        """Request a learner's promotion. Return False if there is no running leader."""
         return self._ask_leader(lambda leader: leader.promote(name, lambda _: None))
 
     def remove(self, name: str, may: Callable[[], bool] = lambda: True) -> bool:
-        """Take a member out, by the leader; then its process is stopped and its data lost.
+        """Remove a member through the leader, then stop its process and delete its data.
 
-        It is asked again until it is done, each time only if it `may` leave now. False where there
-        is nobody of that name to remove.
+        The request is retried until it succeeds, but sent only while `may()` is true. Return False
+        if `name` is not a member or is already being removed.
         """
         if name not in self.members or name in self._leaving:
             return False
@@ -127,7 +127,7 @@ class World(Lives):
 
         def done(outcome: Outcome) -> None:
             if outcome.kind == "applied":
-                # Not from within the call that tells it, which may be one of its own.
+                # Defer the kill: this callback may be running in the removed process.
                 self.loop.later(self.loop.time(), self._left, name)
 
         if may():
@@ -141,8 +141,10 @@ class World(Lives):
             self.wipe(name)
 
     def _remove_again(self) -> None:
-        """Who began anew without data when it was taken out may have asked in before its process
-        was stopped. It is a learner that nobody runs, until the operator takes it out as well."""
+        """Remove learners that have no process, as an operator would.
+
+        A wiped node can send a join request between its removal and the end of its process.
+        """
         known = self.configuration()
         for name, member in known.members.items() if known is not None else ():
             if name not in self.members and not member.voter:
@@ -158,14 +160,14 @@ class World(Lives):
         return True
 
     def configuration(self) -> Configuration | None:
-        """The members by what was committed last; None while a change is under way."""
+        """Return the committed configuration, or None while a change is in progress."""
         return self._roll.committed()
 
     def _is_out(self, name: str) -> bool:
         known = self.configuration()
         return known is not None and name not in known.members
 
-    # A run.
+    # Running.
 
     def begin(self) -> None:
         """Start all members and the clients."""
@@ -179,7 +181,7 @@ class World(Lives):
         self.loop.later(self.loop.time() + LOOK, self._look)
 
     async def _ask_for_credentials(self) -> None:
-        """Before anybody holds anything: what was taken before is nobody's behind it."""
+        """Enable access control first: resources acquired earlier would have no owning identity."""
         agent = self.clients.agent(FIRST)
         while not (asked := await agent.ask("rights.begin", identity=ADMIN)).ok:
             if asked.slug == AccessBegun.slug:
@@ -188,12 +190,12 @@ class World(Lives):
         agent.close()
 
     def run(self, seconds: float) -> None:
-        """Let virtual time pass; raises the first violation."""
+        """Advance virtual time. Raises the first violation."""
         self.loop.run_until(self.loop.time() + seconds, check=False)
         self.raise_violation()
 
     def until(self, condition: Callable[[], bool], limit: float, what: str) -> None:
-        """Wait, in virtual time; raises the first violation, also where it never comes."""
+        """Run until the condition holds. Raises a liveness violation after `limit` seconds."""
         end = self.loop.time() + limit
         while not condition() and self.loop.time() < end:
             self.run(min(GLANCE, end - self.loop.time()))
@@ -202,10 +204,10 @@ class World(Lives):
             raise Violation("liveness", text)
 
     def history(self) -> History:
-        """What the clients did so far, and what was done to the members."""
+        """Return the history of client operations and process kills so far."""
         run = {
             "seed": self.seed,
-            FRESH: self._way != "stream",  # the client library asks for more than is written down
+            FRESH: self._way != "stream",  # the client library sends unrecorded requests
             HONEST: self.clocks_honest,
             FORGETFUL: self.sizes.forgetful,
         }
@@ -213,11 +215,11 @@ class World(Lives):
         return paired([header, *self.lines])
 
     def note_fault(self, name: str, detail: str) -> None:
-        """Tell that a fault was done, or ended."""
+        """Report the start or end of a fault to the observers."""
         self.observers.fault(self.loop.time(), name, detail)
 
     def picture(self) -> str:
-        """Where everybody stands."""
+        """Describe the state of every member."""
         return "; ".join(_stand(member) for member in self.members.values())
 
     def _look(self) -> None:
@@ -227,7 +229,7 @@ class World(Lives):
         self.loop.later(self.loop.time() + LOOK, self._look)
 
     def _trust_again(self) -> None:
-        """A member that lost its data and votes again is one like the others."""
+        """Return wiped members to the normal start mode once they are voters again."""
         known = self.configuration()
         for name, member in self.members.items():
             if member.start_as == "join" and known is not None and member.node is not None:

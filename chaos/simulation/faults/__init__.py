@@ -1,7 +1,7 @@
-"""The faults of the simulated world, by name.
+"""The faults that the nemesis can inject, by name.
 
-A fault is a function of an `Act` (the world, and a generator of its own step) that draws its
-victims, does its work, leaves behind when that ends, and says whether it applied.
+A fault is a function of a `FaultContext`. It picks its victims, injects the fault, schedules the
+repair, and returns whether it applied.
 """
 
 from chaos.simulation.faults import (
@@ -34,6 +34,6 @@ FAULTS: dict[str, Fault] = {
     **upgrades.FAULTS,
     **moves.FAULTS,
 }
-"""All of them, in the order in which they are drawn from."""
+"""All faults. Reordering them changes the schedule of every seed."""
 
 __all__ = ["FAULTS", "Act", "Catalogue", "Fault"]

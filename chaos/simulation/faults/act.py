@@ -1,4 +1,4 @@
-"""What a fault is, and what it is given to do its work with."""
+"""Definition and registration of faults, and the context in which they run."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ if TYPE_CHECKING:
 
 
 class Stage(Protocol):
-    """Whoever carries a schedule out, as its acts see it.
+    """The part of the nemesis that faults use.
 
-    cuts: (from, to) → how many acts keep that direction silent now.
+    Attributes:
+        cuts: (source, target) → number of faults that currently cut this direction.
     """
 
     cuts: Counter[tuple[str, str]]
@@ -23,18 +24,18 @@ class Stage(Protocol):
     def later(
         self, seconds: float, what: Callable[..., object], *args: object, at_end: bool
     ) -> None:
-        """Do something then; `at_end`: where faults are over earlier, do it at that time."""
+        """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
 
     def note(self, name: str, detail: str) -> None:
-        """Tell whoever watches."""
+        """Report a fault to the observers."""
 
 
 class Act:
-    """One step in the doing.
+    """Context of one step of a schedule.
 
     Args:
-        rng: of this step alone: victims, durations and ends are drawn from it.
-        name: of the fault.
+        rng: this step's own generator, for victims and durations.
+        name: name of the fault.
     """
 
     def __init__(self, stage: Stage, world: World, rng: Random, name: str) -> None:
@@ -44,11 +45,11 @@ class Act:
         self.name = name
 
     def after(self, seconds: float, what: Callable[..., object], *args: object) -> None:
-        """Do something more then, unless faults are over by then."""
+        """Schedule a follow-up action, which is dropped if the nemesis stops first."""
         self.stage.later(seconds, what, *args, at_end=False)
 
     def until(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
-        """Undo something then, or when faults are over, whichever comes first."""
+        """Call `undo` after `seconds` or when the nemesis stops, whichever comes first."""
 
         def over() -> None:
             undo(*args)
@@ -57,22 +58,22 @@ class Act:
         self.stage.later(seconds, over, at_end=True)
 
     def note(self, detail: str) -> None:
-        """Say what is done, to whom and for how long."""
+        """Report the fault's victims and duration to the observers."""
         self.stage.note(self.name, detail)
 
-    # Whom it strikes.
+    # Choosing victims.
 
     def member(self) -> str:
-        """A random member."""
+        """Pick a random member."""
         return self.rng.choice(sorted(self.world.members))
 
     def running(self) -> str | None:
-        """A random member whose process runs and is not paused."""
+        """Pick a random member that is running and not paused."""
         running = sorted(self.world.alive())
         return self.rng.choice(running) if running else None
 
     def two(self) -> tuple[str, str]:
-        """Two random members, in random order."""
+        """Pick two different members, in random order."""
         a, b = self.rng.sample(sorted(self.world.members), 2)
         return a, b
 
@@ -82,12 +83,12 @@ Do = Callable[[Act], bool]
 
 @dataclass(frozen=True)
 class Fault:
-    """Something that happens to a world.
+    """A fault that a schedule can contain.
 
     Args:
-        do: does it; False where it does not apply now, and then nothing was done.
-        weight: how often it is drawn, beside the others; 0: only where a profile names it.
-        rare: it is left out of most schedules, because judges have to allow for it.
+        do: injects the fault; returns False if it does not apply right now.
+        weight: relative frequency; with 0, the fault occurs only in profiles that name it.
+        rare: leave it out of most schedules, because it forces the judges to skip checks.
     """
 
     name: str
@@ -97,14 +98,14 @@ class Fault:
 
 
 class Catalogue(dict[str, Fault]):
-    """Faults by name, the names of the functions that do them."""
+    """Registry of faults, keyed by function name."""
 
     def of(self, weight: int) -> Callable[[Do], Do]:
-        """Decorates a function: adds it with this weight."""
+        """Return a decorator that registers a fault with this weight."""
         return self._adding(weight, rare=False)
 
     def rare(self, weight: int) -> Callable[[Do], Do]:
-        """The same, for one that most schedules leave out."""
+        """Return a decorator that registers a rare fault with this weight."""
         return self._adding(weight, rare=True)
 
     def _adding(self, weight: int, *, rare: bool) -> Callable[[Do], Do]:

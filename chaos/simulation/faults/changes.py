@@ -1,6 +1,6 @@
-"""Changes of members that are asked for all at once, or of a leader that has only just begun.
+"""Membership changes requested concurrently or right after an election.
 
-A leader has to refuse a change while another is under way, and before it has committed an entry of
+A leader must reject a change while another is in progress, and until it has committed an entry of
 its own term (Ongaro, "bug in single-server membership changes", raft-dev, 10 July 2015).
 """
 
@@ -25,18 +25,18 @@ if TYPE_CHECKING:
 FAULTS = Catalogue()
 
 _FEWEST = 3
-"""Voters that are left, at the least."""
+"""Minimum number of voters that must remain."""
 _PATIENCE = 2.0
-"""Seconds in which leadership has moved, or it is waited for no longer."""
+"""Seconds to wait for a new leader."""
 _LOOK, _GLANCE = 0.003, 0.0003
-"""Seconds between two looks at who leads: before anybody stands, and while somebody does."""
+"""Polling intervals in seconds, before and during an election."""
 
 
 class _Changes:
-    """What an operator wants changed; all of it is asked for each time.
+    """A set of membership changes that are always requested together.
 
-    One or two voters are to leave, where they may; one that votes is to be given its vote, which
-    changes nobody, and is a change all the same. What nobody may do is asked for, too.
+    It removes up to two voters if that is safe, promotes an existing voter (a no-op that still
+    counts as a change), and includes some invalid requests.
     """
 
     def __init__(self, act: Act) -> None:
@@ -47,7 +47,7 @@ class _Changes:
         self._leaving = going[: rng.choice((0, 1, 1, 2))]
 
     def ask(self) -> bool:
-        """Ask everybody; whether anybody leads, or believes so."""
+        """Send the changes to every running node. Return whether any considers itself leader."""
         world = self._act.world
         running = sorted(world.alive())
         self._act.rng.shuffle(running)
@@ -61,7 +61,7 @@ class _Changes:
             with world.loop.host(name):
                 self._ask(node)
         for name in self._leaving:
-            # From now on the operator asks, and sees to the machine once it is out.
+            # The simulated operator retries the removal and wipes the host afterwards.
             world.remove(name, partial(may_leave, world, name))
         if leaders:
             gone = " and ".join(self._leaving)
@@ -89,7 +89,7 @@ class _Changes:
             change()
 
     def _may(self, known: Configuration, name: str) -> bool:
-        """Whether a cluster of these members could go on without this one, as it stands now."""
+        """Return whether a healthy majority would remain without this member."""
         hosts, alive = self._act.world.hosts, self._act.world.alive()
         left = known.without(name).voters
         going_on = [
@@ -104,12 +104,12 @@ class _Changes:
 
 
 def _heard(outcome: Outcome) -> None:
-    """Nobody waits for it: the operator asks again."""
+    """Ignore the outcome; the simulated operator retries."""
 
 
 @FAULTS.of(2)
 def changes_at_once(act: Act) -> bool:
-    """Several changes of members are asked for at the same moment; a spare joins meanwhile."""
+    """Request several membership changes at once, sometimes while a spare joins."""
     world = act.world
     if not _Changes(act).ask():
         return False
@@ -121,9 +121,9 @@ def changes_at_once(act: Act) -> bool:
 
 @FAULTS.of(3)
 def changes_at_first(act: Act) -> bool:
-    """Leadership moves, and changes are asked for before the new leader has committed anything.
+    """Force an election and request changes before the new leader has committed anything.
 
-    The old leader, which may not know that it is none any more, is asked as well.
+    The old leader, which may not know that it is deposed, receives the requests too.
     """
     world, rng = act.world, act.rng
     leader = world.leader()

@@ -1,4 +1,4 @@
-"""Clocks that run a little fast or slow, or leap."""
+"""Clock faults: drift, jumps and suspension."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from chaos.simulation.faults.act import Act, Catalogue
 FAULTS = Catalogue()
 
 HONEST = 0.01
-"""The rate error that the product's promises about time allow."""
+"""Maximum clock rate error under which the timing guarantees hold."""
 
 
 @FAULTS.of(3)
 def drift(act: Act) -> bool:
-    """One member's clock runs at another rate from now on, within what is promised."""
+    """Change one member's clock rate, within the tolerated error."""
     return _run_at(act, 1.0 + act.rng.uniform(-HONEST, HONEST)) is not None
 
 
 @FAULTS.rare(3)
 def wild_clock(act: Act) -> bool:
-    """One member's clock runs at half to twice the rate for a while."""
+    """Temporarily run one member's clock at half to twice the normal rate."""
     edges = _run_at(act, act.rng.choice((0.5, 0.8, 1.25, 2.0)) * act.rng.uniform(0.95, 1.05))
     if edges is None:
         return False
@@ -30,7 +30,7 @@ def wild_clock(act: Act) -> bool:
 
 @FAULTS.rare(3)
 def leap(act: Act) -> bool:
-    """One member's clock leaps forward, as after its virtual machine stood still for others."""
+    """Move one member's clock forward, as after a pause of its virtual machine."""
     name = act.member()
     edges = act.world.hosts[name].edges
     if edges is None:
@@ -44,7 +44,7 @@ def leap(act: Act) -> bool:
 
 @FAULTS.rare(2)
 def suspend(act: Act) -> bool:
-    """One machine is suspended, and its clock with it; it does not know of it when it goes on."""
+    """Suspend one host together with its clock, so that it cannot detect the gap."""
     world, name = act.world, act.running()
     edges = None if name is None else world.hosts[name].edges
     if name is None or edges is None:

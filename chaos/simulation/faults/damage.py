@@ -1,4 +1,4 @@
-"""Data that is damaged, or lost: on one member at a time, and never of a majority."""
+"""Data corruption and loss, on one member at a time and never on a majority."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from raftcoord.consensus.storage.records import Kind
 FAULTS = Catalogue()
 
 Spot = tuple[str, int, int]
-"""File, and the bytes from, to."""
+"""Byte range in a file: path, start, end."""
 
 JOURNAL, SNAPSHOTS = "data/journal", "data/snapshots"
 
 
 @FAULTS.of(2)
 def wipe(act: Act) -> bool:
-    """One member loses its data folder and comes back as a learner, as documented."""
+    """Delete one member's data directory; the member rejoins as a learner."""
     name, world = act.member(), act.world
     if not may_lose(world, name):
         return False
@@ -33,25 +33,25 @@ def wipe(act: Act) -> bool:
 
 @FAULTS.of(2)
 def flip_entry(act: Act) -> bool:
-    """A bit of an entry in one member's journal is another."""
+    """Flip a bit of a log entry in one member's journal."""
     return _flip(act, lambda disk: record_spots(disk, Kind.ENTRY))
 
 
 @FAULTS.of(2)
 def flip_vote(act: Act) -> bool:
-    """A bit of a record of term and vote, or of a file's header, which repeats them."""
+    """Flip a bit of a term-and-vote record, or of a segment header, which repeats both."""
     return _flip(act, lambda disk: record_spots(disk, Kind.VOTE, Kind.HEADER))
 
 
 @FAULTS.of(1)
 def flip_journal(act: Act) -> bool:
-    """A bit anywhere in one member's journal, used or not."""
+    """Flip a bit anywhere in one member's journal, including unused space."""
     return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, JOURNAL)])
 
 
 @FAULTS.of(2)
 def flip_snapshot(act: Act) -> bool:
-    """A bit of one of a member's snapshots."""
+    """Flip a bit in one of a member's snapshots."""
     return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, SNAPSHOTS)])
 
 
@@ -64,7 +64,7 @@ def _flip(act: Act, spots_of: Callable[[SimDisk], list[Spot]]) -> bool:
     path, begin, end = rng.choice(spots)
     offset, bit = rng.randrange(begin, end), rng.randrange(8)
     seconds = rng.choice((0.0, rng.uniform(0.0, 4.0)))
-    # Told before, so that whoever watches can look at what was there.
+    # Report first, so that observers can still read the intact data.
     act.note(f"{name}, bit {bit} of byte {offset} of {path}, seen in {seconds:.2f} s")
     member.damaged = True
     member.disk.flip(path, offset, bit)
@@ -73,7 +73,7 @@ def _flip(act: Act, spots_of: Callable[[SimDisk], list[Spot]]) -> bool:
 
 
 def _files(disk: SimDisk, folder: str) -> list[tuple[str, int]]:
-    """Path and size of the files of a folder that are not empty."""
+    """Return path and size of each non-empty file in a directory."""
     if not disk.exists(folder):
         return []
     paths = [f"{folder}/{name}" for name in disk.list(folder)]
@@ -81,7 +81,7 @@ def _files(disk: SimDisk, folder: str) -> list[tuple[str, int]]:
 
 
 def record_spots(disk: SimDisk, *kinds: Kind) -> list[Spot]:
-    """Where the valid records of these kinds are in a journal."""
+    """Return the byte ranges of the valid journal records of these kinds."""
     spots: list[Spot] = []
     for path, _ in _files(disk, JOURNAL):
         number = segments.number_of(path.rpartition("/")[2])

@@ -1,4 +1,4 @@
-"""Disks that are slow, full, or fail."""
+"""Disk faults: slow, full and failing disks."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from chaos.simulation.faults.processes import come_back
 FAULTS = Catalogue()
 
 _SETTLED = 1.0
-"""Seconds in which what failed on a disk reaches the process."""
+"""Seconds within which a process notices a disk error."""
 
 
 @FAULTS.of(3)
 def slow_disk(act: Act) -> bool:
-    """What one member's disk is asked for takes long, for a while."""
+    """Temporarily raise the latency of one member's disk."""
     name, world = act.member(), act.world
     edges = world.hosts[name].edges
     if edges is None:
@@ -27,7 +27,7 @@ def slow_disk(act: Act) -> bool:
 
 @FAULTS.of(2)
 def stalled_disk(act: Act) -> bool:
-    """Nothing that one member's disk is asked for ends, for a while; then all of it."""
+    """Temporarily block all jobs on one member's disk."""
     name = act.member()
     edges = act.world.hosts[name].edges
     if edges is None:
@@ -41,7 +41,7 @@ def stalled_disk(act: Act) -> bool:
 
 @FAULTS.of(3)
 def full_disk(act: Act) -> bool:
-    """No more room on one disk, or hardly any, for a while."""
+    """Temporarily leave little or no free space on one disk."""
     name = act.member()
     disk = act.world.hosts[name].disk
     seconds = act.rng.uniform(0.5, 6.0)
@@ -54,7 +54,7 @@ def full_disk(act: Act) -> bool:
 
 @FAULTS.of(1)
 def full_disk_of_leader(act: Act) -> bool:
-    """No more room where all is written first, for so long that another has to lead."""
+    """Fill the leader's disk for long enough that it must transfer leadership."""
     name = act.world.leader()
     if name is None:
         return False
@@ -67,7 +67,7 @@ def full_disk_of_leader(act: Act) -> bool:
 
 @FAULTS.of(2)
 def full_disk_of_majority(act: Act) -> bool:
-    """No more room on most disks: nothing is committed, and the leader leads all the same."""
+    """Fill a majority of the disks: nothing commits, but the leader keeps its role."""
     names = sorted(act.world.members)
     full = act.rng.sample(names, len(names) // 2 + 1)
     seconds = act.rng.uniform(1.0, 6.0)
@@ -81,7 +81,7 @@ def full_disk_of_majority(act: Act) -> bool:
 
 @FAULTS.of(2)
 def failed_sync(act: Act) -> bool:
-    """The next sync of one disk fails: its process must end itself, or do without the file."""
+    """Fail one disk's next sync. The process must exit or stop using the file."""
     name, world = act.member(), act.world
     if world.hosts[name].node is None:
         return False
@@ -96,13 +96,13 @@ def failed_sync(act: Act) -> bool:
 
 @FAULTS.of(2)
 def failed_write(act: Act) -> bool:
-    """The next write to one disk fails half done: the same."""
+    """Fail one disk's next write halfway. The process must exit or stop using the file."""
     return _fails(act, "write")
 
 
 @FAULTS.of(2)
 def failed_folder(act: Act) -> bool:
-    """The next change of one disk's folders, or their next sync, fails: the same."""
+    """Fail one disk's next directory change or directory sync."""
     return _fails(act, act.rng.choice(("sync_dir", "create", "rename", "remove")))
 
 
@@ -121,7 +121,7 @@ def _fails(act: Act, operation: str) -> bool:
 
 @FAULTS.of(2)
 def failing_reads(act: Act) -> bool:
-    """Some reads of one disk fail: while its process runs, or when it starts again."""
+    """Fail some reads of one disk, while its process runs or restarts."""
     name, world, rng = act.member(), act.world, act.rng
     disk, seconds = world.hosts[name].disk, rng.uniform(0.5, 2.0)
     world.expect_stop(name, "Input/output error", seconds + _SETTLED)

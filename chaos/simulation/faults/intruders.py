@@ -1,4 +1,4 @@
-"""Strangers that speak the protocol: all of it but the proof, which takes the cluster's secret."""
+"""Intruders that speak the peer protocol but do not know the cluster secret."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from raftcoord.consensus.transport.handshake import Hello, Identity
 FAULTS = Catalogue()
 
 _LEAPS = (0, 1, 1_000_000)
-"""By how many terms a stranger claims to be ahead."""
+"""Number of terms by which an intruder claims to be ahead."""
 _CHALLENGE = 24
-"""Bytes of what the called side answers a hello with."""
+"""Size in bytes of the acceptor's challenge."""
 
 
 class Intruder(asyncio.Protocol):
-    """Says hello as a member, hears the challenge, and goes on without knowing the secret.
+    """A connection that impersonates a member and sends an invalid proof.
 
     Args:
-        hello: as the member would say it.
-        then: what it sends as its proof and behind it, when it heard the challenge.
+        hello: the hello that the real member would send.
+        then: frames to send after the proof.
     """
 
     def __init__(self, rng: Random, hello: bytes, then: bytes) -> None:
@@ -59,7 +59,7 @@ class Intruder(asyncio.Protocol):
             self._transport.write(self._then)
 
     def _proof(self, said: bytes) -> bytes:
-        """Noise, nothing, or the proof of one who guessed the secret, or took the other role."""
+        """Return random bytes, zeros, or either role's proof under a guessed secret."""
         guess = self._rng.choice((b"", b"secret", b"known to all"))
         return self._rng.choice(
             (
@@ -73,7 +73,7 @@ class Intruder(asyncio.Protocol):
 
 @FAULTS.of(2)
 def intruder(act: Act) -> bool:
-    """A stranger calls a member as another one, and says what would depose, elect or overwrite."""
+    """Impersonate a member and send messages that would change the leader or the log."""
     world, rng = act.world, act.rng
     name, target = act.two()
     known, node = world.hosts[name].node, world.hosts[target].node
@@ -98,11 +98,11 @@ async def _call(caller: Intruder, port: int) -> None:
     try:
         await asyncio.get_running_loop().create_connection(lambda: caller, "127.0.0.1", port)
     except OSError:
-        return  # nobody is there to be deceived
+        return  # the target is down
 
 
 def _frames(rng: Random, term: int, raft: Any) -> bytes:
-    """Some messages that a member of this term might send, in one frame."""
+    """Return one frame of messages that a member in this term could send."""
     last, commit = raft.last(), raft.commit
     entry = (term, REGULAR + bytes(8) + rng.randbytes(20))
     kinds: list[msg.Message] = [

@@ -1,4 +1,4 @@
-"""Links that fall silent, are slow, lose what they carry, or break."""
+"""Network faults: partitions, latency, packet loss and connection resets."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from chaos.simulation.faults.act import Act, Catalogue
 FAULTS = Catalogue()
 
 Way = tuple[str, str]
-"""From, to."""
+"""Source and target host."""
 
 
 def cut(act: Act, ways: list[Way], seconds: float) -> None:
-    """Let nothing through in these directions for a while.
+    """Block these directions for `seconds`.
 
-    A direction that two acts cut is whole again when both are over.
+    A direction cut by several faults heals when the last of them ends.
     """
     net, cuts = act.world.loop.net, act.stage.cuts
     for way in ways:
@@ -34,7 +34,7 @@ def cut(act: Act, ways: list[Way], seconds: float) -> None:
 
 
 def _seconds(act: Act) -> float:
-    """Mostly about as long as elections take; now and then longer than connections live."""
+    """Draw a duration: usually a few elections long, sometimes beyond the TCP timeout."""
     long = act.rng.random() < 0.1
     return act.rng.uniform(6.0, 15.0) if long else act.rng.uniform(0.1, 4.0)
 
@@ -44,7 +44,7 @@ def _both(a: str, b: str) -> list[Way]:
 
 
 def _against_all(act: Act, name: str | None, ways: Callable[[str, str], list[Way]]) -> bool:
-    """Cut these ways between one member and each other; False where there is no such member."""
+    """Cut `ways` between one member and every other. Return False if `name` is None."""
     if name is None:
         return False
     others = [other for other in sorted(act.world.members) if other != name]
@@ -58,7 +58,7 @@ def _leader_or_one(act: Act) -> str | None:
 
 @FAULTS.of(4)
 def split(act: Act) -> bool:
-    """Two groups of members that do not hear each other."""
+    """Partition the members into two groups."""
     names = sorted(act.world.members)
     group = set(act.rng.sample(names, act.rng.randrange(1, len(names))))
     ways = [(a, b) for a, b in permutations(names, 2) if (a in group) != (b in group)]
@@ -68,39 +68,39 @@ def split(act: Act) -> bool:
 
 @FAULTS.of(3)
 def isolate_leader(act: Act) -> bool:
-    """Nobody hears the leader, and it hears nobody; it is not told."""
+    """Silently partition the leader from all other members."""
     return _against_all(act, act.world.leader(), _both)
 
 
 @FAULTS.of(2)
 def one_way(act: Act) -> bool:
-    """One direction of one link falls silent."""
+    """Block one direction of one link."""
     cut(act, [act.two()], _seconds(act))
     return True
 
 
 @FAULTS.of(2)
 def deaf(act: Act) -> bool:
-    """One member is heard by all and hears nobody."""
+    """Block all peer traffic to one member."""
     return _against_all(act, _leader_or_one(act), lambda name, other: [(other, name)])
 
 
 @FAULTS.of(2)
 def mute(act: Act) -> bool:
-    """One member hears all and is heard by nobody."""
+    """Block all peer traffic from one member."""
     return _against_all(act, _leader_or_one(act), lambda name, other: [(name, other)])
 
 
 @FAULTS.of(2)
 def cut_link(act: Act) -> bool:
-    """Two members do not hear each other, and both hear the others."""
+    """Block the link between two members; both still reach the others."""
     cut(act, _both(*act.two()), _seconds(act))
     return True
 
 
 @FAULTS.of(2)
 def cut_clients(act: Act) -> bool:
-    """Some clients and some members do not hear each other, or only one way."""
+    """Partition some clients from some members, in one or both directions."""
     rng = act.rng
     clients = [f"c{number}" for number in range(1, act.world.profile.clients + 1)]
     near = rng.sample(clients, rng.randint(1, len(clients)))
@@ -116,7 +116,7 @@ def cut_clients(act: Act) -> bool:
 
 @FAULTS.of(1)
 def flapping(act: Act) -> bool:
-    """A link falls silent and comes back again and again."""
+    """Cut and heal one link repeatedly."""
     ways = _both(*act.two())
     period = act.rng.uniform(0.05, 0.8)
 
@@ -131,14 +131,14 @@ def flapping(act: Act) -> bool:
 
 @FAULTS.of(2)
 def slow_link(act: Act) -> bool:
-    """One direction of one link takes long."""
+    """Add latency to one direction of one link."""
     _slow(act, [act.two()], act.rng.uniform(0.02, 2.0))
     return True
 
 
 @FAULTS.of(1)
 def slow_network(act: Act) -> bool:
-    """All members are far from each other."""
+    """Add latency to all links between members."""
     ways = list(permutations(sorted(act.world.members), 2))
     _slow(act, ways, act.rng.uniform(0.005, 0.12))
     return True
@@ -161,7 +161,7 @@ def _slow(act: Act, ways: list[Way], more: float) -> None:
 
 @FAULTS.of(1)
 def narrow_link(act: Act) -> bool:
-    """One direction of one link lets few bytes through in a second."""
+    """Limit the bandwidth of one direction of one link."""
     net, way = act.world.loop.net, act.two()
     rate, seconds = act.rng.choice((2e3, 2e4, 2e5)), act.rng.uniform(0.5, 6.0)
     net.narrow(*way, rate)
@@ -172,7 +172,7 @@ def narrow_link(act: Act) -> bool:
 
 @FAULTS.of(2)
 def loss(act: Act) -> bool:
-    """For a while, segments are lost, and sent again later."""
+    """Temporarily drop some segments, which TCP then retransmits."""
     net, seconds = act.world.loop.net, act.rng.uniform(0.5, 6.0)
     net.loss = act.rng.choice((0.01, 0.05, 0.2))
     act.note(f"{net.loss:.0%} for {seconds:.2f} s")
@@ -182,7 +182,7 @@ def loss(act: Act) -> bool:
 
 @FAULTS.of(2)
 def reset(act: Act) -> bool:
-    """All connections between two members break."""
+    """Reset all connections between two members."""
     a, b = act.two()
     act.world.loop.net.reset(a, b)
     act.note(f"{a} {b}")
@@ -191,7 +191,7 @@ def reset(act: Act) -> bool:
 
 @FAULTS.of(2)
 def storm(act: Act) -> bool:
-    """All connections that there are break, again and again."""
+    """Reset all connections repeatedly."""
     net, rng = act.world.loop.net, act.rng
     period = rng.choice((0.01, 0.05, 0.3)) * rng.uniform(0.5, 1.5)
 
@@ -207,7 +207,7 @@ def storm(act: Act) -> bool:
 
 @FAULTS.of(2)
 def loss_with_reset(act: Act) -> bool:
-    """For a while, a segment may break its connection instead of arriving."""
+    """Temporarily make some segments reset their connection instead of arriving."""
     net, seconds = act.world.loop.net, act.rng.uniform(0.5, 4.0)
     net.loss_reset = act.rng.choice((0.002, 0.01, 0.05))
     act.note(f"{net.loss_reset:.1%} for {seconds:.2f} s")

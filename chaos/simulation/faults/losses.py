@@ -1,7 +1,7 @@
-"""Data that is lost for good: how much of it a cluster may lose at one time.
+"""Limits on permanent data loss.
 
-A cluster bears the loss of a minority of its voters' data folders, and of no further one until
-those are voters again (Ongaro's dissertation, §3.8 and §4: what was acknowledged is on a majority).
+A cluster tolerates losing the data of a minority of its voters, and no more until those vote again
+(Ongaro's dissertation, §3.8 and §4: acknowledged entries are stored on a majority).
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 def may_lose(world: World, victim: str) -> bool:
-    """Whether a majority of the voters' data folders stays whole without this one.
+    """Return whether a majority of voters keeps intact data if `victim` loses its own.
 
-    Also when all that belong to the cluster have become voters: a learner whose data is damaged
-    is made one as well, for nobody has seen the damage by then.
+    Learners count towards the cluster size: a corrupted learner is promoted too, because the
+    corruption is still undetected at that point.
     """
     known = world.configuration()
     if known is None:
@@ -33,7 +33,7 @@ def may_lose(world: World, victim: str) -> bool:
 def _is_whole(member: Member) -> bool:
     node = member.node
     if node is None:
-        # It may have been wiped, and nobody can tell whether it became a voter again.
+        # If it was wiped, we cannot tell whether it has become a voter again.
         return member.start_as == "normal" and not member.damaged
     if node.raft.log.tail_cut or not node.raft.is_voter():
         return False
@@ -41,13 +41,15 @@ def _is_whole(member: Member) -> bool:
 
 
 def _has_healed(log: Journal) -> bool:
-    """Whether what was hit counts no more, or is held again, and that on the disk: a member that
-    is killed before finds the damage once more."""
+    """Return whether the corrupted part is durably replaced or obsolete.
+
+    A member killed before that point would find the corruption again.
+    """
     return not log.tail_cut and log.synced >= log.position
 
 
 def may_leave(world: World, victim: str) -> bool:
-    """Whether the members that stay could go on without this one, whatever is lost now."""
+    """Return whether a running majority with intact data remains without `victim`."""
     known = world.configuration()
     if known is None or victim not in known.voters or len(known.voters) <= 3:
         return False
@@ -58,9 +60,9 @@ def may_leave(world: World, victim: str) -> bool:
 
 
 def restart_damaged(act: Act, name: str, seconds: float) -> None:
-    """Let a member whose data was damaged find it after a while, and do what is documented then.
+    """Restart a corrupted member after `seconds`, following the documented procedure.
 
-    It starts again; where it refuses to, its folder is wiped and it joins as a learner.
+    If the member refuses to start, wipe it and let it rejoin as a learner.
     """
     world = act.world
     member = world.hosts[name]

@@ -13,13 +13,16 @@ FAULTS = Catalogue()
 
 @FAULTS.of(0)
 def move(act: Act) -> bool:
-    """One member moves."""
+    """Restart one member at a new address.
+
+    All configuration files get the new address, but running processes have read the old one.
+    """
     return _move(act, [act.member()])
 
 
 @FAULTS.of(0)
 def move_all(act: Act) -> bool:
-    """All members move at once: the log's addresses lead nowhere."""
+    """Restart all members at new addresses, so that every address in the log is stale."""
     return _move(act, sorted(act.world.members))
 
 

@@ -1,4 +1,4 @@
-"""What an operator does to a cluster that works."""
+"""Operator actions: snapshots, leadership transfers, membership changes, upgrades and moves."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FAULTS = Catalogue()
 
 @FAULTS.of(3)
 def snapshot(act: Act) -> bool:
-    """One member packs a snapshot now."""
+    """Make one member take a snapshot."""
     world, name = act.world, act.running()
     node = None if name is None else world.hosts[name].node
     if name is None or node is None:
@@ -25,7 +25,7 @@ def snapshot(act: Act) -> bool:
 
 @FAULTS.of(3)
 def transfer(act: Act) -> bool:
-    """Leadership is handed to a random member that does not have it."""
+    """Transfer leadership to a random other member."""
     world, leader = act.world, act.world.leader()
     node = None if leader is None else world.hosts[leader].node
     others = [name for name in sorted(world.members) if name != leader]
@@ -40,7 +40,7 @@ def transfer(act: Act) -> bool:
 
 @FAULTS.of(3)
 def add_member(act: Act) -> bool:
-    """A spare joins: empty, as a learner that votes when it has caught up."""
+    """Add an empty spare as a learner, to be promoted once it has caught up."""
     spares = sorted(act.world.spares)
     if not spares:
         return False
@@ -51,20 +51,19 @@ def add_member(act: Act) -> bool:
 
 @FAULTS.of(2)
 def remove_member(act: Act) -> bool:
-    """A member is taken out; its process ends and its data is lost."""
+    """Remove a member, stop its process and delete its data."""
     return _remove(act, act.member())
 
 
 @FAULTS.of(2)
 def remove_leader(act: Act) -> bool:
-    """The leader is taken out."""
     leader = act.world.leader()
     return leader is not None and _remove(act, leader)
 
 
 @FAULTS.of(2)
 def replace_member(act: Act) -> bool:
-    """A member is taken out, and a machine takes its place: another, or the same one, empty."""
+    """Remove a member and add an empty host, possibly the same one."""
     world, rng = act.world, act.rng
     name = act.member()
     if not _remove(act, name):

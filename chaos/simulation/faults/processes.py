@@ -1,4 +1,4 @@
-"""Processes that are killed, lose their power, or stand still, and come back."""
+"""Process faults: kills, power cuts, pauses and restarts."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ FAULTS = Catalogue()
 
 _AT_ONCE = 0.5
 _TOLD = 0.6
-"""The share of restarts in turn that are asked for politely."""
+"""Share of rolling restarts that use SIGTERM instead of SIGKILL."""
 _SOON = 20
-"""Disk operations within which a process that is to die while it writes does so."""
+"""A delayed kill happens within this many disk operations."""
 
 
 def come_back(act: Act, name: str, seconds: float) -> None:
-    """Start the member then, unless something else did."""
+    """Restart the member after `seconds`, unless it is running by then."""
     act.until(seconds, act.world.start_again, name)
 
 
 def strike(act: Act, name: str, *, power: bool, down: float | None = None) -> bool:
-    """Kill a process, or cut its power, now or in the middle of what it does to its disk next.
+    """Kill a process or cut its power, now or during one of its next disk operations.
 
-    It comes back after `down` seconds, by default a short while.
+    It restarts after `down` seconds, by default after a short random delay.
     """
     world, rng = act.world, act.rng
     if not world.loop.is_alive(name):
@@ -40,7 +40,7 @@ def strike(act: Act, name: str, *, power: bool, down: float | None = None) -> bo
 
 
 def arm(act: Act, name: str, operations: int, *, power: bool, down: float) -> None:
-    """Let the process die at one moment of so many operations of its disk from now."""
+    """Kill the process before, during or after its Nth disk operation from now."""
     world = act.world
     disk = world.hosts[name].disk
     moment: Moment = act.rng.choice(("before", "middle", "after"))
@@ -66,32 +66,32 @@ def arm(act: Act, name: str, operations: int, *, power: bool, down: float) -> No
 
 @FAULTS.of(4)
 def kill(act: Act) -> bool:
-    """SIGKILL of one member."""
+    """Send SIGKILL to one member."""
     return strike(act, act.member(), power=False)
 
 
 @FAULTS.of(3)
 def kill_leader(act: Act) -> bool:
-    """SIGKILL of the leader."""
+    """Send SIGKILL to the leader."""
     leader = act.world.leader()
     return leader is not None and strike(act, leader, power=False)
 
 
 @FAULTS.of(1)
 def kill_all(act: Act) -> bool:
-    """SIGKILL of all members."""
+    """Send SIGKILL to all members."""
     return _strike_many(act, len(act.world.members), power=False)
 
 
 @FAULTS.of(2)
 def kill_for_long(act: Act) -> bool:
-    """SIGKILL; it comes back with old data, when the others may have forgotten what follows."""
+    """Kill a member for so long that the others may compact the entries it needs."""
     return strike(act, act.member(), power=False, down=act.rng.uniform(3.0, 10.0))
 
 
 @FAULTS.of(2)
 def kill_at_start(act: Act) -> bool:
-    """SIGKILL, and again while it starts, perhaps several times."""
+    """Kill a member, then kill it one or more times during startup."""
     world, name = act.world, act.member()
     if not world.loop.is_alive(name):
         return False
@@ -114,19 +114,19 @@ def kill_at_start(act: Act) -> bool:
 
 @FAULTS.of(4)
 def power_cut(act: Act) -> bool:
-    """One machine loses its power, and what it had not synced."""
+    """Cut one host's power, losing unsynced writes."""
     return strike(act, act.member(), power=True)
 
 
 @FAULTS.of(2)
 def power_cut_of_majority(act: Act) -> bool:
-    """Most machines at once."""
+    """Cut the power of a majority at once."""
     return _strike_many(act, len(act.world.members) // 2 + 1, power=True)
 
 
 @FAULTS.of(2)
 def power_cut_of_all(act: Act) -> bool:
-    """The whole room."""
+    """Cut the power of all hosts at once."""
     return _strike_many(act, len(act.world.members), power=True)
 
 
@@ -142,13 +142,13 @@ def _strike_many(act: Act, count: int, *, power: bool) -> bool:
 
 @FAULTS.of(3)
 def stop(act: Act) -> bool:
-    """SIGTERM of one member, and a start when it has ended."""
+    """Send SIGTERM to one member and restart it after it exits."""
     return _tell_to_stop(act, act.running())
 
 
 @FAULTS.of(2)
 def stop_leader(act: Act) -> bool:
-    """SIGTERM of the leader."""
+    """Send SIGTERM to the leader and restart it after it exits."""
     return _tell_to_stop(act, act.world.leader())
 
 
@@ -164,19 +164,19 @@ def _tell_to_stop(act: Act, name: str | None) -> bool:
 
 @FAULTS.of(4)
 def pause(act: Act) -> bool:
-    """SIGSTOP, and SIGCONT a while later."""
+    """Send SIGSTOP to one member, and SIGCONT later."""
     return _pause(act, act.running(), act.rng.uniform(0.05, 3.0))
 
 
 @FAULTS.of(3)
 def pause_leader(act: Act) -> bool:
-    """SIGSTOP of the leader: it still believes that it leads when it goes on."""
+    """Pause the leader, which still considers itself leader when it resumes."""
     return _pause(act, act.world.leader(), act.rng.uniform(0.3, 4.0))
 
 
 @FAULTS.of(1)
 def pause_for_long(act: Act) -> bool:
-    """Longer than leases, patience and most cuts last."""
+    """Pause a member for longer than leases, timeouts and most partitions."""
     return _pause(act, act.running(), act.rng.uniform(5.0, 15.0))
 
 
@@ -198,7 +198,7 @@ def _pause(act: Act, name: str | None, seconds: float) -> bool:
 
 @FAULTS.of(1)
 def rolling_restart(act: Act) -> bool:
-    """All members one by one, each when the one before is back: told to stop, or killed."""
+    """Stop or kill all members in turn, each after the previous one is back."""
     world = act.world
     names = act.rng.sample(sorted(world.members), len(world.members))
     pause = act.rng.uniform(0.3, 1.5)

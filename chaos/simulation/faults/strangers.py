@@ -1,4 +1,4 @@
-"""Bytes that nobody of the cluster meant: from strangers, from old connections, from bad cables."""
+"""Unexpected bytes: garbage from outsiders, corrupted segments and data of old connections."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from raftcoord.consensus.transport.handshake import Hello, Identity
 FAULTS = Catalogue()
 
 HOST = "stranger"
-"""The host from which garbage comes."""
+"""Name of the host that sends garbage."""
 
 _Pieces = Iterator[bytes]
 
 
 class Stranger(asyncio.Protocol):
-    """Writes its pieces, one at a time, whatever it hears.
+    """A connection that writes its pieces one at a time and ignores all input.
 
     Args:
-        pause: seconds between two pieces, at most.
-        stays: whether the connection is left open afterwards.
+        pause: maximum seconds between two pieces.
+        stays: keep the connection open afterwards.
     """
 
     def __init__(self, rng: Random, pieces: _Pieces, *, pause: float, stays: bool) -> None:
@@ -55,7 +55,7 @@ class Stranger(asyncio.Protocol):
 
 
 def _cut(rng: Random, data: bytes) -> _Pieces:
-    """The bytes in pieces of random sizes, perhaps not all of them."""
+    """Yield the data, possibly truncated, in pieces of random size."""
     if rng.random() < 0.3:
         data = data[: rng.randrange(len(data) + 1)]
     while data:
@@ -69,7 +69,7 @@ def _noise(act: Act, target: str, port: int) -> bytes:
 
 
 def _hello(act: Act, target: str, port: int) -> bytes:
-    """As a member says it, but the proof is noise: a stranger does not know the secret."""
+    """Return a plausible hello followed by a random proof and random frames."""
     node = act.world.hosts[target].node
     cluster = "another" if node is None or act.rng.random() < 0.2 else node.settings.cluster
     name = act.rng.choice((*sorted(act.world.hosts), HOST))
@@ -81,7 +81,7 @@ def _hello(act: Act, target: str, port: int) -> bytes:
 
 
 def _frames(act: Act, target: str, port: int) -> bytes:
-    """Frames as far as their heads tell."""
+    """Return frames with plausible headers and random bodies."""
     data = b""
     for _ in range(act.rng.randint(1, 4)):
         body = act.rng.randbytes(act.rng.randint(1, 200))
@@ -91,7 +91,7 @@ def _frames(act: Act, target: str, port: int) -> bytes:
 
 
 def _replay(act: Act, target: str, port: int) -> bytes:
-    """What somebody sent there on a connection, handshake and all."""
+    """Return the recorded start of an earlier connection to this port, with its handshake."""
     return act.world.loop.net.recordings.get(port, b"") or _noise(act, target, port)
 
 
@@ -110,7 +110,7 @@ _KINDS: dict[str, Callable[[Act, str, int], bytes]] = {
 
 @FAULTS.of(3)
 def garbage(act: Act) -> bool:
-    """A stranger calls a member, once or many times, and sends what is none of the protocol."""
+    """Open one or many connections to a member and send invalid data."""
     world, rng, target = act.world, act.rng, act.member()
     peer, http = world.hosts[target].addresses
     port = int((http if rng.random() < 0.15 else peer).rpartition(":")[2])
@@ -132,16 +132,16 @@ async def _call(stranger: Stranger, port: int) -> None:
     try:
         await asyncio.get_running_loop().create_connection(lambda: stranger, "127.0.0.1", port)
     except OSError:
-        return  # nobody is there to be bothered
+        return  # the target is down
 
 
 @FAULTS.of(2)
 def damaged_segment(act: Act) -> bool:
-    """A bit flips on the way between two members, and TCP's weak checksum does not see it."""
+    """Flip a bit between two members, as if TCP's weak checksum had missed it."""
     a, b = act.two()
     net, leader = act.world.loop.net, act.world.leader()
     if leader is not None and leader not in (a, b) and act.rng.random() < 0.8:
-        b = leader  # followers have little to say to each other
+        b = leader  # followers exchange little traffic
     if not net.connections(a, b):
         return False
     net.damage(a, b, Random(act.rng.random()))
@@ -152,9 +152,9 @@ def damaged_segment(act: Act) -> bool:
 
 @FAULTS.of(4)
 def late_bytes(act: Act) -> bool:
-    """Bytes of a connection that its sender has given up come when a newer one is there.
+    """Deliver bytes of an abandoned connection after a newer one is established.
 
-    The sender closed it, or died; the receiver was not told, and has its end of it open yet.
+    The sender has closed the connection or died, but the receiver's end is still open.
     """
     world, rng = act.world, act.rng
     a, b = act.two()
@@ -173,7 +173,7 @@ def late_bytes(act: Act) -> bool:
         for end in ends:
             net.forsake(end)
         if stands_still and b in world.alive():
-            # Old and new bytes are both there when it goes on.
+            # When the receiver resumes, both old and new bytes are waiting.
             life = world.hosts[b].life
             world.pause(b)
             act.until(late + 0.1, go_on, life)

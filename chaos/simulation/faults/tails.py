@@ -1,7 +1,8 @@
-"""Damage to the end of a journal, behind its last sync marker.
+"""Corruption of a journal's tail: the records after its last sync marker.
 
-A start leaves out what is damaged there instead of refusing it, though somebody may have been told
-about it: until the member holds again what its leader has committed it must not vote.
+Recovery drops a corrupted tail instead of refusing to start, although the tail may have been
+acknowledged. The member must therefore not vote until it again holds all entries that its leader
+has committed.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ FAULTS = Catalogue()
 
 _GLANCE = 0.005
 _PATIENCE = 2.0
-"""Seconds for which a new file of a journal is waited for."""
+"""Seconds to wait for a new journal segment."""
 
 
 @FAULTS.of(2)
 def flip_tail(act: Act) -> bool:
-    """A bit behind the last sync marker is another when a member starts again.
+    """Kill a member, flip a bit in its journal's tail and restart it.
 
-    Where the power cut left nothing behind the marker, a power cut is all that it was.
+    If a power cut leaves no tail, the member simply restarts.
     """
     name = act.member()
     if not _may_flip(act, name):
@@ -41,10 +42,10 @@ def flip_tail(act: Act) -> bool:
 
 @FAULTS.of(3)
 def flip_needed_tail(act: Act) -> bool:
-    """The same for what just a majority holds, and its leader is away meanwhile.
+    """Corrupt a tail that only a bare majority holds, then make the leader unavailable.
 
-    Those that are left are a majority as well, but they have forgotten what was acknowledged: they
-    have to wait for the leader.
+    The remaining members form a majority but lack acknowledged entries, so they must wait for the
+    leader.
     """
     world, names = act.world, sorted(act.world.members)
     leader = world.leader()
@@ -59,7 +60,7 @@ def flip_needed_tail(act: Act) -> bool:
 
 
 class _Needed:
-    """`others`: who follows the leader; the first of them is to lose what it acknowledged."""
+    """The steps of `flip_needed_tail`. `others` are the followers; the first is the victim."""
 
     def __init__(self, act: Act, leader: str, others: list[str]) -> None:
         rng = act.rng
@@ -72,12 +73,12 @@ class _Needed:
         self._newest = _newest(self._disk)
         self._away = rng.uniform(1.0, 4.0)
         self._at_begin = rng.random() < 0.4
-        # For long: many entries that the others lack. For a moment: hardly more than the last one.
+        # A long partition leaves the others many entries behind, a short one about one entry.
         most = _PATIENCE if self._at_begin else rng.uniform(0.01, rng.choice((0.06, 0.6)))
         self._until = act.world.loop.time() + most
 
     def begin(self) -> None:
-        """From now on the leader is heard by just a majority."""
+        """Partition the leader so that it reaches only a bare majority."""
         act, without = self._act, self._others[1:][: len(self._others) // 2]
         time = act.world.loop.time()
         self._cut(without, self._until - time + self._away)
@@ -87,7 +88,7 @@ class _Needed:
             act.after(self._until - time, self._strike)
 
     def _wait(self) -> None:
-        """Until the journal goes on in a new file, and what is in that is acknowledged."""
+        """Wait until the journal starts a new segment and its content is acknowledged."""
         act = self._act
         begun = self._member.disk is self._disk and _newest(self._disk) != self._newest
         if begun or act.world.loop.time() > self._until:
@@ -114,7 +115,7 @@ class _Needed:
             act.after(rng.uniform(0.3, 0.6), self._again)
 
     def _leave_when_heard(self, until: float) -> None:
-        """The leader is gone as soon as it was heard once more, and before it hears the answer."""
+        """Cut off the leader after the victim hears from it, before the response arrives."""
         node = self._member.node
         if (node is not None and node.raft.leader) or self._act.world.loop.time() > until:
             self._leave()
@@ -140,9 +141,9 @@ class _Needed:
 
 
 def tail_spots(disk: SimDisk) -> list[Spot]:
-    """Where the records are that no marker says were synced.
+    """Return the byte ranges of the records after the last sync marker.
 
-    The header of the journal's last file is one of them, until the first marker in that file.
+    The last segment's header is included until that segment contains a marker.
     """
     number = _newest(disk)
     path = f"{JOURNAL}/{segments.name(number)}"
@@ -165,7 +166,7 @@ def tail_spots(disk: SimDisk) -> list[Spot]:
 
 
 def _newest(disk: SimDisk) -> int:
-    """The number of the last file that has a header; 0 where there is none."""
+    """Return the number of the last segment with a valid header, or 0."""
     files = disk.list(JOURNAL) if disk.exists(JOURNAL) else []
     numbers = sorted(n for file in files if (n := segments.number_of(file)) is not None)
     for number in reversed(numbers):
@@ -184,7 +185,7 @@ def _may_flip(act: Act, name: str) -> bool:
 
 
 def _flip(act: Act, name: str) -> bool:
-    """Flip a bit of the tail of a member that is down; False where it has none."""
+    """Flip a bit in a stopped member's tail. Return False if there is no tail."""
     member, rng = act.world.hosts[name], act.rng
     spots = tail_spots(member.disk)
     if not spots:

@@ -17,20 +17,22 @@ if TYPE_CHECKING:
 FAULTS = Catalogue()
 
 _TOLD = 0.7
-"""The share of nodes that are stopped politely for their upgrade."""
+"""Share of upgrades that use SIGTERM instead of SIGKILL."""
 
 
 @FAULTS.of(0)
 def upgrade(act: Act) -> bool:
-    """One node of the old build is stopped and started with the new one."""
+    """Restart one old node with the new build."""
     old = [name for name, member in act.world.members.items() if member.levels is OLD]
     return bool(old) and _exchange(act, act.rng.choice(sorted(old)), NEW)
 
 
 @FAULTS.of(0)
 def downgrade(act: Act) -> bool:
-    """One node goes back to the old build: it works again as long as there are others of that,
-    and says that it is too old where the cluster has moved on."""
+    """Restart one new node with the old build.
+
+    It works if other old nodes remain, and exits as too old if the feature level has risen.
+    """
     world = act.world
     new = [name for name, member in world.members.items() if member.levels is NEW]
     return bool(new) and _exchange(act, act.rng.choice(sorted(new)), OLD)

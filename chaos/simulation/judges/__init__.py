@@ -1,28 +1,15 @@
-"""What must hold in every run, checked while it runs, by looking into the simulated nodes.
+"""Judges: invariant checkers that inspect the simulated nodes during a run.
 
-Each judge keeps books of its own of what it saw (`chaos.simulation.observer`), and compares.
+Each judge builds its own model from the events of `chaos.simulation.observer` and raises
+`Violation` if the nodes contradict it. The checkers in `chaos.checkers`, by contrast, see only the
+client history, after the run.
 
-| judge | what it holds | where |
-|---|---|---|
-| election safety | one leader in a term, by durable votes | `elections`, `votes` |
-| leader append-only, log matching | the members' logs | `logs` |
-| state machine safety | all apply the same; leaders hold it all; all go by the members that the log
-says | `chronicle`, `logs`, `durability`, `membership` |
-| state machine safety | members change step by step, snapshots know them | `configurations` |
-| durability | what is applied is on the platters of a majority | `durability` |
-| reads | a read sees what was acknowledged before it | `reads` |
-| one holder, tokens | locks and their queues; rings | `locks`, `rings` |
-| leases | nothing ends too early or too late | `due`, `sessions`, `clocks`, `calm` |
-| decisions | one decision of a transaction, by the rule; remembered | `decisions`, `forgetting` |
-| applied once | a request is executed once | `once` |
-| answers | every caller hears one outcome, in time; who goes away leaves nothing | `answers`,
-`once`, `waits` |
-| bounds | nothing grows, nothing is left behind | `bounds`, `limits` |
-| strangers | who is taken for a member is that one | `strangers` |
-| full disks | nothing is appended that cannot be kept; who leads has room | `room` |
-| access | nobody gets what his roles forbid at that revision | `access` |
-| feature levels | nothing is in the log that a member does not know | `levels` |
-| liveness | a cluster that is left alone goes on | `calm`, `reigns` |
+- `applied_log`: checks that all members apply the same entries, and feeds them to the models.
+- `dedup`, `idempotency`: check that each request is executed once.
+- `raft`: safety of the consensus layer.
+- `models`: reference models of the state machine.
+- `service`: liveness, resource bounds and the other guarantees of a node.
+- `assembly`: creates and connects all judges.
 """
 
 from chaos.simulation.judges.assembly import all_judges

@@ -1,8 +1,8 @@
-"""Nobody gets what no rule allows him, by the roles as they are at that revision.
+"""Access control: every successful request is allowed by the roles at its revision.
 
-The books are kept from the commands that change access. An entry is judged by what stands before
-it; what a door answers without one, by some state from that of the answer on: the door looks once
-more when it answers, and a right may have been given back meanwhile.
+The model is built from the commands that change access. A log entry is checked against the state
+before it. A response without an entry must be allowed by some state at or after its revision,
+because the server checks again when it responds and a right may have been restored by then.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "w
 
 
 class _Books(NamedTuple):
-    """The tables behind a revision."""
+    """The access tables after a revision."""
 
     revision: int
     roles: dict[str, tuple[Rule, ...]]
@@ -59,7 +59,7 @@ class _Books(NamedTuple):
     credentials: dict[str, str]
 
     def allows(self, identity: str, verb: str, name: str) -> bool:
-        """Whether somebody may do this to a lock; to everything where it has no name."""
+        """Return whether the identity may do this to a lock; an empty name means everything."""
         kind = "locks" if name else "*"
         return any(
             rule.kind in (kind, "*")
@@ -70,7 +70,7 @@ class _Books(NamedTuple):
         )
 
     def changed(self, revision: int, command: AnyCommand) -> _Books | None:
-        """The tables behind this command; None where it does not change them."""
+        """Return the tables after this command, or None if it does not change them."""
         roles, identities = {**self.roles}, {**self.identities}
         credentials = {**self.credentials}
         if isinstance(command, BeginAccess):
@@ -96,7 +96,7 @@ class _Books(NamedTuple):
 
 
 class Access(Observer):
-    """Who may do what, and who does."""
+    """Model of roles, identities and credentials."""
 
     def __init__(self) -> None:
         self._books = [_Books(0, {}, {}, {})]
@@ -104,7 +104,6 @@ class Access(Observer):
         self._asked: dict[str, Invoke] = {}
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         self._judge_waits(entry)
         envelope = entry.envelope
         if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
@@ -138,7 +137,7 @@ class Access(Observer):
                 raise Violation(ACCESS, f"{text}, who may not, to {name or 'everything'}")
 
     def _judge_waits(self, entry: Entry) -> None:
-        """What is due is done before the command of the entry."""
+        """Check ended waits against the old tables: deadlines fire before the entry's command."""
         books = self._books[-1]
         for event in entry.events:
             if event.kind not in ("lock.granted", "lock.wait-ended"):
@@ -157,7 +156,7 @@ class Access(Observer):
                     text = f"entry {entry.number} grants {event.key} to {identity}, who waited"
                     raise Violation(ACCESS, f"{text} and may not have it any more")
 
-    # What doors answer.
+    # Responses to clients.
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.kind in _VERBS:
@@ -184,7 +183,7 @@ class Access(Observer):
 
 
 def _names(command: AnyCommand) -> tuple[str, ...]:
-    """The locks that it is about; an empty name for what needs an admin of everything."""
+    """Return the locks that a command affects; an empty name requires a right to everything."""
     if isinstance(command, AcquireLock | ReleaseLock | RefreshLock | CancelWait):
         return (command.name,)
     if isinstance(command, AcquireLocks):

@@ -1,4 +1,4 @@
-"""Every caller is answered: in time by a node that can, and in the end without exception."""
+"""Every operation completes, and a healthy node responds in time."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from chaos.workloads.caller import PATIENCE
 
 ANSWERS = "answers"
 PATIENT = 0.95 * PATIENCE
-"""Who hangs up earlier did not wait long enough for an answer."""
+"""A client that disconnects sooner than this has not given the node enough time."""
 CONNECTING = 1.0
-"""Virtual seconds that a client takes besides, for its connection."""
+"""Extra virtual seconds allowed for connecting."""
 
 
 class _Asked:
@@ -27,7 +27,7 @@ class _Asked:
 
 
 class Answers(Observer):
-    """The requests of all clients."""
+    """Tracker of all pending client operations."""
 
     def __init__(self) -> None:
         self._open: dict[str, _Asked] = {}
@@ -59,7 +59,7 @@ class Answers(Observer):
         self._disturb(member)
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        """One that came and went between two looks is seen here."""
+        """Account for faults that start and end between two ticks."""
         for asked in self._open.values():
             if time - asked.at > PATIENCE - 2.0:
                 asked.undisturbed = False

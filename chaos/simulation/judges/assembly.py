@@ -1,4 +1,4 @@
-"""All judges of one run, as observers of its world."""
+"""Construction of all judges for one run."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from chaos.simulation.observer import Observer
 
 
 def all_judges() -> tuple[Observer, ...]:
-    """Fresh judges, for one world, in the order in which they are to be told."""
+    """Create the judges for one run, in the order in which they must receive events."""
     once, due = Once(), Due()
     sessions = Sessions(due)
     locks, rings = Locks(due, sessions), Rings(sessions)

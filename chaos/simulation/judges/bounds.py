@@ -1,8 +1,7 @@
-"""Nothing grows without a bound, and nothing is left behind.
+"""No queue or table grows without bound, and nothing leaks.
 
-The figures are of a simulated load: some tens of operations a second of virtual time. What a table
-may hold while the run lasts is far above what it was ever seen to hold; once all callers are
-answered it must be empty.
+The limits assume the simulated load of some tens of operations per virtual second. They are far
+above any observed size. Queues must be empty once all operations have completed.
 """
 
 from __future__ import annotations
@@ -32,8 +31,9 @@ LIMITS = {
     "timers": 500,
     "tasks": 400,
 }
-"""What a member may hold at any time under the usual load: entries, but for `unsent` and `journal`,
-which are bytes. Ten times what it was seen to hold in some hundred seeds."""
+"""Per-member limits under the default load: ten times the maximum seen in several hundred seeds.
+`unsent` and `journal` are in bytes, the others are counts.
+"""
 
 EMPTY = (
     "queued",
@@ -44,16 +44,17 @@ EMPTY = (
     "decisions",
     "reads",
 )
-"""What must be empty in the end."""
+"""Queues that must be empty at the end of a run."""
 
 AT_REST = {"held": 16, "timers": 40, "tasks": 40, "answers": 200}
-"""What a member may still have in the end: answers to heartbeats behind a slow sync, chores, its
-connections, and the answers that no later request has let go of: they pile up behind a request that
-waits, for some seconds of the load."""
+"""Per-member limits at the end of a run. They allow for heartbeat responses held by a slow sync,
+periodic tasks, connections, and some seconds of stored replies that accumulated behind a waiting
+request and that no later request has released.
+"""
 
 
 class Bounds(Observer):
-    """Looks at everything that can grow. `most`: the largest figure seen of each, for people."""
+    """Monitor of everything that can grow. `most` holds the largest sizes observed."""
 
     def __init__(self) -> None:
         self._scale = 1.0
@@ -87,7 +88,7 @@ class Bounds(Observer):
 
 
 def sizes_of(world: Any) -> dict[str, dict[str, int]]:
-    """Member → what → how much of it."""
+    """Return member → resource → current size."""
     timers = Counter(
         timer.host.name
         for *_, timer in world.loop._timers
@@ -102,7 +103,7 @@ def sizes_of(world: Any) -> dict[str, dict[str, int]]:
 
 
 def _is_heartbeat(timer: Any) -> bool:
-    """Whether it is a WebSocket's: a dead one lasts, in aiohttp, until its next heartbeat."""
+    """Return whether this is a WebSocket heartbeat; aiohttp keeps it after the socket dies."""
     return getattr(timer._callback, "__name__", "") == "_send_heartbeat"
 
 

@@ -1,8 +1,8 @@
-"""A cluster that is left alone leads, commits and answers.
+"""Liveness: a healthy cluster has a leader, commits and responds.
 
-Whether it is left alone is looked up in the world: all members run and vote, no link and no disk is
-hurt. After some seconds of that there must be a leader at every look, no request may wait for long,
-and what is due must have ended within the second that is promised, in real time, too.
+A cluster is healthy if all members run and vote and no link or disk fault is active. After
+`SETTLED` seconds of health it must have a leader at every tick, respond promptly, and expire leases
+within the guaranteed second, measured in elapsed time as well as cluster time.
 """
 
 from __future__ import annotations
@@ -17,18 +17,19 @@ from chaos.simulation.violation import Violation
 
 LIVENESS = "liveness"
 SETTLED = 6.0
-"""Virtual seconds of calm after which nothing of what was before excuses anything: the election,
-five seconds for requests under way, and what a node does to come back."""
+"""Virtual seconds allowed for recovery: an election, five seconds for requests in flight, and node
+startup.
+"""
 ANSWERED = 3.0
-"""Virtual seconds in which a request is answered in a calm cluster, besides its own wait."""
+"""Virtual seconds within which a healthy cluster responds, excluding the request's `wait`."""
 PROMISED = 1.0
 MARGIN = 0.3
-"""Virtual seconds: a heartbeat, a commit, and the rate error of clocks over a second or two."""
+"""Allowance in virtual seconds for a heartbeat, a commit, and a second or two of clock drift."""
 RATE_ERROR = 0.01
 
 
 class Calm(Observer):
-    """Since when the cluster is left alone, and what is open."""
+    """Tracker of pending requests and of how long the cluster has been healthy."""
 
     def __init__(self, chronicle: Chronicle, due: Due) -> None:
         self._chronicle = chronicle
@@ -38,7 +39,7 @@ class Calm(Observer):
         self._entry: tuple[float, int] | None = None
 
     def read(self, entry: Any) -> None:
-        """The newest entry, by real and by cluster time."""
+        """Record the virtual time and cluster time of the newest entry."""
         self._entry = (entry.time, entry.now)
 
     def invoked(self, time: float, line: Invoke) -> None:
@@ -75,7 +76,7 @@ class Calm(Observer):
         self._check_leases(time, self._since, world)
 
     def _check_leases(self, time: float, since: float, world: Any) -> None:
-        """Cluster time keeps pace with real time while one leader leads."""
+        """Check that deadlines fire on time under a stable leader."""
         if self._entry is None or self._entry[0] < since + SETTLED or not world.clocks_honest:
             return
         passed = (time - self._entry[0]) * (1 - RATE_ERROR) - PROMISED - MARGIN
@@ -86,7 +87,7 @@ class Calm(Observer):
 
 
 def is_calm(world: Any) -> bool:
-    """Whether nothing is wrong with any member, link or disk now."""
+    """Return whether no member, link or disk has an active fault."""
     net = world.loop.net
     if net._cuts or net._slow or net._narrow or net._damage or net.loss or net.loss_reset:
         return False
@@ -104,7 +105,7 @@ def is_calm(world: Any) -> bool:
 
 
 def is_reachable(world: Any, name: str) -> bool:
-    """Whether a member runs and nothing is wrong with any link of its."""
+    """Return whether a member is running and none of its links has an active fault."""
     net = world.loop.net
     if net.loss or net.loss_reset:
         return False

@@ -1,4 +1,4 @@
-"""The one log, as the members applied it: everybody applies the same, in order, to the same effect.
+"""All members apply the same entries in the same order, with the same effect.
 
 Source: Raft paper, figure 3, State Machine Safety.
 """
@@ -45,7 +45,7 @@ SAFETY = "state machine safety"
 
 
 _IN_TIME = 1_000
-"""Milliseconds by which what ends may be passed over by one of those below."""
+"""Milliseconds by which one of the commands below may overtake an expiry."""
 _ENDS_LATE: frozenset[type] = frozenset(
     (
         KeepAlive,
@@ -69,18 +69,19 @@ _ENDS_LATE: frozenset[type] = frozenset(
 
 
 class Entry(NamedTuple):
-    """An entry that a member applied first, or one command of it if it is a batch.
+    """One command of the log, as first applied by any member.
 
     Args:
-        time: virtual seconds. member: who applied it.
-        number: its log index. revision: of the command.
-        clock: cluster time in ms after it, by the judges' own books: what ends then is over.
-        now: the time that it carries, where that is later: what begins with it begins then.
-        fresh: no entry before had its request id, and nothing was done under its caller's key. Its
-            reply is then the command's own.
-        events: of this command, and of what was due before it.
-        machine: as the whole entry left it. last: no command follows in the entry, so `machine` is
-            as this one left it.
+        time: virtual time in seconds.
+        member: the member that applied it.
+        number: log index; the commands of a batch share it.
+        revision: the command's revision.
+        clock: the model's cluster time in ms after the command; deadlines up to it have expired.
+        now: the later of `clock` and the entry's timestamp; new leases start at this time.
+        fresh: whether request id and idempotency key are both new, so that `reply` is no replay.
+        events: events of the command and of the deadlines that fired before it.
+        machine: the state after the whole log entry.
+        last: whether this is the entry's last command, so that `machine` reflects exactly it.
     """
 
     time: float
@@ -99,10 +100,10 @@ class Entry(NamedTuple):
 
 
 class Reader(Protocol):
-    """A judge that keeps books of what the entries do."""
+    """A judge that consumes the applied commands."""
 
     def read(self, entry: Entry) -> None:
-        """Take the next command of the log into the books. Raises Violation."""
+        """Check the next command and update the model. Raises Violation."""
 
 
 class _Seen(NamedTuple):
@@ -113,10 +114,10 @@ class _Seen(NamedTuple):
 
 
 class Chronicle(Observer):
-    """Compares the members, and reads every entry out once, in log order.
+    """The applied log, compared across members and passed to each reader once, in order.
 
     Attributes:
-        terms: the term of each entry ever applied, by index; entry 0 stands before the first.
+        terms: the term of each applied entry, by index; index 0 is a placeholder.
     """
 
     def __init__(self, once: Once, readers: tuple[Reader, ...] = ()) -> None:
@@ -134,12 +135,12 @@ class Chronicle(Observer):
         self._merged: dict[int, frozenset[int | str]] = {}
 
     def add(self, reader: Reader) -> None:
-        """Read out to this one, too."""
+        """Register another reader."""
         self._readers.append(reader)
 
     @property
     def last(self) -> int:
-        """The newest index applied by anybody."""
+        """The highest index that any member has applied."""
         return len(self.terms) - 1
 
     def started(self, time: float, member: str, life: int) -> None:
@@ -198,7 +199,7 @@ class Chronicle(Observer):
                 raise Violation("crash", text)
         if envelope is not None and not envelope.seq and type(envelope.command) is KeepAlive:
             self._merged[index] = frozenset(envelope.command.ids)
-        # What is due changes something as well, and does not always tell: a lock that opens again.
+        # A deadline can change the state without an event, e.g. when a lock delay ends.
         was_due = self._due is not None and self._due <= self.clock
         changed = seen.digest != self._seen[-1].digest and not was_due
         self._due = machine.next_deadline()
@@ -231,9 +232,9 @@ class Chronicle(Observer):
     def _divide(
         self, index: int, applied: Applied, term: int, now: int
     ) -> Iterator[tuple[Applied, int]]:
-        """Yield each command of an entry as if it were an entry of its own, and the clock after it.
+        """Yield each command of an entry as if it were a separate entry, with the clock after it.
 
-        A batch that is not carried out moves the clock as its first command does.
+        A batch that is not executed advances the clock as its first command would.
         """
         clock, whole = self.clock, applied.envelope
         if whole is not None and isinstance(whole.command, Batch):
@@ -249,7 +250,7 @@ class Chronicle(Observer):
             yield command, clock
 
     def _count(self, index: int, applied: Applied, revisions: list[int], machine: Machine) -> None:
-        """Check that each command that was carried out has the next revision."""
+        """Check that the executed commands have consecutive revisions."""
         first = self.revision + 1
         self.revision += max(1, len(applied.ends))
         expected = list(range(first, self.revision + 1))
@@ -289,7 +290,7 @@ class Chronicle(Observer):
         self._acknowledged = max(self._acknowledged, index)
 
     def _holds(self, index: int, payload: bytes, known: _Seen) -> bool:
-        """Whether this is the entry of the command, or one that a leader made of it and others."""
+        """Return whether the entry holds this command, possibly merged with other keepalives."""
         if crc32(payload) == known.payload:
             return True
         merged = self._merged.get(index)
@@ -299,7 +300,7 @@ class Chronicle(Observer):
         )
 
     def ended(self, time: float, world: Any) -> None:
-        """Everything acknowledged is in every state: all applied the same, up to the end."""
+        """Check that every member has applied all acknowledged entries."""
         for member, index in sorted(self._at.items()):
             if index < self._acknowledged:
                 text = f"{member} ends at entry {index}, {self._acknowledged} was acknowledged"
@@ -315,9 +316,11 @@ class Chronicle(Observer):
 
 
 def _lag(envelope: Envelope | None, term: int, now: int) -> int:
-    """Milliseconds by which the clock stays behind the time of the entry. It does for what keeps
-    somebody alive, lets go of something or decides: who was in time ends by none of those; and is
-    not moved by what only moves the clock, in another term than its leader's."""
+    """Return the milliseconds by which the clock may trail the entry's timestamp.
+
+    It trails for commands that renew, release or decide, so that a client that was on time does not
+    lose to an expiry. An `AdvanceClock` from another term does not advance the clock at all.
+    """
     if envelope is None:
         return 0
     command = envelope.command

@@ -1,9 +1,8 @@
-"""Cluster time against real time: it runs as fast as a leader's clock, no faster and no slower.
+"""Cluster time advances at the rate of the leader's clock.
 
-The promises about leases are in cluster time; this one carries them over to real time. Between two
-stamps that leaders read from their clocks lies no more cluster time than the real time
-between the appends and the rate error of a clock allow; and no less, where one leader leads that
-was not stopped in between. Time in which it was stopped counts for one step of its clock at most.
+Lease guarantees are stated in cluster time; this judge ties them to elapsed time. Between two
+appends, cluster time advances by at most the elapsed time plus the tolerated clock error. Under one
+leader that was not paused, it also advances no less. A pause adds at most one clock step.
 """
 
 from __future__ import annotations
@@ -18,17 +17,21 @@ from raftcoord.consensus.rules.clock import MAX_STEP
 LEASES = "leases"
 RATE_ERROR = 0.01
 SLACK = 15.0
-"""Milliseconds, for rounding and for what a heartbeat told."""
+"""Allowance in ms for rounding and for time learned from a heartbeat."""
 BEHIND = 60.0
-"""Milliseconds by which a stamp may lag behind: the turn of the loop in which it was read."""
+"""Milliseconds by which a timestamp may lag: one loop iteration."""
 LOOK = 0.5
-"""Virtual seconds between two looks at who is stopped: whoever is stopped longer is seen."""
+"""Virtual seconds between ticks; any longer pause is detected."""
 
 
 class _Reign:
-    """A leader in its term: its first stamp since it was stopped last, and its newest one.
+    """Timestamps of one leader in one term.
 
-    stopped: how often it was seen stopped since the newest, and in how many stretches.
+    Attributes:
+        base: (time, timestamp) of the first append since the last pause.
+        newest: (time, timestamp) of the latest append.
+        stopped: number of ticks since `newest` at which the leader was paused.
+        stretches: number of separate pauses since `newest`.
     """
 
     __slots__ = ("base", "newest", "stopped", "stretches", "term")
@@ -42,7 +45,7 @@ class _Reign:
 
 
 class Clocks(Observer):
-    """The books of when each entry was appended first, by real time and by its stamp."""
+    """Comparison of each entry's timestamp with the time of its first append."""
 
     def __init__(self) -> None:
         self._world: Any = None

@@ -1,9 +1,9 @@
-"""A leader changes who the members are one step at a time, and a snapshot says who they were.
+"""Membership changes one voter at a time, and snapshots record the right membership.
 
-Source: Ongaro's dissertation, §4.1, and his "bug in single-server membership changes" (raft-dev,
-10 July 2015): a leader appends a configuration only when the one before it is committed, and an
-entry of its own term too; two that follow each other differ by one voter. §5.2: a snapshot holds
-the configuration as of its last entry.
+A leader appends a configuration only after the previous one and an entry of its own term are
+committed; consecutive configurations differ by at most one voter (Ongaro's dissertation, §4.1, and
+"bug in single-server membership changes", raft-dev, 10 July 2015). A snapshot holds the
+configuration as of its last entry (§5.2).
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from raftcoord.errors import DataDamaged
 
 SAFETY = "state machine safety"
 CLUSTER = "simulated"
-"""The name of any simulated cluster."""
+"""The name of every simulated cluster."""
 
 _At = tuple[int, int]
-"""Of an entry: index, term."""
+"""Index and term of an entry."""
 
 
 class Configurations(Observer):
-    """The configuration entries of each member's log, and those that snapshots hold.
+    """Tracker of the configurations in each member's log and snapshots.
 
     Args:
-        logs: is told of everything before this one.
+        logs: must receive each event before this judge.
     """
 
     def __init__(self, logs: Logs) -> None:
@@ -89,12 +89,12 @@ class Configurations(Observer):
             raise Violation(SAFETY, text)
 
     def _before(self, member: str) -> _At | None:
-        """The last configuration in a member's log, or of the snapshot that it begins with."""
+        """Return the last configuration in a member's log, or else that of its snapshot."""
         held = self._held.get(member)
         return held[-1] if held else self._applied(self._begins.get(member, 0))
 
     def _applied(self, index: int) -> _At | None:
-        """Of the last configuration entry up to this index that was applied."""
+        """Return the last applied configuration entry up to this index."""
         known = (at for at in self._logs.configurations if at[0] <= index)
         return max((at for at in known if self._logs.is_applied(*at)), default=None)
 
@@ -115,14 +115,14 @@ class Configurations(Observer):
 
 
 def _folders(configuration: Configuration) -> set[tuple[str, int]]:
-    """Who votes. A data folder that takes the name of another is another voter."""
+    """Return the voters as (name, incarnation): a wiped member is a different voter."""
     return {
         (name, member.incarnation) for name, member in configuration.members.items() if member.voter
     }
 
 
 class _Content:
-    """A file that is only read; the disk is not asked, which may be about to fail."""
+    """Read-only file that bypasses the disk, which may have a read fault pending."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -132,7 +132,7 @@ class _Content:
 
 
 def _in_snapshot(data: bytes, path: str) -> tuple[int, Configuration] | None:
-    """The index of a snapshot's last entry, and its configuration; None where it is damaged."""
+    """Return a snapshot's last index and configuration, or None if it is corrupted."""
     reader = Reader(lambda _: cast("Any", _Content(data)), path)
     try:
         meta = reader.meta(CLUSTER)

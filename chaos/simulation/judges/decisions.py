@@ -1,8 +1,7 @@
-"""One decision for each transaction, by the rule alone, for ever.
+"""Reference model of two-phase commit.
 
-A small model of the rule, on the judges' own books: commit exactly when every participant voted
-commit while the transaction was open, and every guard held in that entry; abort only with a cause,
-and by a guard only where that did not hold; the decision never changes.
+A transaction commits only if every participant voted commit while it was open and every guard holds
+at the deciding entry. An abort needs a valid cause. A decision never changes.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ class _Transaction:
 
 
 class Decisions:
-    """All transactions ever begun."""
+    """Model of all transactions of the run."""
 
     def __init__(self, due: Due, sessions: Sessions, locks: Locks, rings: Rings) -> None:
         self._due = due
@@ -76,12 +75,11 @@ class Decisions:
         self._newest = 0
 
     def decided(self, number: int) -> str | None:
-        """What was decided of a transaction."""
+        """Return the transaction's decision, or None."""
         known = self._all.get(number)
         return None if known is None else known.decision
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
         reply = entry.reply
         if type(command) is BeginTransaction and isinstance(reply, TransactionAnswer):
@@ -186,10 +184,10 @@ class Decisions:
         return "nobody asked for it"
 
     def _failed(self, entry: Entry, known: _Transaction, *, unsure: bool) -> Guard | None:
-        """Return the first guard that does not hold, by the books behind this entry's events.
+        """Return the first guard that fails in the model after this entry's events.
 
         Args:
-            unsure: whether a guard holds that cannot be judged, see `_holds`.
+            unsure: the result to assume for a guard that `_holds` cannot evaluate.
         """
         return next(
             (guard for guard in known.guards if not self._holds(guard, entry, unsure=unsure)), None
@@ -200,8 +198,8 @@ class Decisions:
         if guard.lock is not None and guard.token is not None:
             return self._locks.guards(guard.lock, guard.token, clock)
         if guard.ring is not None and guard.key is not None:
-            # Whose a key is, the judges of rings say; here it matters that it is asked for now.
-            # Commands behind this one in its batch may have changed the machine's ring since.
+            # The ring checkers verify key ownership; here we only need the current owner. It is
+            # unknown mid-batch, because later commands may have changed the machine's ring.
             if not entry.last:
                 return unsure
             return entry.machine.rings.settled(guard.ring, guard.key) == guard.member

@@ -1,7 +1,7 @@
-"""What ends by itself, and when: the judges' own list of deadlines in cluster time.
+"""Reference model of deadlines, in cluster time.
 
-Nothing in it ends before its deadline, nothing lives on behind an entry that carries a later time,
-and cluster time does not pass a deadline by more than a second before an entry carries it.
+Nothing expires before its deadline, and nothing survives an entry with a later timestamp. Such an
+entry must be appended within a second of the deadline.
 """
 
 from __future__ import annotations
@@ -16,18 +16,19 @@ from chaos.simulation.violation import Violation
 
 LEASES = "leases"
 LATE = 1_600
-"""Milliseconds of cluster time between a deadline and the entry that carries it: the second that
-is promised, in which a leader may be handing over, the step of one that was paused, a heartbeat."""
+"""Maximum ms between a deadline and the entry that fires it: the guaranteed second (which covers a
+leadership transfer), one clock step of a paused leader, and a heartbeat.
+"""
 PER_TERM = 1_000
-"""As much more for each change of the leader: the old one's last word may have been lost."""
+"""Extra ms per leader change, because the old leader's last entry may be lost."""
 AT_ONCE = 200
-"""Events of one entry from which on the rest of what is due may wait for the next entry."""
+"""Number of events in one entry at which further expiries may be left to the next entry."""
 ROOM_AGAIN = 2.0
-"""Virtual seconds after a disk had no room in which what was missed is made up for."""
+"""Virtual seconds allowed for catching up after a full disk."""
 
 
 class Due(Observer):
-    """The list. As a reader it comes behind those that keep it."""
+    """All pending deadlines. Must read each entry after the models that set them."""
 
     def __init__(self) -> None:
         self._ends: dict[Hashable, int] = {}
@@ -40,18 +41,17 @@ class Due(Observer):
         self._appended: dict[int, float] = {}
 
     def set(self, key: Hashable, deadline: int) -> None:
-        """It ends at this time, unless that is moved."""
+        """Set or move a deadline."""
         self._ends[key] = deadline
         self._count += 1
         heappush(self._heap, (deadline, self._count, key))
 
     def drop(self, key: Hashable) -> None:
-        """It has ended otherwise."""
+        """Cancel a deadline."""
         self._ends.pop(key, None)
 
     def over(self, entry: Entry, key: Hashable) -> None:
-        """It has ended because its time is over. Raises Violation where that is too early or too
-        late."""
+        """Record an expiry. Raises Violation if it is too early or too late."""
         deadline = self._ends.pop(key, None)
         if deadline is None:
             raise Violation(LEASES, f"{_name(key)} ends in entry {entry.number} and did not live")
@@ -67,11 +67,11 @@ class Due(Observer):
             raise Violation(LEASES, text)
 
     def deadline(self, key: Hashable) -> int | None:
-        """When it ends, where it lives and ends by itself."""
+        """Return the key's pending deadline, if any."""
         return self._ends.get(key)
 
     def first(self) -> tuple[Hashable, int] | None:
-        """What is due first, and when."""
+        """Return the key and time of the earliest deadline."""
         heap = self._heap
         while heap and self._ends.get(heap[0][2]) != heap[0][0]:
             heappop(heap)
@@ -88,7 +88,7 @@ class Due(Observer):
             self._full_at = time
 
     def read(self, entry: Entry) -> None:
-        """Everything whose time the entry brought must be over behind it."""
+        """Check that every deadline up to the entry's clock has fired."""
         self._term, self._read_at = entry.term, entry.time
         self._appended.pop(entry.number, None)
         heap, clock = self._heap, entry.clock
@@ -102,8 +102,7 @@ class Due(Observer):
             heappop(heap)
 
     def _had_no_room(self, entry: Entry) -> bool:
-        """Whether a disk was full just before the entry was written, or at any time since the one
-        before it."""
+        """Return whether a disk was full shortly before this entry or since the previous one."""
         written = self._appended.get(entry.number, entry.time)
         since = min(written - ROOM_AGAIN, self._read_at)
         return self._full_at > since or self._is_full()

@@ -1,7 +1,7 @@
-"""What is applied, and so what is acknowledged, is on the platters of a majority of the voters.
+"""Every applied entry, and so every acknowledged one, is durable on a majority of voters.
 
-The first member to apply an entry is the leader that counted it, in the same turn: then it must be
-durable where it was counted.
+The leader applies an entry first, in the loop iteration in which it commits it. At that moment the
+entry must be durable on the members that the leader counted.
 """
 
 from __future__ import annotations
@@ -16,14 +16,13 @@ SAFETY = "state machine safety"
 
 
 class Durability:
-    """A reader of the chronicle's."""
+    """Reader that checks each entry when it is first applied."""
 
     def __init__(self, logs: Logs, platters: Platters) -> None:
         self._logs = logs
         self._platters = platters
 
     def read(self, entry: Entry) -> None:
-        """An entry was applied for the first time."""
         index, term = entry.number, entry.term
         if not entry.last or not self._platters.look():
             return
@@ -37,7 +36,7 @@ class Durability:
         self._platters.passed(index)
 
     def _check_own(self, entry: Entry, own: tuple[int, int]) -> None:
-        """A leader commits entries of older terms with its own first one only (Raft, §5.4.2)."""
+        """Check that older entries commit only with the leader's own first one (Raft, §5.4.2)."""
         lacking = self._platters.lacking(own[0], lambda platter: platter.holds(*own))
         if lacking is not None:
             text = (

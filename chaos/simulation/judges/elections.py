@@ -1,6 +1,7 @@
-"""At most one leader in a term, over all lives.
+"""Election safety: at most one leader per term, elected by durable votes of a majority.
 
-Source: Raft paper, §5.2, and figure 3, Election Safety.
+Source: Raft paper, §5.2 and figure 3 (Election Safety); figure 2 (votedFor is on stable storage
+before a vote is sent).
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ ELECTIONS = "election safety"
 
 
 class ElectionSafety(Observer):
-    """The books of who led when. A member that led a term leads it in one stretch, of one life."""
+    """Record of each term's leader, which cannot lead it again after a restart or step-down."""
 
     def __init__(self) -> None:
         self._leaders: dict[int, tuple[str, int]] = {}

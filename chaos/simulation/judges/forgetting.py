@@ -1,6 +1,6 @@
-"""What was decided is remembered: for the time that is promised, and a commit until all know it.
+"""Decided transactions are kept for their retention period.
 
-The time counts from the decision; for a commit from the last acknowledgement.
+The period starts at the decision for an abort, and at the last acknowledgement for a commit.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ DECISIONS = "decisions"
 
 
 class _Remembered:
-    """Who has not acknowledged yet; for how long it is kept, and since when, in ms."""
+    """A transaction's missing acknowledgements, and the length and start of its retention (ms)."""
 
     def __init__(self, waits_for: set[str], retention: int) -> None:
         self.waits_for = waits_for
@@ -29,14 +29,13 @@ class _Remembered:
 
 
 class Forgetting:
-    """Transactions with participants. `forgotten`: how many are gone."""
+    """Model of transactions with participants. `forgotten` counts the deleted ones."""
 
     def __init__(self) -> None:
         self.forgotten = 0
         self._all: dict[int, _Remembered] = {}
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
         if isinstance(command, BeginTransaction) and isinstance(entry.reply, TransactionAnswer):
             retention = bounds.RETENTION if command.retention is None else command.retention

@@ -1,7 +1,7 @@
-"""Callers' own keys: what stands in the log under one of them is executed once.
+"""A command with an idempotency key is executed once.
 
-Known here is what the log says: who asked for what under which key, how it was answered first, and
-who took something back.
+For each identity and key, the model tracks the command, its first reply and its uncancelled
+attempts.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from raftcoord.machine.machine import Applied
 
 ONCE = "applied once"
 _ENDING = (Granted, AllGranted, Refreshed)
-"""Answers about something that may be over when they are asked for again."""
+"""Replies about grants, which may have ended by the time of a retry."""
 _SETTLING = ("lock.granted", "lock.all-granted", "lock.wait-ended")
 
 
@@ -41,7 +41,7 @@ class _Done:
 
 
 class Keys:
-    """The books of keys. `repeats`: requests that were answered without being executed."""
+    """Model of idempotency keys. `repeats` counts the replayed replies."""
 
     def __init__(self) -> None:
         self.repeats = 0
@@ -51,8 +51,10 @@ class Keys:
     def execute(
         self, index: int, applied: Applied, *, fresh: bool
     ) -> tuple[Envelope | None, Reply | RaftcoordError | None, bool]:
-        """What the entry did, said without keys: its command, the reply to that, and whether it
-        was executed. Raises Violation where it should not have been, or should have been."""
+        """Return (envelope, reply, whether executed), with any replayed reply unwrapped.
+
+        Raises Violation if the command was executed twice or wrongly skipped.
+        """
         envelope, reply = applied.envelope, applied.reply
         self._settle(applied)
         if envelope is None or envelope.key is None or not fresh:
@@ -62,7 +64,7 @@ class Keys:
             return envelope, reply, fresh
         self.repeats += 1
         first = decode_reply(reply.answer)
-        if isinstance(first, Queued):  # it waits in the first one's place, as long as that
+        if isinstance(first, Queued):  # the retry shares the first attempt's place and deadline
             command = structs.replace(envelope.command, wait=first.ends_in)
             return structs.replace(envelope, command=command), first, True
         return envelope, first, False
@@ -80,7 +82,7 @@ class Keys:
             if not isinstance(done.reply, Queued) and _said(first) != _said(done.reply):
                 raise Violation(ONCE, f"{where} is answered {first}, the first was {done.reply}")
         elif isinstance(reply, Stale | Overloaded):
-            return  # that is said of the request, whatever its key is
+            return  # these errors do not depend on the key
         elif isinstance(reply, RaftcoordError):
             same = done is not None and done.command == envelope.key.command
             if done is not None and same and not isinstance(done.reply, (*_ENDING, Queued)):
@@ -95,7 +97,7 @@ class Keys:
             self._asked[request] = key
 
     def _settle(self, applied: Applied) -> None:
-        """Waits that are over, and what was taken back: a key of which nothing is left is new."""
+        """Apply ended waits and cancellations. A key with no attempt left can be reused."""
         for event in applied.events:
             if event.kind in _SETTLING:
                 for request in event.data.requests:
@@ -118,6 +120,6 @@ class Keys:
 
 
 def _said(reply: Any) -> Any:
-    """An answer without what changes with time."""
+    """Return the reply's fields without the time-dependent ones."""
     said = to_builtins(reply)
     return {name: value for name, value in said.items() if name != "expires_in"}

@@ -1,11 +1,11 @@
-"""Feature levels: an old build never meets in the log what it does not know.
+"""Feature levels: an old build never finds an unsupported command in the log.
 
-Nothing is appended that needs more than the log's level, and that rises only to what every member
-knows. Nobody says that it is too old for less. Once all of them know a level and are left alone,
-the log has it.
+- No entry needs a higher level than the log's.
+- The level rises only as far as every member supports, and gets there in a healthy cluster.
+- A node exits as too old only if the log's level exceeds its own.
 
-A member may be put back to its older build while the others are told of the new one: who answered
-within the last second and a half counts as it was then, and the old build says that it is too old.
+A member may be downgraded just after reporting its new build. The leader may rely on a report for
+1.5 seconds; the downgraded member then exits as too old.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
 
 SAFETY = "feature levels"
 TOO_OLD = "upgrade this node"
-"""What a node says that does not know the level of the log."""
+"""Part of the exit message of a node that does not support the log's level."""
 HEARD = 1.5
-"""Virtual seconds for which a leader may count on what a member said when it answered last."""
+"""Virtual seconds for which a leader may rely on a member's last reported level."""
 
 
 class Levels(Observer):
-    """How far each member's build knows the levels, now and a moment ago."""
+    """Tracker of the level that each member supports now and supported recently."""
 
     def __init__(self) -> None:
         self._world: Any = None
@@ -65,7 +65,7 @@ class Levels(Observer):
         self._raises[index, term] = needed
 
     def _level_of(self, node: Any) -> int:
-        """Of what is committed in a leader's log, which its machine may not have applied yet."""
+        """Return the level committed in a leader's log, which it may not have applied yet."""
         raft = node.raft
         committed = [
             level
@@ -75,7 +75,7 @@ class Levels(Observer):
         return max([int(node.machine.level), *committed])
 
     def _knew(self, time: float, member: str) -> int:
-        """The highest level that a process of this member, alive a moment ago, knew."""
+        """Return the highest level of the member's current and recently stopped processes."""
         host = self._world.hosts[member]
         at, known = self._ended.get(member, (0.0, 0))
         recent = known if time - at < HEARD else 0

@@ -1,7 +1,7 @@
-"""No queue of requests grows beyond its bound: who finds one full is told so.
+"""Request queues never exceed their configured limits.
 
-In a crowded world all of them fill within a moment, so it is looked at whenever a member tells a
-caller something, and at every entry it applies; elsewhere twice a second is enough.
+With very low limits the queues fill quickly, so they are checked at every proposal outcome, read
+barrier and applied entry. Otherwise a check per tick is enough.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ BOUNDS = "bounds"
 
 
 class Limits(Observer):
-    """Compares what waits in a member with the world's sizes. `met`: bounds that were reached."""
+    """Comparison of queue lengths with `Sizes`. `met` names the limits that were reached."""
 
     def __init__(self) -> None:
         self.met: set[str] = set()
@@ -50,7 +50,7 @@ class Limits(Observer):
         sizes = self._world.sizes
         load = gateway.submissions._load
         window = gateway.submissions._next - min(gateway.submissions._open, default=0)
-        given = sizes.window + sum(load)  # a batch takes a number behind those of its commands
+        given = sizes.window + sum(load)  # a batch takes a number after those of its commands
         short, long = member.node.raft._queue._queues
         for what, size, limit in (
             ("commands without an outcome", load[0], sizes.in_flight),

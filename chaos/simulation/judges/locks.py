@@ -1,8 +1,7 @@
-"""Nobody has a lock beside whom it was given to, first come first served, with a greater token for
-every grant.
+"""Reference model of locks: mutual exclusion, FIFO order and increasing fencing tokens.
 
-The books are kept from commands, replies and events; the machine's tables must say the same. What
-a grant took stays in them while the lock is closed behind its holder.
+The model is built from commands, replies and events, then compared with the state machine's tables.
+An ended grant keeps its permits until its lock delay and minimum hold time are over.
 """
 
 from __future__ import annotations
@@ -40,8 +39,12 @@ TOKENS = "tokens"
 
 
 class _Grant:
-    """closed: until when it stays taken although nobody holds it; None while somebody does.
-    times: how often its holder has it; 0 where that is not known."""
+    """One grant.
+
+    Attributes:
+        closed: the time until which an ended grant blocks the lock; None while it is held.
+        times: reentrancy count; 0 if unknown.
+    """
 
     __slots__ = ("closed", "expires", "owner", "session", "since", "times", "token", "ttl", "wish")
 
@@ -57,14 +60,14 @@ class _Grant:
         self.times = 1
 
     def lease(self, now: int) -> int | None:
-        """When a lease of it ends that begins now."""
+        """Return the expiry of a lease that starts at `now`."""
         ends = [] if self.ttl is None else [now + self.ttl]
         if self.wish.at_most is not None:
             ends.append(self.since + self.wish.at_most)
         return min(ends, default=None)
 
     def opens(self, now: int, reason: str) -> int:
-        """When what it took is free if it ends now."""
+        """Return when the permits become free if the grant ends at `now`."""
         if reason in ("cancelled", "forced"):
             return now
         delay = 0 if reason == "released" else self.wish.delay
@@ -72,7 +75,7 @@ class _Grant:
 
 
 class Locks:
-    """Grants and queues by lock."""
+    """Model of the grants and queues of all locks."""
 
     def __init__(self, due: Due, sessions: Sessions) -> None:
         self._due = due
@@ -82,7 +85,7 @@ class Locks:
         self._newest = 0
 
     def guards(self, name: str, token: int, clock: int) -> bool:
-        """Whether this grant of the lock lives at this cluster time."""
+        """Return whether this grant is valid at the given cluster time."""
         grant = self._grants.get(name, {}).get(token)
         return grant is not None and self._lives(grant, clock)
 
@@ -98,7 +101,6 @@ class Locks:
         return grant.session is None or self._sessions.lives(grant.session, clock)
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
         waiting = self._waiting
         if type(command) is ForceRelease and isinstance(entry.reply, ForceReleased):
@@ -134,13 +136,13 @@ class Locks:
             waiting.touched.clear()
 
     def _open(self, name: str, tokens: tuple[int, ...]) -> None:
-        """What was closed behind its holder is free, since somebody wanted it so."""
+        """Drop ended grants that still block the lock, after a forced release."""
         grants = self._grants.get(name, {})
         for token in tokens:
             if token in grants and grants[token].closed is not None:
                 del grants[token]
 
-    # Holding.
+    # Grants.
 
     def _granted(self, entry: Entry, name: str, data: LockGranted) -> None:
         reply = data.reply
@@ -173,7 +175,7 @@ class Locks:
             raise Violation(LEASES, f"{text} {left} ms")
 
     def _there(self, entry: Entry, name: str) -> list[_Grant]:
-        """The grants that take something of the lock."""
+        """Return the grants that occupy permits of the lock."""
         grants = self._grants.get(name, {})
         for token in [one.token for one in grants.values() if (one.closed or ALONE) <= entry.clock]:
             del grants[token]
@@ -182,7 +184,7 @@ class Locks:
         return list(grants.values())
 
     def _check_room(self, entry: Entry, name: str, reply: Granted, wish: Wish | None) -> None:
-        """There is room for what was wanted; for anything, where that is not known yet."""
+        """Check that enough permits are free; at least one if the options are not yet known."""
         others = self._there(entry, name)
         if not others:
             return
@@ -196,7 +198,7 @@ class Locks:
             raise Violation(ONE_HOLDER, f"{text} {held.owner} {what} (token {held.token})")
 
     def _taken(self, entry: Entry, name: str, data: LockGranted) -> Wish:
-        """Somebody who did not wait; what he wanted."""
+        """Check a grant to a client that did not wait, and return its options."""
         envelope = entry.envelope
         command = None if envelope is None or not entry.fresh else envelope.command
         who = (data.reply.session, data.reply.owner)
@@ -251,7 +253,7 @@ class Locks:
         return isinstance(command, ForceRelease) and command.name == name
 
     def _check_answer(self, entry: Entry, command: Any) -> None:
-        """What the reply says of the lock is true by the books."""
+        """Check the reply against the model."""
         reply = entry.reply
         if isinstance(command, AcquireLock) and isinstance(reply, Granted):
             self._check_own(entry, command, reply)
@@ -269,7 +271,7 @@ class Locks:
                 raise Violation(ONE_HOLDER, text)
         elif isinstance(reply, AcquireCancelled):
             for grant in self._grants.get(reply.name, {}).values():
-                grant.times = 0  # one of several requests, or one of those that joined
+                grant.times = 0  # the cancel may or may not have lowered the count
         elif isinstance(reply, Granted | Released) and reply.count is not None:
             self._counted(entry, reply, reply.count)
         elif isinstance(reply, AllGranted):
@@ -280,14 +282,14 @@ class Locks:
             self._check_circle(entry, reply.fields["cycle"])
 
     def _check_own(self, entry: Entry, command: AcquireLock, reply: Granted) -> None:
-        """Check that a caller is answered with its own grant."""
+        """Check that the reply contains the caller's own grant."""
         wanted = (command.name, command.owner, command.session)
         if wanted != (reply.name, reply.owner, reply.session):
             text = f"entry {entry.number} answers the acquire of {command.name} with a grant of"
             raise Violation(ONE_HOLDER, f"{text} {reply.name} to {reply.owner}")
 
     def _counted(self, entry: Entry, reply: Granted | Released, count: int) -> None:
-        """A holder has it once more, or once less."""
+        """Update the reentrancy count."""
         grant = self._grants.get(reply.name, {}).get(reply.token)
         who = (reply.session, reply.owner) if isinstance(reply, Granted) else None
         if grant is None or who not in (None, (grant.session, grant.owner)):
@@ -303,7 +305,7 @@ class Locks:
                 raise Violation(ONE_HOLDER, f"{text} is not his with token {token}")
 
     def _check_circle(self, entry: Entry, waits: list[dict[str, Any]]) -> None:
-        """Each waits for a lock that the next one has, or waits for in front of him."""
+        """Check a reported deadlock: each client waits for a lock that the next holds or awaits."""
         for wait, other in zip(waits, [*waits[1:], waits[0]], strict=True):
             who, name = (other["session"], other["owner"]), wait["name"]
             grants = self._there(entry, name)
@@ -317,7 +319,7 @@ class Locks:
         if (command.session, command.owner) != (grant.session, grant.owner):
             return False
         ends = grant.lease(entry.now) if isinstance(command, RefreshLock) else None
-        if ends is not None and ends <= entry.now:  # it has been held as long as it may
+        if ends is not None and ends <= entry.now:  # `max_hold` is reached
             return False
         return self._lives(grant, entry.clock)
 
@@ -332,7 +334,7 @@ class Locks:
         if grant.expires is not None:
             self._due.set(("grant", grant.token), grant.expires)
 
-    # The machine's tables.
+    # Comparison with the state machine's tables.
 
     def _compare(self, entry: Entry, name: str) -> None:
         row = entry.machine.locks.table.get(name)
@@ -347,7 +349,7 @@ class Locks:
         first = self._waiting.queue(name).head()
         if first is not None and self._fits(entry, first) and len(entry.events) < AT_ONCE:
             due = entry.machine.next_deadline()
-            if due is None or due > entry.clock:  # else the next entry goes on with it
+            if due is None or due > entry.clock:  # otherwise the next entry will serve it
                 text = f"after entry {entry.number} there is room in {name}, and somebody waits"
                 raise Violation(ONE_HOLDER, text)
         self._waiting.tidy(name)
@@ -356,7 +358,7 @@ class Locks:
         return sum(grant.wish.permits for grant in self._there(entry, name))
 
     def _fits(self, entry: Entry, place: Place) -> bool:
-        """Whether it is its turn in all its queues, and there is room."""
+        """Return whether the waiter heads all its queues and enough permits are free."""
         return all(
             self._permits(entry, name) + place.wish.permits <= place.wish.limit
             and self._waiting.queue(name).head() is place

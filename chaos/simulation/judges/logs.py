@@ -1,7 +1,6 @@
-"""The members' logs, kept in books of entries and terms.
+"""Leader Append-Only, Log Matching and Leader Completeness (Raft paper, figure 3).
 
-Leader Append-Only, Log Matching and Leader Completeness of the Raft paper's figure 3. A command is
-kept as its checksum.
+Commands are compared by checksum.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ SAFETY = "state machine safety"
 
 
 class _Log:
-    """`terms[0]` is of the entry `first`. leads: the term that the member leads, else None."""
+    """The terms of one member's entries, starting at index `first`."""
 
     __slots__ = ("first", "terms")
 
@@ -40,10 +39,10 @@ class _Log:
 
 
 class Logs(Observer):
-    """Every member's log, and every (index, term) that any log ever held.
+    """Model of every member's log, and of every (index, term) that any log has held.
 
     Attributes:
-        configurations: (index, term) → what the cluster is from there on.
+        configurations: (index, term) → the configuration in that entry.
     """
 
     def __init__(self, chronicle: Chronicle) -> None:
@@ -154,7 +153,7 @@ class Logs(Observer):
             return
         applied = self._chronicle.terms
         start = max(log.first, 0)
-        # Of terms before its own: late votes can make a leader when another leads already.
+        # Check earlier terms only: delayed votes can elect a leader when a newer one exists.
         end = max(start, bisect_left(applied, term))
         wanted = applied[start:end]
         held = log.terms[start - log.first : end - log.first]
@@ -170,12 +169,12 @@ class Logs(Observer):
             raise Violation(SAFETY, text)
 
     def last(self, member: str) -> int:
-        """The index of the last entry of a member's log; 0 where it has none."""
+        """Return the last index of a member's log, or 0."""
         log = self._logs.get(member)
         return 0 if log is None else log.last
 
     def first_led(self, member: str) -> tuple[int, int] | None:
-        """The first entry of the term that a member leads, (index, term), in its log."""
+        """Return (index, term) of a leader's first entry in its current term."""
         term, log = self._leads.get(member), self._logs.get(member)
         if term is None or log is None:
             return None
@@ -183,6 +182,6 @@ class Logs(Observer):
         return (log.first + place, term) if place < len(log.terms) else None
 
     def is_applied(self, index: int, term: int) -> bool:
-        """Whether anybody applied this entry."""
+        """Return whether any member has applied this entry."""
         applied = self._chronicle.terms
         return 0 <= index < len(applied) and applied[index] == term

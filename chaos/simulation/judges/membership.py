@@ -1,4 +1,4 @@
-"""Every member goes by the members that the log says, from an entry or from a snapshot.
+"""Every member uses the configuration from its log or snapshot.
 
 Source: Ongaro's dissertation, §4.1: a server uses the latest configuration in its log.
 """
@@ -15,7 +15,7 @@ SAFETY = "state machine safety"
 
 
 class Membership(Observer):
-    """Compares what each member holds to be in force where it has applied the log to."""
+    """Comparison of each member's configuration with the log, at its applied index."""
 
     def __init__(self, logs: Logs) -> None:
         self._logs = logs
@@ -43,7 +43,7 @@ class Membership(Observer):
 
 
 def voters_of(configuration: Any) -> str:
-    """The members, in words."""
+    """Format a configuration for a message."""
     return ", ".join(
         f"{name}{'' if member.voter else ' (learner)'} of {member.incarnation:x}"
         for name, member in configuration.members.items()

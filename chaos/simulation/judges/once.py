@@ -1,4 +1,4 @@
-"""Every request is executed once, and its caller hears the truth about it, once.
+"""Every request is executed at most once, and its caller gets one correct outcome.
 
 Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
@@ -17,7 +17,7 @@ from raftcoord.machine.machine import Applied
 from raftcoord.machine.requests.dedup import CHANGING
 
 Key = tuple[str, int, int]
-"""A request's: gateway, boot, number."""
+"""Request id: gateway, boot, sequence number."""
 
 ONCE = "applied once"
 ANSWERS = "answers"
@@ -29,12 +29,12 @@ _OF_COMMANDS = {
     "transaction.begun": (None,),
     "transaction.decided": (None, "vote", "rollback"),
 }
-"""Events that no deadline brings about, by their reasons."""
+"""Event kind → reasons that only a command can cause, never a deadline."""
 _OF_COMMANDS_ONLY = ("transaction.finished", "ring.deleted")
 
 
 class _Proposed:
-    """One request of a gateway: how often it is in the log, and what its callers were told."""
+    """Counts of one request's log entries and reported outcomes."""
 
     __slots__ = ("answered", "applied", "told", "unknown")
 
@@ -46,10 +46,9 @@ class _Proposed:
 
 
 class Once(Observer):
-    """The books of request ids.
+    """Model of request deduplication.
 
-    The chronicle calls `begin` for an entry and `execute` for each of its commands, before anybody
-    else reads them.
+    `AppliedLog` calls `begin` for each entry and `execute` for each command, before any reader.
     """
 
     def __init__(self) -> None:
@@ -61,14 +60,15 @@ class Once(Observer):
         self._batched = 0
         self._in_batch = False
         self._fixed: set[Key] = set()
-        """Commands of batches whose answers are stored with the batch and never change: a cancel
-        may take their grants back, but only when no caller waits for the answer any more."""
+        """Batched commands with replies that are stored with the batch and never change. A cancel
+        may revoke their grants, but only when no caller still waits for the reply.
+        """
 
     def begin(self, index: int, payload: bytes, applied: Applied, *, changed: bool) -> bool:
-        """Return whether an entry with this request id came before; then it must change nothing.
+        """Return whether the entry is a duplicate, and check that a duplicate changed nothing.
 
         Args:
-            changed: the machine's digest is another after it.
+            changed: whether the entry changed the state digest.
         """
         envelope = applied.envelope
         self._in_batch = envelope is not None and isinstance(envelope.command, Batch)
@@ -91,16 +91,17 @@ class Once(Observer):
         return proposed.applied > 1
 
     def execute(self, index: int, applied: Applied, *, repeated: bool) -> bool:
-        """Return whether this command is the first of its request id; another one must not be
-        carried out, also where it comes in another batch.
+        """Return whether the command's request id is new.
+
+        A duplicate must not be executed, even if it arrives in a different batch.
 
         Args:
-            applied: what became of it, as if it were an entry of its own.
-            repeated: its entry came before.
+            applied: the command's result, as if it were a separate entry.
+            repeated: whether its whole entry is a duplicate.
         """
         envelope = applied.envelope
         if applied.events:
-            self._settle(applied)  # what was due comes before the command
+            self._settle(applied)  # deadlines fire before the command
         if envelope is None or not envelope.seq:
             if repeated:
                 self._check_events(f"entry {index} came before", applied)
@@ -117,7 +118,7 @@ class Once(Observer):
         return True
 
     def _check_count(self, index: int, proposed: _Proposed, key: tuple[str, int, int]) -> None:
-        # One attempt at a time is with consensus; each that was refused is nowhere.
+        # Only one attempt is in flight at a time, and a refused attempt never commits.
         most = proposed.unknown + 1
         if proposed.applied > most:
             text = (
@@ -162,7 +163,7 @@ class Once(Observer):
         if isinstance(reply, AcquireCancelled) and reply.was == "granted":
             self._replies[key] = WaitCancelled("cancelled", name=command.name)
 
-    # What callers are told.
+    # Outcomes reported to callers.
 
     def started(self, time: float, member: str, life: int) -> None:
         self._life[member] = life
@@ -186,7 +187,7 @@ class Once(Observer):
             proposed.unknown += 1
 
     def ended(self, time: float, world: Any) -> None:
-        """No attempt is under way any more, so what was refused can be counted out."""
+        """Check that no refused attempt was applied, now that none is in flight."""
         for payload, proposed in self._proposed.items():
             member, life = self._in.get(payload, ("", 0))
             if self._life.get(member) != life or not proposed.told:
@@ -200,7 +201,7 @@ class Once(Observer):
                 raise Violation(ONCE, text)
 
     def counts(self) -> Counter[str]:
-        """Return what was seen: requests, repeated entries, entries with several commands."""
+        """Count requests, duplicate entries and batches."""
         repeats = sum(max(0, proposed.applied - 1) for proposed in self._proposed.values())
         return Counter(requests=len(self._replies), repeats=repeats, batches=self._batched)
 

@@ -1,8 +1,7 @@
-"""What a power cut right now would leave of one member's journal, at the worst: nothing unsynced.
+"""The durable part of one member's journal: the minimum that would survive a power cut now.
 
-The journal's files are read as they lie on the simulated platter, each record once, as it becomes
-durable; a new process reads them anew. The format is the product's (`raftcoord.consensus.storage.records`),
-the reading is not: what the product believes to be durable is not asked.
+Each record is read from the simulated disk once per process, when it becomes durable. Only the
+record codec is shared with the server; the server's own view of durability is not consulted.
 """
 
 from __future__ import annotations
@@ -17,22 +16,22 @@ from raftcoord.consensus.storage.segments import Header
 _SYNCED = b"\x0esynced\xf1"
 _HEAD = records.HEAD.size
 _BEGIN = 64
-"""Bytes at a file's begin that are not all zero once it is written to."""
+"""A written segment has a non-zero byte within this many bytes of its start."""
 
 
 class Platter:
-    """The journal of one data folder.
+    """Incremental reader of one data directory's journal.
 
     Args:
-        disk: the member's, as long as it has this one.
-        folder: of the data.
+        disk: the member's disk.
+        folder: path of the data directory.
 
     Attributes:
-        terms: the term of each log entry that is durable here, by index.
-        covered: all entries up to this one are in a snapshot that is durable here, or may be
-            in a file that cannot be read any more.
-        incarnation: of the data folder; None where it has no journal.
-        votes: term → whom a durable record says was voted for.
+        terms: index → term of each durable entry.
+        covered: entries up to this index are in a durable snapshot, or may be in an unreadable
+            segment.
+        incarnation: the data directory's incarnation; None if there is no journal.
+        votes: term → candidate, according to the durable vote records.
     """
 
     def __init__(self, disk: Any, folder: str = "data") -> None:
@@ -52,29 +51,29 @@ class Platter:
 
     @property
     def damaged(self) -> bool:
-        """Whether a durable record cannot be read any more: what follows it is not known."""
+        """Whether a durable record is unreadable, so that later records are unknown."""
         return self._broken or self._headless
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is durable here, as far as can be known."""
+        """Return whether the entry is durable, assuming so if corruption may hide it."""
         return self.damaged or index <= self.covered or self.terms.get(index) == term
 
     def changed(self, operation: str) -> None:
-        """The disk did something to it."""
+        """Note a disk operation."""
         if operation == "sync":
             self._synced = True
         elif operation == "sync_dir":
             self._synced = self._listed = True
 
     def look(self) -> None:
-        """Read what became durable since the last time."""
+        """Read the records that became durable since the last call."""
         if not self._synced:
             return
         if self._listed:
             self._list()
         self._synced = self._listed = False
         if self._number not in self._files and self._following() is None:
-            # It was filled and removed, and the next one too, since the last look.
+            # This segment and the next were both filled and removed since the last call.
             self.incarnation = None
             self.terms.clear()
         if self.incarnation is None and not self._begin():
@@ -83,7 +82,7 @@ class Platter:
             self._read()
             following = self._following()
             if following is None:
-                # Its header is flipped: what is in it, or behind it, cannot be read.
+                # A later segment with a corrupted header hides its records and all after them.
                 self._headless = any(
                     number > self._number and any(image.data[:_BEGIN])
                     for number, image in self._files.items()
@@ -92,7 +91,7 @@ class Platter:
             self._enter(*following)
 
     def _list(self) -> None:
-        """The files whose names are durable."""
+        """List the segments that have a durable directory entry."""
         names = self._disk._durable_names
         prefix = f"{self._folder}/journal/"
         self._files = {
@@ -108,10 +107,10 @@ class Platter:
         return segments.decode_header(data, number, str(number))
 
     def _begin(self) -> bool:
-        """Read all files up to the last that counts; whether there is one."""
+        """Read the segment chain up to its last segment. Return False if there is none."""
         headers = {n: found for n in self._files if (found := self._header(n)) is not None}
         if not headers:
-            # With its only header flipped the journal is there, and cannot be read.
+            # A journal with its only header corrupted exists but is unreadable.
             self._broken = any(any(image.data) for image in self._files.values())
             return False
         chain = [max(headers)]
@@ -119,7 +118,7 @@ class Platter:
             chain.insert(0, previous)
         oldest = headers[chain[0]][0]
         if oldest.previous in self._files:
-            # That one's header is flipped: what it holds cannot be read any more.
+            # The previous segment's header is corrupted, so its entries are unreadable.
             self.covered = max(self.covered, oldest.next - 1)
         for number in chain:
             self._enter(number, *headers[number])
@@ -128,7 +127,7 @@ class Platter:
         return True
 
     def _enter(self, number: int, header: Header, offset: int) -> None:
-        """Go on with this file."""
+        """Continue reading in this segment."""
         if self.incarnation is None:
             self.incarnation = header.incarnation
             self._know(header.snapshot)
@@ -138,7 +137,7 @@ class Platter:
         self._seed = records.seed(header.cluster, header.node, number)
 
     def _following(self) -> tuple[int, Header, int] | None:
-        """The file that says it comes behind the end of this one."""
+        """Return the segment that names the current one as its predecessor."""
         later = [number for number in self._files if number > self._number]
         for number in sorted(later) if later else ():
             found = self._header(number)
@@ -147,11 +146,11 @@ class Platter:
         return None
 
     def _read(self) -> None:
-        """Read on in the present file, as far as it goes."""
+        """Read the rest of the current segment."""
         image = self._files.get(self._number)
         if image is None:
             return
-        # Only sliced and scanned, which bytes that may grow can be as well.
+        # The data is only sliced and searched, so a bytearray works too.
         data, seed = cast(bytes, image.data), self._seed
         while True:
             record = records.decode(data, self._offset, seed)
@@ -169,7 +168,7 @@ class Platter:
                 self._offset = again
 
     def _next_marker(self, data: bytes) -> int | None:
-        """Where records go on behind one that is damaged."""
+        """Return the offset of the first sync marker after a corrupted record."""
         at = self._offset
         while (at := data.find(_SYNCED, at + 1)) >= 0:
             found = at - _HEAD
@@ -204,7 +203,7 @@ class Platter:
             raise Violation("election safety", text)
 
     def _know(self, marker: Any) -> None:
-        """A snapshot is marked: it counts where all of it is durable under its name."""
+        """Count a snapshot marker if its file is completely durable under its final name."""
         if marker is None:
             return
         inode = self._disk._durable_names.get(f"{self._folder}/snapshots/{marker.name}")
@@ -212,6 +211,6 @@ class Platter:
             self.covered = max(self.covered, marker.index)
 
     def forget(self, index: int) -> None:
-        """Entries up to this one will not be asked for."""
+        """Drop the entries up to `index`, which will not be queried again."""
         for known in [known for known in self.terms if known <= index]:
             del self.terms[known]

@@ -1,7 +1,7 @@
-"""The platters of all members, of this process and former ones, and what a majority of them hold.
+"""Quorum queries over the durable journals of all members.
 
-What a member lost since it spoke (its folder was wiped, a record was damaged) is remembered by the
-platter of the process that spoke: what it said was true.
+Journals of earlier processes are kept too: an acknowledgement was correct even if a wipe or
+corruption later destroyed the data.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from chaos.simulation.observer import Observer
 from raftcoord.consensus.rules.membership import Configuration
 
 FORMER = 4
-"""Processes of a member whose platters are remembered."""
+"""Number of processes per member for which journals are kept."""
 KEPT = 256
-"""Entries behind the newest applied one that are kept in mind: they are not asked for again."""
+"""Number of entries kept before the newest applied one; older ones are never queried."""
 
 
 class Platters(Observer):
-    """Reads them; who asks says `look` first."""
+    """The durable journals of all members. Call `refresh` before a query."""
 
     def __init__(self, logs: Logs) -> None:
         self._logs = logs
@@ -48,27 +48,27 @@ class Platters(Observer):
                 platter.changed(operation)
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        """What was durable was acknowledged, perhaps, though a bit of it is another next."""
+        """Read the durable records before the fault can corrupt them."""
         self.look()
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        """The last look at what this process made durable; a power cut may have added to it."""
+        """Read the process's journal once more; a power cut may have persisted more records."""
         platter = self._running.pop(member, None)
         if platter is not None:
             platter.changed("sync_dir")
             platter.look()
 
     def look(self) -> bool:
-        """Read what became durable meanwhile; whether there is anybody to read of."""
+        """Read newly durable records. Return whether any journal exists."""
         for platter in self._running.values():
             platter.look()
         return bool(self._all)
 
     def lacking(self, index: int, holds: Callable[[Platter], bool]) -> str | None:
-        """Who holds it and is no majority; None where a majority does.
+        """Return None if a majority satisfies `holds`; otherwise describe the minority that does.
 
         Args:
-            index: of the log, for the configurations by which a majority may have been counted.
+            index: log index that determines which configurations may apply.
         """
         lacking = None
         for configuration in self._possible(index):
@@ -79,8 +79,8 @@ class Platters(Observer):
         return lacking
 
     def _possible(self, index: int) -> list[Configuration]:
-        """Those of the last configuration that is applied, and of any that a log holds behind it
-        (Ongaro's dissertation, §4.1)."""
+        """Return the last applied configuration and all later ones (Ongaro's dissertation,
+        §4.1)."""
         known = self._logs.configurations
         newest = self._newest
         if len(known) != self._known or self._ahead:
@@ -98,18 +98,18 @@ class Platters(Observer):
             for name, member in configuration.members.items()
             if member.voter
             and any(
-                # Where even the header cannot be read, nobody knows whose it is.
+                # The incarnation is unknown if even the header is unreadable.
                 platter.incarnation in (member.incarnation, None) and holds(platter)
                 for platter in self._all.get(name, ())
             )
         }
 
     def former(self, member: str) -> list[Platter]:
-        """Of a member's processes, the newest first."""
+        """Return the journals of a member's processes, newest first."""
         return list(self._all.get(member, ()))
 
     def passed(self, index: int) -> None:
-        """Everything up to this entry was asked for."""
+        """Note that all entries up to `index` have been checked."""
         if index - self._forgotten > 2 * KEPT:
             self._forgotten = index - KEPT
             for platters in self._all.values():

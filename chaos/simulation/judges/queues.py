@@ -1,6 +1,6 @@
-"""The queue of one lock by the judges' own books: places of holders, in the order of coming.
+"""Reference model of one lock's FIFO queue.
 
-Who waits for several locks at once has one place, which stands in the queues of all of them.
+A client that waits for several locks at once has one `Waiter`, which is in all their queues.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from raftcoord.commands import AcquireLock, AcquireLocks, SimpleLock
 from raftcoord.machine.events import RequestId
 
 ALONE = 10**9
-"""Permits of a lock that is no semaphore, as the judges count: one for each who shares it."""
+"""Permit count that models a plain lock: an exclusive holder takes all, a shared holder one."""
 
 Holder = tuple[int | None, str, str]
 """Session, identity, owner."""
 
 
 class Wish(NamedTuple):
-    """How somebody wants a lock: what he takes of it, and his times in ms."""
+    """The permits and durations (ms) that an acquire requests."""
 
     permits: int
     limit: int
@@ -30,7 +30,7 @@ class Wish(NamedTuple):
 
     @staticmethod
     def of(command: AcquireLock | AcquireLocks | SimpleLock) -> Wish:
-        """What the command says."""
+        """Extract the options from a command."""
         if isinstance(command, SimpleLock):
             return Wish(ALONE, ALONE, command.expire, 0, 0, None)
         if isinstance(command, AcquireLocks):
@@ -43,12 +43,12 @@ class Wish(NamedTuple):
 
 
 class Place:
-    """A holder's place.
+    """One holder's place in the queue.
 
-    Args:
-        names: the locks that are waited for. together: all at once, or none.
-
-    `asked`: the requests that wait there, in the order of coming.
+    Attributes:
+        names: the locks it waits for.
+        together: whether it needs all of them at once.
+        asked: the requests that share this place, in arrival order.
     """
 
     __slots__ = ("asked", "holder", "names", "together", "wish")
@@ -64,7 +64,7 @@ class Place:
 
 
 class Queue:
-    """The places."""
+    """The waiters of one lock, in arrival order."""
 
     def __init__(self) -> None:
         self._places: list[Place] = []
@@ -73,36 +73,33 @@ class Queue:
         return len(self._places)
 
     def head(self) -> Place | None:
-        """The first place."""
         return self._places[0] if self._places else None
 
     def holders(self) -> Iterator[Holder]:
-        """Who waits, in order."""
         return (place.holder for place in self._places)
 
     def place(self, request: RequestId) -> Place | None:
-        """Where the request waits."""
+        """Return the waiter to which the request belongs."""
         for place in self._places:
             if request in place.asked:
                 return place
         return None
 
     def own(self, holder: Holder, over: set[RequestId]) -> Place | None:
-        """The holder's place, where not all that wait there are over."""
+        """Return the holder's waiter, unless all its requests are in `over`."""
         for place in self._places:
             if place.holder == holder and not over.issuperset(place.asked):
                 return place
         return None
 
     def before(self, place: Place | None) -> list[Place]:
-        """The places in front of this one; all where it is None."""
+        """Return the waiters ahead of `place`, or all if it is None."""
         return self._places[: None if place is None else self._places.index(place)]
 
     def append(self, place: Place) -> None:
-        """It stands at the end."""
         self._places.append(place)
 
     def remove(self, place: Place) -> None:
-        """It is gone, where it stood here still."""
+        """Remove the waiter if it is still queued."""
         if place in self._places:
             self._places.remove(place)

@@ -1,4 +1,4 @@
-"""A linearizable read sees everything acknowledged before it was asked.
+"""A linearizable read sees everything that was acknowledged before it started.
 
 Source: Ongaro's dissertation, §6.4.
 """
@@ -14,7 +14,7 @@ READS = "reads"
 
 
 class Reads(Observer):
-    """The books of what was acknowledged when, by a write or by an earlier read."""
+    """Record of when each index was acknowledged, by a write or a read."""
 
     def __init__(self) -> None:
         self._times: list[float] = []

@@ -1,7 +1,7 @@
-"""A leader that nobody hears steps down.
+"""A leader that loses contact with its majority steps down.
 
-Source: Ongaro's dissertation, §6.2: a leader steps down when it was not heard by a majority within
-an election timeout, so that its callers do not wait for what it can never commit.
+Source: Ongaro's dissertation, §6.2. Stepping down after an election timeout keeps clients from
+waiting for entries that can never commit.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from chaos.simulation.violation import Violation
 
 LIVENESS = "liveness"
 MARGIN = 1.0
-"""Virtual seconds: a heartbeat, a look, and a stop so short that no look sees it."""
+"""Allowance in virtual seconds for a heartbeat, a tick, and a pause between two ticks."""
 
 
 class Reigns(Observer):
-    """Since when each leader leads and runs, and when it was given bytes of each other host."""
+    """Tracker of when each leader last received bytes from each host."""
 
     def __init__(self) -> None:
         self._leads: dict[str, float] = {}
@@ -41,7 +41,7 @@ class Reigns(Observer):
         for member, since in list(self._leads.items()):
             host = world.hosts[member]
             voters = frozenset(() if host.node is None else host.node.raft.voters)
-            # Another majority is asked for from the moment on at which the voters are others.
+            # A change of voters changes the majority, so the timeout restarts.
             others = self._voters.get(member, voters) != voters
             self._voters[member] = voters
             idle = host.paused or host.node is None or host.node._stopped

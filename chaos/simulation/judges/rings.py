@@ -1,4 +1,4 @@
-"""Rings by the judges' own books: versions without a gap, no member whose session is gone."""
+"""Reference model of rings: versions are consecutive, and members leave with their session."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from chaos.simulation.violation import Violation
 from raftcoord.commands import DeleteRing, JoinRing, LeaveRing, RingChanged, RingDeleted
 
 RINGS = "one holder"
-"""A member is its session's; see `chaos.simulation.violation.JUDGES`."""
+"""Ring violations are reported under this name, because a session holds its ring members."""
 
 
 class Rings:
@@ -22,11 +22,10 @@ class Rings:
         self._joined: set[tuple[str, str]] = set()
 
     def version(self, name: str) -> int | None:
-        """The ring's; None where there is no such ring."""
+        """Return the ring's version, or None if it does not exist."""
         return self._versions.get(name)
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         ended = self._sessions.ended
         gone = [key for key, session in self._members.items() if session in ended] if ended else []
         for key in gone:

@@ -1,8 +1,8 @@
-"""Full disks: what may still be written, and who leads.
+"""Behaviour with full disks.
 
-A leader whose disk is full, or those of a majority, appends nothing of a client's: it could never
-be committed, and would wait in memory. Where another voter has room and all else is well the full
-leader hands over to it.
+If the leader's disk or a majority of disks is full, the leader appends no client commands: they
+could not commit and would accumulate in memory. A full leader transfers leadership if a healthy
+voter has space.
 """
 
 from __future__ import annotations
@@ -18,14 +18,15 @@ from raftcoord.consensus.transport.peers import peer_node
 BOUNDS = "bounds"
 LIVENESS = "liveness"
 HANDED_OVER = 2.0
-"""Virtual seconds in which a full leader that could hand over has done so: twenty beats."""
+"""Virtual seconds (twenty heartbeats) within which a full leader must transfer leadership."""
 TOLD = 0.3
-"""Virtual seconds: what a leader hears of a follower later than that was said when that was full
-already, as neither link nor disk is slow."""
+"""Virtual seconds after which a follower's messages reflect its full disk, given a healthy link and
+disk.
+"""
 
 
 class Room(Observer):
-    """Since when each leader is full and could hand over, and since when most voters are full."""
+    """Tracker of how long a leader's disk, or a majority of disks, has been full."""
 
     def __init__(self) -> None:
         self._world: Any = None
@@ -50,7 +51,7 @@ class Room(Observer):
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         for name in list(self._most):
-            # A follower that had room for a moment fills it with what it appends.
+            # A follower that briefly had space fills it again by appending.
             if not _full_of_most(self._world, name):
                 del self._most[name]
         node = self._world.hosts[member].node
@@ -85,8 +86,7 @@ class Room(Observer):
 
 
 def _full_of_most(world: Any, leader: str) -> list[str]:
-    """The voters that are full and whose word is at the leader at once; none where those are no
-    majority."""
+    """Return the otherwise healthy voters with full disks if they are a majority, else []."""
     if not _is_well(world, leader) or not world.clocks_honest:
         return []
     voters = world.members[leader].node.raft.voters
@@ -95,7 +95,7 @@ def _full_of_most(world: Any, leader: str) -> list[str]:
 
 
 def _knows(world: Any, leader: str, seconds: float) -> bool:
-    """Whether it heard each of them within the last seconds."""
+    """Return whether the leader heard from every full voter in the last `seconds`."""
     raft = world.members[leader].node.raft
     full = _full_of_most(world, leader)
     return bool(full) and all(
@@ -106,7 +106,7 @@ def _knows(world: Any, leader: str, seconds: float) -> bool:
 
 
 def _could_hand_over(world: Any, leader: str, raft: Any) -> bool:
-    """Whether most voters have room and are well, and one of them has all that the leader has."""
+    """Return whether a healthy majority has space and one of them is fully caught up."""
     if not _is_well(world, leader) or not world.clocks_honest:
         return False
     well = [
@@ -121,7 +121,7 @@ def _could_hand_over(world: Any, leader: str, raft: Any) -> bool:
 
 
 def _is_well(world: Any, name: str) -> bool:
-    """Whether it runs as a voter, hears all, and its disk is fast."""
+    """Return whether the member is a running voter with healthy links and a fast disk."""
     if not is_reachable(world, name):
         return False
     member = world.members[name]

@@ -1,7 +1,4 @@
-"""Sessions by the judges' own books: who lives, until when, and what ends with them.
-
-Judges keep what they know of a session by its id and ask here whether it lives.
-"""
+"""Reference model of sessions and their expiry. The other models query it by session id."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from raftcoord.errors import SessionGone, UnknownSession
 
 
 class Sessions:
-    """The books. `ended`: the ids of sessions that ended in the last entry read."""
+    """Model of all sessions. `ended` holds the ids of those that ended in the last entry read."""
 
     def __init__(self, due: Due) -> None:
         self.ended: set[int] = set()
@@ -23,15 +20,14 @@ class Sessions:
         self._newest = 0
 
     def lives(self, number: int, clock: int) -> bool:
-        """Whether the session is open at this cluster time."""
+        """Return whether the session is open at this cluster time."""
         return self._expires.get(number, 0) > clock
 
     def expires(self, number: int) -> int:
-        """When it ends by itself; 0 where it is over."""
+        """Return the session's expiry time, or 0 if it has ended."""
         return self._expires.get(number, 0)
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         if self.ended:
             self.ended = set()
         for event in entry.events:

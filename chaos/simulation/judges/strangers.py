@@ -1,6 +1,6 @@
-"""Whom a member listens to is the member that it takes it for.
+"""Peer authentication: an authenticated connection really ends at the member it names.
 
-In the simulated network it is known at whose host each connection ends, whatever was said on it.
+The simulated network knows the true host at each end, regardless of the handshake.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ STRANGERS = "strangers"
 
 
 class Strangers(Observer):
-    """Looks at who is at the other end of what counts as a member's connection."""
+    """Comparison of each peer link's claimed identity with its true remote host."""
 
     def __init__(self) -> None:
         self._world: Any = None

@@ -1,7 +1,7 @@
-"""Participants are told what was decided and nothing else, by the leader, until they have heard it.
+"""Decision callbacks: only the leader sends them, with the true decision, until they succeed.
 
-An acknowledgement of one that is told at a URL rests on an answer of its own. When all is calm,
-nobody waits to be told whose time has come.
+A participant with a callback URL is acknowledged only after its own 2xx response. No callback is
+overdue at the end of a run.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from raftcoord.commands import AcknowledgeTransaction, BeginTransaction, Transac
 from raftcoord.consensus.raft.core import LEADER
 
 LATE = 4_500
-"""Milliseconds: 3,000 for which a receiver hangs, 1,000 for which what failed is gathered."""
+"""Allowed delay in ms; covers 3,000 for a hanging participant and 1,000 for batching failures."""
 
 Key = tuple[int, str]
 
 
 class Telling(Observer):
-    """Who has a URL, and who answered."""
+    """Record of which participants have a callback URL and which have responded."""
 
     def __init__(self, decisions: Decisions) -> None:
         self._decisions = decisions
@@ -34,7 +34,6 @@ class Telling(Observer):
         self._world = world
 
     def read(self, entry: Entry) -> None:
-        """Take an entry into the books."""
         if entry.envelope is None or not isinstance(entry.reply, TransactionAnswer):
             return
         command = entry.envelope.command

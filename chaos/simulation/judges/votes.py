@@ -17,7 +17,10 @@ ELECTIONS = "election safety"
 
 
 class Votes(Observer):
-    """Looks for the votes when somebody leads; told after the platters."""
+    """Check of the durable votes: a majority for each leader, one per member and term.
+
+    Must receive each event after `DurableJournals`.
+    """
 
     def __init__(self, logs: Logs, platters: Platters) -> None:
         self._logs = logs

@@ -1,7 +1,7 @@
-"""Who waits for which locks, and whose turn it is: first come first served.
+"""Reference model of lock waiting: first in, first out.
 
-Only who waits for several locks at once is passed, by who holds one of them: each would wait for
-the other else.
+There is one exception. A client waiting for several locks may be overtaken by a holder of one of
+them, because the two would otherwise deadlock.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ class Waiting:
     """The queues of all locks.
 
     Args:
-        holds: whether a holder has a lock at this cluster time.
+        holds: returns whether a holder has a lock at a given cluster time.
 
     Attributes:
-        touched: the locks whose queues changed since it was emptied.
+        touched: the locks with queue changes since the caller last cleared it.
     """
 
     def __init__(
@@ -56,25 +56,25 @@ class Waiting:
         self._served: dict[Place, set[str]] = {}
 
     def queue(self, name: str) -> Queue:
-        """Of a lock; an empty one where nobody waits."""
+        """Return a lock's queue, which may be empty."""
         return self._queues.get(name) or Queue()
 
     def tidy(self, name: str) -> None:
-        """Forget a queue in which nobody waits any more."""
+        """Delete the lock's queue if it is empty."""
         if name in self._queues and not len(self._queues[name]):
             del self._queues[name]
 
     def gone(self, sessions: set[int]) -> str | None:
-        """A lock for which one of these sessions waits."""
+        """Return a lock for which one of these sessions waits, if any."""
         for name, queue in self._queues.items():
             if any(holder[0] in sessions for holder in queue.holders()):
                 return name
         return None
 
-    # Coming and going.
+    # Joining and leaving.
 
     def join(self, entry: Entry, command: AcquireLock | AcquireLocks) -> None:
-        """The command's request waits: at its holder's place, or at a new one at the end."""
+        """Add the request to its holder's existing waiter, or to a new one at the tail."""
         envelope = entry.envelope
         assert envelope is not None
         together = isinstance(command, AcquireLocks)
@@ -98,7 +98,7 @@ class Waiting:
         self._touch(place)
 
     def end(self, entry: Entry, name: str, data: WaitEnded) -> None:
-        """Requests wait no more."""
+        """Remove requests that stopped waiting, and check the cause."""
         for request in data.requests:
             place = self.queue(name).place(request)
             if place is None:
@@ -120,7 +120,7 @@ class Waiting:
         if isinstance(error, SessionGone) and session is not None:
             return not self._sessions.lives(session, entry.clock)
         if isinstance(error, Forbidden | Unauthenticated):
-            return True  # `access` says whether it was
+            return True  # checked by the access model
         command = None if entry.envelope is None else entry.envelope.command
         if isinstance(error, WaitCancelled) and isinstance(command, CancelWait):
             return (command.session, command.owner) == (session, place.holder[2])
@@ -135,10 +135,10 @@ class Waiting:
     def _touch(self, place: Place) -> None:
         self.touched.update(dict.fromkeys(place.names))
 
-    # Turns.
+    # Granting.
 
     def place_of(self, entry: Entry, name: str, data: LockGranted) -> Place | None:
-        """Where somebody waited who is given the lock now; None where he did not wait."""
+        """Return the waiter that receives this grant, or None if the client did not wait."""
         queue = self.queue(name)
         if data.requests:
             return queue.place(data.requests[0])
@@ -155,8 +155,9 @@ class Waiting:
         )
 
     def passes(self, entry: Entry, name: str, holder: Holder, place: Place | None = None) -> bool:
-        """Whether nobody in front of the place, or of the end, has to be served first. A wait that
-        is over may not have been ended yet: who gets several locks passes it in the other queues.
+        """Return whether the holder may overtake all waiters ahead of `place` (None: the tail).
+
+        An expired waiter may still be queued; a multi-lock grant overtakes it in the other queues.
         """
         return all(
             not self._waits(entry, other)
@@ -175,7 +176,7 @@ class Waiting:
         return any(self._holds(holder, name, entry.clock) for name in place.names)
 
     def serve(self, entry: Entry, name: str, place: Place, data: LockGranted) -> None:
-        """The holder at this place is given the lock."""
+        """Check and record a grant to a waiter."""
         if not self.passes(entry, name, place.holder, place):
             text = f"entry {entry.number} grants {name} to {data.reply.owner}, who is not the first"
             raise Violation(ONE_HOLDER, f"{text} of its queue")
@@ -188,7 +189,7 @@ class Waiting:
         self._touch(place)
 
     def serve_all(self, entry: Entry, data: AllLocksGranted) -> None:
-        """Somebody who waited for several locks has them."""
+        """Check and record a completed multi-lock grant to a waiter."""
         place = next((place for place in self._served if data.requests[0] in place.asked), None)
         if place is None or self._served.pop(place) != data.reply.tokens.keys():
             names = ", ".join(data.reply.tokens)
@@ -197,7 +198,7 @@ class Waiting:
         self._answer(entry, place, data.requests)
 
     def check_whole(self, entry: Entry) -> None:
-        """Nobody was given a part of what he waits for."""
+        """Check that no waiter received only some of its locks."""
         for place, names in self._served.items():
             text = f"entry {entry.number} gives {place.holder[2]} {', '.join(sorted(names))} alone"
             raise Violation(ONE_HOLDER, f"{text}, of {', '.join(place.names)}")
@@ -216,7 +217,7 @@ class Waiting:
 
 
 def asks_for_all(entry: Entry, name: str) -> tuple[int | None, str] | None:
-    """Who asks for several locks in this entry, one of them this one: session and owner."""
+    """Return (session, owner) if the entry is a multi-lock acquire that includes `name`."""
     command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
     if isinstance(command, AcquireLocks) and name in command.names:
         return command.session, command.owner
@@ -224,7 +225,6 @@ def asks_for_all(entry: Entry, name: str) -> tuple[int | None, str] | None:
 
 
 def request_of(envelope: Envelope) -> RequestId:
-    """The id of the request that brought the command."""
     return RequestId(envelope.gateway, envelope.boot, envelope.seq)
 
 

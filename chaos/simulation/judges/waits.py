@@ -1,8 +1,8 @@
-"""Who waits for a lock at a node is in the cluster's queue, and who went away is in none.
+"""A client waiting at a node is in the replicated queue, and a disconnected client is not.
 
-The product promises: an acquire whose connection closes before its answer gives back its place, or
-what it is granted. It is held of callers whose node lives on, has heard of it, and has nothing more
-under way: nobody else would give it back then. A grant of before may have been answered.
+If an acquire's connection closes before the response, the node must cancel the wait or release the
+grant. This is checked once the node has noticed the disconnect and has no pending commands, unless
+it has restarted. A grant made before then is accepted, because its response may have been sent.
 """
 
 from __future__ import annotations
@@ -22,16 +22,24 @@ from raftcoord.machine.machine import Applied, Machine
 
 ANSWERS = "answers"
 HEARD = 2.0
-"""Virtual seconds in which a node that can be reached hears that a connection was closed."""
+"""Virtual seconds within which a reachable node notices a closed connection."""
 TOLD = 5.0
-"""Virtual seconds after which a node says that nobody knows. One that stood still when its caller
-went may say so before it reads that; what is granted still later ends with its lease."""
+"""Virtual seconds after which a node reports an unknown outcome. A paused node may do so before it
+notices the disconnect; a later grant then ends only with its lease.
+"""
 
 
 @dataclass
 class _Gone:
-    """A caller that hung up: when it had asked, and when it went; on which life of its node; when
-    that could not be reached last, and since when it knows surely."""
+    """An acquire abandoned by its client.
+
+    Attributes:
+        asked: time of the request.
+        time: time of the disconnect.
+        life: the node's process number at the disconnect.
+        cut: the last time at which the node was unreachable.
+        known: the time by which the node must have noticed the disconnect.
+    """
 
     asked: float
     time: float
@@ -43,10 +51,10 @@ class _Gone:
 
 
 class Waits(Observer):
-    """Acquires of callers that hung up.
+    """Tracker of abandoned acquires.
 
     Attributes:
-        left: how many were looked after until nothing of them was left.
+        left: number of abandoned acquires verified as cleaned up.
     """
 
     def __init__(self) -> None:
@@ -62,7 +70,7 @@ class Waits(Observer):
 
     def fault(self, time: float, name: str, detail: str) -> None:
         if name == "late_bytes":
-            self._gone.clear()  # the end of a connection is among them, perhaps
+            self._gone.clear()  # the delayed bytes may include the FIN
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.kind == "lock.acquire":
@@ -117,7 +125,7 @@ class Waits(Observer):
                     raise Violation(ANSWERS, text)
 
     def _is_over(self, time: float, world: Any, gone: _Gone) -> bool:
-        """Whether nothing more is to be looked after."""
+        """Check an abandoned acquire. Return whether tracking it can stop."""
         line, member = gone.line, world.members.get(gone.line.node)
         owner = str(line.arguments["owner"])
         if member is None or self._lives.get(line.node) != gone.life or self._owners[owner] > 1:
@@ -147,7 +155,7 @@ class Waits(Observer):
 
 
 def _has(machine: Machine, name: str, holder: Holder) -> str | None:
-    """Whether a caller holds the lock or waits for it, in the words of a violation."""
+    """Return "holds", "waits for" or None, for use in a violation message."""
     locks = machine.locks
     if locks.queues.place(name, holder) is not None:
         return "waits for"
