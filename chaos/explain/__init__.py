@@ -1,8 +1,8 @@
-"""The story of a seed: the shortest run that breaks the rule, as a diagram of who said what when.
+"""`chaos simulate --explain`: reduce a failing seed to a minimal run and describe that run.
 
-explain(seed, profile, out, say) → plays it, makes its schedule shorter (`shrinking`), plays
-what is left once more before a `recording`, and writes a `page`: the rule, the faults that
-are needed, and the last two seconds in full (`diagram`).
+- `shrinking`: removes faults, clients, workloads and time while the violation persists.
+- `recording`: turns the events of a run into a text trace.
+- `report`: runs both and writes the report and the schedule.
 """
 
 from chaos.explain.telling import explain

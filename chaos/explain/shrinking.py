@@ -1,11 +1,11 @@
-"""The shortest story that still breaks the rule: fewer faults, fewer clients, less time.
+"""Shrinking: reproduce a violation with fewer faults, fewer clients and less time.
 
-A schedule is explicit and each of its steps draws from a generator of its own. But every timer of
-a world, a step's too, draws from the world's, so a run without a step is another run from the
-first moment on. Therefore a step that is left out is parked first: put so late that it is never
-done. Then all is as before, but for what the step did. In the end the parked ones are taken away
-where that is possible. Every candidate is played; one that breaks a rule of the same judge is kept
-(Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", IEEE TSE 28(2), 2002).
+This is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
+IEEE TSE 28(2), 2002). A candidate is kept if the same judge reports a violation.
+
+Every timer, including a step's, draws from the loop's random generator, so deleting a step changes
+the run from the start. A step is therefore first *parked*: moved so late that it never fires. At
+the end, the parked steps are deleted if the violation persists without them.
 """
 
 from __future__ import annotations
@@ -22,23 +22,24 @@ from chaos.workloads import WORKLOADS
 
 RUNS = 160
 SECONDS = 150.0
-"""Bounds on the search: runs, and real seconds."""
+"""Search budget, in runs and in real seconds."""
 SLACK = 3.0
-"""Virtual seconds by which a candidate may break the rule later."""
+"""Virtual seconds by which a candidate's violation may come later."""
 EXACT = 0.1
-"""Virtual seconds within which the shortest begin of a run is looked for."""
+"""Resolution in virtual seconds of the search for the shortest failing prefix."""
 PARKED = Step(LONGEST, "kill", 0)
-"""A step that is never done."""
+"""A step that never fires."""
 Say = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Trial:
-    """A run to be played.
+    """A candidate run.
 
     Args:
-        steps: the faults. parked: how many are never done.
-        until: when it is cut off; None: it is played to its end.
+        steps: the faults.
+        until: virtual seconds after which the run stops; None runs it to the end.
+        parked: number of parked steps.
     """
 
     profile: Profile
@@ -48,7 +49,7 @@ class Trial:
 
     @property
     def schedule(self) -> tuple[Step, ...]:
-        """All steps, as they are played and written to a file."""
+        """All steps, including the parked ones."""
         return (*self.steps, *([PARKED] * self.parked))
 
 
@@ -57,11 +58,13 @@ Play = Callable[[Trial], Outcome]
 
 @dataclass(frozen=True)
 class Shrunk:
-    """What is left.
+    """The result of shrinking.
 
     Args:
-        broken: the violation of the run that is left.
-        runs: how many candidates were played. log: what was done, a sentence for each step.
+        trial: the smallest failing run found.
+        broken: its violation.
+        runs: number of candidates tried.
+        log: one sentence per reduction.
     """
 
     trial: Trial
@@ -80,17 +83,18 @@ def shrink(
     limit: float = SECONDS,
     clock: Callable[[], float] = time.monotonic,
 ) -> Shrunk:
-    """Make a trial shorter that breaks a rule.
+    """Shrink a failing trial.
 
     Args:
-        trial: the whole run. broken: what it breaks.
-        runs, limit: how many candidates are played at most, and for how many real seconds.
+        broken: the trial's violation.
+        runs: maximum number of candidates.
+        limit: maximum real seconds.
     """
     return _Shrinking(trial, broken, play, say, runs, clock() + limit, clock).go()
 
 
 class _Shrinking:
-    """`best` breaks the rule at any time."""
+    """State of the search. `_best` always reproduces the violation."""
 
     def __init__(
         self,
@@ -134,7 +138,7 @@ class _Shrinking:
         return self._left > 0 and self._clock() < self._deadline
 
     def _breaks(self, trial: Trial) -> bool:
-        """Play it; where it breaks the same rule it is the best from now on."""
+        """Run a candidate, and keep it if the same judge reports a violation."""
         if not self._may_go_on():
             return False
         self._left -= 1
@@ -147,7 +151,7 @@ class _Shrinking:
     # Time.
 
     def _cut_the_tail(self) -> None:
-        """Nothing behind the violation matters; what only the end shows may show earlier, too."""
+        """Drop everything after the violation, or bisect if it was found only at the end."""
         best, at, whole = self._best, self._broken.at, self._best.profile.seconds
         end = whole if best.until is None else best.until
         if at >= end:
@@ -162,7 +166,7 @@ class _Shrinking:
             self._note(f"cut off behind the violation, at {until:.2f} s: {_faults(before)}")
 
     def _earlier(self, end: float) -> None:
-        """A judge that looks at the whole history may find it in the begin of it."""
+        """Find the shortest prefix of the run in which a history checker finds the violation."""
         low, high = 0.0, end
         while high - low > max(EXACT, end / 32) and self._may_go_on():
             middle = (low + high) / 2
@@ -195,7 +199,7 @@ class _Shrinking:
             self._note(f"faults left out: {_faults(self._best.steps)} of {before}")
 
     def _without_a_chunk(self, size: int) -> bool:
-        """Leave out the first chunk that may be left out; the latest are tried last."""
+        """Park the earliest chunk that is not needed. Return whether there was one."""
         steps = self._best.steps
         for start in range(0, len(steps), size):
             if self._breaks(self._only(steps[:start] + steps[start + size :])):
@@ -203,7 +207,7 @@ class _Shrinking:
         return False
 
     def _only(self, steps: tuple[Step, ...]) -> Trial:
-        """The best one with these of its steps, the others parked."""
+        """Return the best trial with all but these steps parked."""
         parked = self._best.parked + len(self._best.steps) - len(steps)
         return replace(self._best, steps=steps, parked=parked)
 

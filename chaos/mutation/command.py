@@ -1,4 +1,4 @@
-"""`python3 -m chaos mutate`: break the product on purpose, and see that it is noticed."""
+"""Command line of `python3 -m chaos mutate`."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ INTERRUPTED = 130
 def register(
     commands: argparse._SubParsersAction[argparse.ArgumentParser], play: Play | None = None
 ) -> None:
-    """Add `mutate` to the commands.
+    """Add the `mutate` subcommand.
 
     Args:
-        play: plays one run, for tests; a function at the top of a module.
+        play: module-level function that runs one attempt; tests replace it.
     """
     parser = commands.add_parser(
         "mutate",
@@ -40,7 +40,7 @@ def register(
 
 
 def _go(options: argparse.Namespace, play: Play | None) -> int:
-    """Raises OSError where the page cannot be written."""
+    """Run the command. Raises OSError if the table cannot be written."""
     from chaos.mutation import hunt
     from chaos.mutation.catalogue import MUTATIONS
 

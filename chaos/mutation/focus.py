@@ -1,7 +1,7 @@
-"""Kinds of worlds in which certain faults of ours show: values that replace a profile's.
+"""Profile overrides that expose particular kinds of bugs.
 
-Short runs with the faults that matter; a mutation that needs a rare coincidence would else take
-hundreds of seeds of the whole mix.
+Each gives short runs with only the relevant faults. With the full fault mix, a mutation that needs
+a rare coincidence would take hundreds of seeds.
 """
 
 from typing import Any
@@ -9,7 +9,7 @@ from typing import Any
 _SHORT: dict[str, Any] = {"seconds": 10.0, "pause": 0.5, "http_every": 0}
 
 CALM: dict[str, Any] = {**_SHORT, "faults": {"kill": 1, "snapshot": 1}, "pause": 2.0}
-"""Hardly any fault: what is broken shows by itself."""
+"""Almost no faults, for bugs that show in normal operation."""
 
 KILLS: dict[str, Any] = {
     **_SHORT,
@@ -29,7 +29,7 @@ UNSENT: dict[str, Any] = {
     "pause": 0.3,
     "faults": {"slow_link": 4, "mute": 4, "kill_all": 4, "power_cut_of_majority": 2, "split": 1},
 }
-"""Leaders that come back as leaders, with entries that nobody else has."""
+"""Leaders are re-elected while they hold unreplicated entries."""
 
 CUTS: dict[str, Any] = {
     **_SHORT,
@@ -86,7 +86,7 @@ RIVALS: dict[str, Any] = {
     "pause": 0.3,
     "faults": {"kill_leader": 4, "slow_link": 4, "slow_network": 2, "kill": 2, "drift": 1},
 }
-"""Members that campaign at the same time, and hear of each other late."""
+"""Concurrent candidates on slow links."""
 
 MEMBERS: dict[str, Any] = {
     **_SHORT,

@@ -1,4 +1,4 @@
-"""Playing mutated code until somebody catches it, and the same seeds with the code as it is."""
+"""Run seeds until each mutation is caught, then check that unmodified code passes those seeds."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from chaos.simulation.outcome import Broken, Outcome
 from chaos.simulation.pool import Lost, Pool
 
 BOUND = 60.0
-"""Processor seconds of one run."""
+"""CPU seconds allowed per run."""
 CRASH = "crash"
 PRELOAD = ("chaos.simulation.simulate",)
 
 
 class Try(Struct, frozen=True):
-    """One run of a mutation's kind of world; with `control` the code is as it is."""
+    """One seed in a mutation's profile. A `control` run uses the unmodified code."""
 
     name: str
     seed: int
@@ -33,7 +33,7 @@ Play = Callable[[Try], Outcome]
 
 
 def play(attempt: Try) -> Outcome:
-    """The run, here and now; the patch is undone afterwards."""
+    """Run one attempt in this process and undo the patch afterwards."""
     from chaos.simulation.simulate import simulate
 
     mutation = MUTATIONS[attempt.name]
@@ -44,8 +44,11 @@ def play(attempt: Try) -> Outcome:
 
 
 def verdict(ended: Outcome | Lost) -> Broken | None:
-    """What was found. A run that raised was ended by an assertion of the product; one that took too
-    long says nothing. Raises CannotPatch where the code was never changed."""
+    """Return the violation of a run, if any.
+
+    An exception counts as a failed assertion in raftcoord; a timeout does not count as a catch.
+    Raises CannotPatch if the mutation could not be applied.
+    """
     if isinstance(ended, Outcome):
         return ended.broken
     if ended.late:
@@ -58,11 +61,13 @@ def verdict(ended: Outcome | Lost) -> Broken | None:
 
 @dataclass
 class Finding:
-    """What became of a mutation.
+    """The result of the search for one mutation.
 
     Args:
-        first: the seed it was begun with. most: how many may be needed.
-        tried: how many runs have ended. seed, broken: of the lowest seed that caught it.
+        most: maximum number of seeds to try.
+        tried: number of finished runs.
+        seed: the lowest seed that caught the mutation.
+        broken: that seed's violation.
     """
 
     mutation: Mutation
@@ -78,7 +83,7 @@ class Finding:
         return None if self.seed is None else self.seed - self.first + 1
 
     def heard(self, seed: int, broken: Broken | None) -> None:
-        """A run of it has ended."""
+        """Record a finished run."""
         self.tried += 1
         if broken is not None and (self.seed is None or seed < self.seed):
             self.seed, self.broken = seed, broken
@@ -86,12 +91,11 @@ class Finding:
 
 @dataclass
 class Hunt:
-    """Mutations, each from a seed on, until it is caught or has had its share of seeds.
+    """Search that runs each mutation from seed 1 until it is caught or out of seeds.
 
     Args:
-        processes: how many runs at a time.
-        firsts: mutation → where to begin; 1 where it is not named.
-        most: seeds for each, instead of what the mutation allows itself.
+        processes: number of parallel workers.
+        most: seeds per mutation; overrides `Mutation.within`.
     """
 
     mutations: Iterable[Mutation]
@@ -101,7 +105,7 @@ class Hunt:
     play: Play = play
 
     def go(self, told: Callable[[Finding], None] = lambda finding: None) -> list[Finding]:
-        """Play; `told` hears of a mutation as soon as it is caught, or given up."""
+        """Run the search, calling `on_result` once a mutation is caught or out of seeds."""
         findings = {
             mutation.name: Finding(
                 mutation, self.firsts.get(mutation.name, 1), self.most or mutation.within
@@ -118,8 +122,7 @@ class Hunt:
         return list(findings.values())
 
     def control(self, findings: Iterable[Finding]) -> list[tuple[Try, Broken]]:
-        """The code as it is, on the seeds that caught a mutation: what was found, which should be
-        nothing."""
+        """Run the catching seeds on unmodified code and return the violations; none is expected."""
         seen: list[tuple[object, int]] = []
         attempts = []
         for finding in findings:
@@ -145,7 +148,7 @@ class Hunt:
 
 
 def _attempts(findings: Mapping[str, Finding]) -> Iterator[Try]:
-    """One seed of each in turn. Asked for the next one only when a process is free."""
+    """Yield seeds round-robin and lazily, so that a caught mutation gets no further seeds."""
     waiting = deque((finding, 0) for finding in findings.values())
     while waiting:
         finding, given = waiting.popleft()

@@ -1,4 +1,4 @@
-"""What a mutation is."""
+"""Definition of a mutation."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from chaos.simulation.profiles import PROFILES, Profile, replace
 
 @dataclass(frozen=True)
 class Mutation:
-    """A deliberate fault in the product's code.
+    """A deliberate bug in raftcoord.
 
     Args:
-        name: words with hyphens.
-        room: what it sits in: elections, replication, reads, journal, …
-        breaks: what it breaks, in one sentence.
+        name: hyphenated identifier.
+        room: affected area, e.g. elections, replication, reads or journal.
+        breaks: one-sentence description of the bug.
         changes: the patch.
-        within: it is caught within so many seeds.
-        base: the profile it is played in. focus: values of it that are replaced, so that what the
-            fault needs to show happens often.
+        within: number of seeds within which it must be caught.
+        base: name of the profile to run in.
+        focus: overrides of that profile which make the bug's trigger frequent.
     """
 
     name: str
@@ -34,5 +34,5 @@ class Mutation:
 
     @property
     def profile(self) -> Profile:
-        """The kind of world it is played in."""
+        """The base profile with `focus` applied."""
         return replace(PROFILES[self.base], **self.focus)

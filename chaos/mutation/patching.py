@@ -1,9 +1,8 @@
-"""Small changes of the product's code while it runs, undone for sure.
+"""Temporary source-level patches of raftcoord at run time.
 
-A change names a function and replaces a piece of its text; the function gets the code that the
-changed text compiles to. So whoever holds the function already (a table of handlers, another
-module that imported it) runs the changed code too, and a piece that is no longer there, since the
-product has changed, is an error and no silent nothing.
+An edit replaces a snippet in a function's source and swaps in the recompiled code object. Existing
+references to the function (handler tables, imports) therefore run the patched code too. A snippet
+that does not match raises an error, so a stale mutation cannot pass unnoticed.
 """
 
 from __future__ import annotations
@@ -22,18 +21,17 @@ PRODUCT = "raftcoord"
 
 
 class CannotPatch(Exception):
-    """The code is not as the change expects it; says which and why."""
+    """Raised when a change does not match the code."""
 
 
 @dataclass(frozen=True)
 class Edit:
-    """A piece of a function's text, and what takes its place.
+    """Replacement of a snippet in a function's source.
 
     Args:
-        where: `room.module:Class.method` below `raftcoord`, or `room.module:function`.
-        old: the piece; it stands in the function once. Lines as they are, less the indentation
-            that the whole function has.
-        new: instead of it.
+        where: `package.module:Class.method` or `package.module:function`, below `raftcoord`.
+        old: a snippet that occurs exactly once in the dedented source.
+        new: its replacement.
     """
 
     where: str
@@ -43,7 +41,7 @@ class Edit:
 
 @dataclass(frozen=True)
 class Value:
-    """A module's or a class's attribute, and what it is instead. `where` as in `Edit`."""
+    """Replacement of a module or class attribute. See `Edit` for the format of `where`."""
 
     where: str
     new: Any
@@ -54,7 +52,7 @@ Change = Edit | Value
 
 @contextmanager
 def patched(changes: Iterable[Change]) -> Iterator[None]:
-    """Run with these changes. Raises CannotPatch, and then nothing is changed."""
+    """Apply the changes within the block. Raises CannotPatch before changing anything."""
     codes, values = _prepared(changes)
     before = [(function, function.__code__) for function, _ in codes]
     kept = [(owner, name, inspect.getattr_static(owner, name)) for owner, name, _ in values]
@@ -87,7 +85,7 @@ def _prepared(
 
 
 def _owner(where: str) -> tuple[Any, str]:
-    """What holds the named thing, and its name there."""
+    """Resolve `where` to a module or class and an attribute name."""
     module, _, path = where.partition(":")
     owner: Any = importlib.import_module(f"{PRODUCT}.{module}")
     *outer, name = path.split(".")
@@ -110,7 +108,7 @@ def _function(where: str) -> FunctionType:
 
 
 def _changed(where: str, edits: list[Edit]) -> CodeType:
-    """The code of a function after these edits, one after the other."""
+    """Apply the edits in order and return the function's new code object."""
     function = _function(where)
     text = textwrap.dedent(inspect.getsource(function))
     for edit in edits:
@@ -125,7 +123,7 @@ def _changed(where: str, edits: list[Edit]) -> CodeType:
 
 
 def _compiled(function: FunctionType, text: str, where: str) -> CodeType:
-    # Within a function that has the names of the cells: `super()` needs `__class__` as one.
+    # An enclosing function provides the closure cells, e.g. `__class__` for `super()`.
     cells = ", ".join(function.__code__.co_freevars)
     try:
         tree = ast.parse(f"def _outer({cells}):\n    return {function.__name__}")

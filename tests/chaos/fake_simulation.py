@@ -1,4 +1,4 @@
-"""Runs that are not played: each seed is one way in which a run can end."""
+"""Fake simulation in which the seed selects how the run ends."""
 
 import os
 import signal
@@ -11,7 +11,6 @@ BROKEN, DIES, KILLED, RAISES, HANGS, STUCK = 13, 14, 15, 16, 17, 18
 
 
 def outcome(seed: int, profile: str = "three", broken: Broken | None = None) -> Outcome:
-    """What a run of this seed came to."""
     return Outcome(
         seed=seed,
         profile=profile,
@@ -26,7 +25,7 @@ def outcome(seed: int, profile: str = "three", broken: Broken | None = None) -> 
 
 
 def play(job: Job) -> Outcome:
-    """Good, but for the seeds above."""
+    """Return a valid outcome, except for the special seeds above."""
     if job.seed == BROKEN:
         return outcome(job.seed, job.profile.name, Broken("leases", "a lease ended early", 3.25))
     if job.seed == DIES:
@@ -45,5 +44,5 @@ def play(job: Job) -> Outcome:
 
 
 def process(number: int) -> int:
-    """The process that works on it."""
+    """Return the worker's process id."""
     return os.getpid()

@@ -1,4 +1,4 @@
-"""A small world in which a fault is done by its name, and those who watch it."""
+"""A small simulated cluster into which tests inject faults by name."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.simulation.world import World
 
 
 class Seen(Observer):
-    """Remembers which processes began, opened their data and stopped, and why."""
+    """Record of process starts, opens and stops, with the reasons for the stops."""
 
     def __init__(self) -> None:
         self.lives: list[tuple[str, str, int]] = []
@@ -31,14 +31,15 @@ class Seen(Observer):
 
 
 class Scene:
-    """A cluster that works, and the faults that are done to it.
+    """A running cluster with helpers for injecting faults.
 
     Args:
-        profile: of `chaos.simulation.profiles`.
-        load: operations in a virtual second.
+        profile: name of a profile.
+        load: operations per virtual second.
+        warmup: virtual seconds to run before the test starts.
 
     Attributes:
-        told: what the faults said of themselves.
+        reports: (fault, detail) of each reported fault event.
     """
 
     def __init__(
@@ -56,11 +57,11 @@ class Scene:
         assert self.world.leader() is not None
 
     def run(self, seconds: float) -> None:
-        """Let time pass; raises a violation."""
+        """Advance virtual time. Raises the first violation."""
         self.world.run(seconds)
 
     def does(self, fault: str, *seeds: int) -> bool:
-        """Begin a fault with what each of these seeds draws; whether all applied."""
+        """Inject the fault once per seed. Return whether all injections applied."""
         steps = [Step(0.0, fault, seed) for seed in seeds]
         trouble = Trouble(self.world, steps, lambda *said: self.told.append(said))
         self.troubles.append(trouble)
@@ -68,22 +69,22 @@ class Scene:
         return trouble.done[fault] == len(steps)
 
     def do(self, fault: str, seed: int = 0) -> str:
-        """Begin a fault that has to apply, perhaps with a later seed; what it says of itself."""
+        """Inject the fault with the first seed from `seed` on that applies; return its report."""
         before = len(self.told)
         assert any(self.does(fault, tried) for tried in range(seed, seed + 100)), fault
         return next((detail for name, detail in self.told[before:] if name == fault), "")
 
     def end(self) -> None:
-        """Faults are over."""
+        """Undo all faults."""
         for trouble in self.troubles:
             trouble.end()
 
     def settle(self) -> None:
-        """Faults are over, and everything must come right; raises a violation."""
+        """Undo all faults and check that the cluster recovers."""
         self.end()
         settle(self.world)
 
     def silent(self) -> set[tuple[str, str]]:
-        """(from, to) of all hosts where nothing gets through."""
+        """Return all blocked (source, target) pairs."""
         hosts = [*self.world.hosts, *(f"c{n}" for n in range(1, 9))]
         return {(a, b) for a in hosts for b in hosts if self.net.is_cut(a, b)}

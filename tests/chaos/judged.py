@@ -1,7 +1,7 @@
-"""What the judges of a simulated world are told, by hand.
+"""Harness that feeds hand-made events to the judges.
 
-`Log` is a log that a real machine applies. What became of an entry can be changed on its way to the
-judges, as if the machine had done something else.
+`Log` applies commands to a real state machine. A `tamper` function can alter a result before the
+judges see it, which imitates a bug in the machine.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Twist = Callable[[Applied], Applied]
 
 
 class Host:
-    """As much of a simulated host as judges look at."""
+    """Stub of a simulated host."""
 
     def __init__(self) -> None:
         self.disk = Disk()
@@ -35,7 +35,7 @@ class Host:
 
 
 class Disk:
-    """A disk with nothing on it."""
+    """Stub of an empty disk."""
 
     def __init__(self) -> None:
         self.capacity: int | None = None
@@ -43,7 +43,7 @@ class Disk:
 
 
 class World:
-    """As much of a world."""
+    """Stub of a simulated world."""
 
     def __init__(self, *names: str) -> None:
         self.hosts = {name: Host() for name in names}
@@ -54,7 +54,7 @@ class World:
 
 
 class Log:
-    """Applies commands, in cluster time; every judge that reads entries is told."""
+    """A state machine that reports every applied entry to all judges."""
 
     def __init__(self) -> None:
         self.machine = Machine()
@@ -76,12 +76,13 @@ class Log:
         who: tuple[str, str] = ("", ""),
         twist: Twist = lambda applied: applied,
     ) -> Applied:
-        """Apply a command `after` so many ms.
+        """Apply a command.
 
         Args:
-            seq: of its request id; a new one where it is None.
-            who: identity, and the public part of a credential.
-            twist: makes what the judges are told of what became of it.
+            after: ms of cluster time since the previous entry.
+            seq: request number; by default a new one.
+            caller: identity and public part of the credential.
+            tamper: alters the result before the judges see it.
         """
         if seq is None:
             self.seq += 1
@@ -103,8 +104,8 @@ class Log:
         """Apply several commands as one entry.
 
         Args:
-            after, twist: as in `apply`.
-            seq: the first command's; the batch has the number behind that of its last one.
+            after, tamper: see `apply`.
+            seq: request number of the first command; the batch's own follows the last command's.
         """
         if seq is None:
             seq = self.seq + 1
@@ -117,18 +118,18 @@ class Log:
         return applied
 
     def idle(self, time: int) -> None:
-        """Let so many ms pass, as a leader does: with an entry twice a second."""
+        """Advance cluster time by `time` ms with two entries per second, as a leader would."""
         while time > 0:
             step = min(time, 500)
             self.apply(AdvanceClock(self.term), after=step, seq=0, gateway="")
             time -= step
 
     def judge(self, kind: type[T]) -> T:
-        """The judge of this kind."""
+        """Return the judge of this type."""
         return next(item for item in self.all if isinstance(item, kind))
 
     def told(self, payload: bytes, applied: Applied, machine: Any, member: str = "n1") -> None:
-        """Tell the judges of an entry."""
+        """Report an applied entry to the judges."""
         self.judges.applied(
             self.time / 1000,
             member,
@@ -142,27 +143,25 @@ class Log:
 
 
 def batch_of(*commands: Any, seq: int) -> bytes:
-    """Return the entry of a batch of n1, as `Log.apply_batch` makes it."""
+    """Encode a batch from n1 as `Log.apply_batch` does."""
     parts = [encode_part(Part(seq + place, command)) for place, command in enumerate(commands)]
     return encode_batch("n1", 1, seq + len(commands), 1, parts)
 
 
 def broken(judge: str, words: str) -> Any:
-    """Expect a violation that this judge finds, with these words in it."""
+    """Expect a violation from this judge that matches the pattern `words`."""
     assert judge in JUDGES
     return pytest.raises(Violation, match=f"^{judge}: .*{words}")
 
 
 def with_events(applied: Applied, *events: Any) -> Applied:
-    """The same entry, with these events."""
     return structs.replace(applied, events=events)
 
 
 def with_reply(applied: Applied, reply: Any) -> Applied:
-    """The same entry, answered so."""
     return structs.replace(applied, reply=reply)
 
 
 def became(applied: Applied, reply: Any, *events: Any) -> Applied:
-    """The same entry, answered so, with these events."""
+    """Return a copy with this reply and these events."""
     return structs.replace(applied, reply=reply, events=events)

@@ -1,4 +1,4 @@
-"""Two hosts of a virtual network, and protocols that note what they are told."""
+"""Two hosts on a virtual network, with protocols that record their callbacks."""
 
 import asyncio
 from typing import Any
@@ -9,7 +9,7 @@ PORT = 7001
 
 
 class Tape(asyncio.Protocol):
-    """Notes what it is told."""
+    """Protocol that records received data and events."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
@@ -42,7 +42,7 @@ class Tape(asyncio.Protocol):
 
 
 class World:
-    """Host "s" listens; host "c" calls it."""
+    """A network in which host "s" listens and host "c" connects."""
 
     def __init__(self, seed: int = 1, **options: Any) -> None:
         self.loop = VirtualLoop(seed, **options)
@@ -62,7 +62,7 @@ class World:
         return self.served[-1]
 
     def on(self, host: str, coroutine: Any) -> "asyncio.Task[Any]":
-        """Begin a task of a host and run the turn."""
+        """Start a task on a host and run all ready callbacks."""
         with self.loop.host(host):
             task = self.loop.create_task(coroutine)
         self.loop.run_until(self.loop.time())
@@ -74,7 +74,7 @@ class World:
         )
 
     def call(self, host: str = "c") -> tuple[Tape, Tape]:
-        """A connection: the caller's end and the server's."""
+        """Connect, and return the client's and the server's protocol."""
         task = self.dial(host)
         self.run(0.1)
         return task.result()[1], self.served[-1]

@@ -1,4 +1,5 @@
-"""A cluster as one object without nodes: what each request does at the moment it takes effect."""
+"""Sequential model of a cluster, for generating valid histories. Requests take effect
+atomically."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from raftcoord.hashring import HashRing
 
 
 class Answered(NamedTuple):
-    """What a request is answered; `slug` None: it was done."""
+    """A response. `slug` is None on success."""
 
     revision: int
     slug: str | None
@@ -60,7 +61,7 @@ class _Deal:
 
 
 class Cluster:
-    """`at(moment, do)`: does something later; `now` is kept by whoever plays."""
+    """The model. `at(time, callback)` schedules a callback; the caller keeps `now` current."""
 
     def __init__(self, at: Callable[[int, Callable[[], None]], None]) -> None:
         self.now = 0
@@ -75,7 +76,7 @@ class Cluster:
         self._values: dict[tuple[str, str], _Deal] = {}
 
     def do(self, kind: str, asked: dict[str, Any], told: Told) -> None:
-        """Let a request take effect."""
+        """Execute a request."""
         word = kind.replace(".", "_")
         if kind not in ("lock.read", "lock.check", "ring.read", "ring.lookup", "transaction.read"):
             self._revision += 1

@@ -1,4 +1,4 @@
-"""Seeds spread over processes: none is lost without a word, none is played twice."""
+"""Campaigns: every seed is run once and reported, even if its worker fails."""
 
 import os
 from collections import Counter
@@ -22,7 +22,7 @@ THREE = PROFILES["three"]
 def played(
     seeds: list[int], results: Path | None = None, processes: int = 2, bound: float = 60.0
 ) -> tuple[dict[int, Run], Summary]:
-    """A campaign of fake runs: each run by its seed, and the sum."""
+    """Run a campaign of fake runs. Return the runs by seed, and the summary."""
     runs: dict[int, Run] = {}
     summary = Summary()
     jobs = [Job(seed, THREE) for seed in seeds]

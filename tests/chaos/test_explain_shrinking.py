@@ -1,4 +1,4 @@
-"""A schedule that breaks a rule is made as short as it can be."""
+"""Shrinking of failing schedules."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def steps(*numbers: int) -> tuple[Step, ...]:
 
 @dataclass
 class Game:
-    """A world that breaks a rule at `at` where all of `needed` were done, and enough clients and
-    the load are there; a judge of histories says so only when the run is over.
+    """Fake simulation that fails at `at` if the `needed` steps, `clients` and `load` are present.
 
-    With fewer steps than `dice` in its schedule it is another run, which breaks nothing.
+    With `only_history`, the failure is reported at the end of the run. A schedule with fewer than
+    `min_steps` steps has different random draws and does not fail.
     """
 
     needed: set[int]

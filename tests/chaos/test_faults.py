@@ -1,4 +1,4 @@
-"""Every fault happens in a cluster that works, and the cluster comes right again after it."""
+"""Every fault can be injected into a running cluster, and the cluster recovers."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.chaos.fault_world import Scene
 NEEDS_FIVE = {"add_member", "remove_member", "remove_leader", "replace_member"}
 PROFILES = dict.fromkeys(NEEDS_FIVE, "five") | {"upgrade": "upgrade", "downgrade": "upgrade"}
 BEFORE = {"flip_snapshot": ("snapshot", 0.5), "downgrade": ("upgrade", 2.0)}
-"""What another fault has to have done, and the seconds it takes."""
+"""Fault → the fault that must precede it, and the seconds to wait in between."""
 
 
 @pytest.mark.parametrize("fault", FAULTS)

@@ -1,4 +1,4 @@
-"""Changes of members that are asked for all at once, and of leaders that have just begun."""
+"""Membership changes requested concurrently or right after an election."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.chaos.fault_world import Scene
 
 @pytest.fixture
 def heard(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """How many entries came of the changes that were asked for, and why others were refused."""
+    """Count the appended membership changes, and the rejected ones by reason."""
     counts = Counter[str]()
     change = Raft.change_configuration
 

@@ -1,4 +1,4 @@
-"""Faults of disks, and data that is damaged or lost."""
+"""Disk faults, data corruption and data loss."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Operations of a disk that fail once: the process ends itself, or does without the file."""
+"""One-off I/O errors: the process exits or stops using the file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Strangers that speak the protocol, and the judge of who is taken for whom."""
+"""Intruders that speak the peer protocol, and the peer authentication judge."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_an_intruder_is_refused_for_its_proof_and_moves_nobody() -> None:
     leader, terms = scene.world.leader(), set()
     for seed in range(8):
         before, said = refused(scene), scene.do("intruder", seed)
-        scene.run(3.1)  # none of them is longer there
+        scene.run(3.1)  # all intruders are gone by then
         assert refused(scene) - before == int(said.split()[1]), said
         terms |= {m.node.raft.term for m in scene.world.members.values() if m.node is not None}
     assert scene.world.leader() == leader
@@ -51,7 +51,7 @@ def test_an_intruder_that_is_believed_is_seen(monkeypatch: pytest.MonkeyPatch) -
 
 
 def world(name: str, caller: str, *, linked: bool = True) -> Any:
-    """n1 has a connection that counts as `name`'s, and ends at `caller`."""
+    """Return a world in which n1's link to `name` really ends at `caller`."""
     end = SimpleNamespace(peer=SimpleNamespace(host=SimpleNamespace(name=caller)))
     link = SimpleNamespace(is_linked=linked, _transport=end)
     net = SimpleNamespace(_links={name: link})

@@ -1,4 +1,4 @@
-"""Faults of links: which directions they hurt, and for how long."""
+"""Network faults: the directions they affect and their duration."""
 
 from itertools import pairwise
 

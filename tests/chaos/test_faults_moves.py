@@ -1,11 +1,11 @@
-"""Members that come back under another address are found, and the log has it soon."""
+"""Members that restart at a new address are reached, and the log records the address."""
 
 from raftcoord.consensus.rules.membership import Configuration
 from tests.chaos.fault_world import Scene
 
 
 def recorded(scene: Scene) -> dict[str, set[str]]:
-    """The peer addresses that the members' logs have, by member."""
+    """Return member → its peer addresses according to all logs."""
     found: dict[str, set[str]] = {name: set() for name in scene.world.members}
     for member in scene.world.members.values():
         assert member.node is not None
@@ -31,7 +31,7 @@ def test_all_members_move_at_once() -> None:
 
 
 def test_members_that_move_one_by_one_are_recorded_while_the_others_run() -> None:
-    """The others have read the old addresses: without the log they could not call it again."""
+    """Running members have the old address configured and can learn the new one only by log."""
     scene = Scene()
     moved = set()
     for seed in range(6):

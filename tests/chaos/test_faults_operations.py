@@ -1,4 +1,4 @@
-"""Clocks that go wrong, and what operators do."""
+"""Clock faults and operator actions."""
 
 from raftcoord.consensus.rules.membership import Member
 from tests.chaos.fault_world import Scene
@@ -128,7 +128,7 @@ def test_one_machine_takes_the_place_of_another() -> None:
 
 
 def test_who_asked_in_before_its_process_ended_is_taken_out_again() -> None:
-    """Found by seed 1980 on five members: it had begun anew, and was removed before it was in."""
+    """Seed 1980 with five members: a wiped node is removed before its join request arrives."""
     scene = Scene("five")
     leader = scene.world.leader()
     assert leader is not None

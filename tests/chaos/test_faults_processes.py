@@ -1,4 +1,4 @@
-"""Faults of processes: who dies when, and comes back."""
+"""Process faults: kills, pauses and restarts."""
 
 import asyncio
 from itertools import pairwise
@@ -15,7 +15,7 @@ def started(scene: Scene, name: str) -> int:
 
 
 async def deaf(process: Process) -> None:
-    """Does not end when it is told to."""
+    """Replace `Process.stop` with a shutdown that hangs."""
     await asyncio.sleep(60)
 
 
@@ -24,7 +24,7 @@ def test_a_kill_now_and_a_kill_in_the_midst_of_writing() -> None:
     ways = set()
     for seed in range(30):
         said = scene.do("kill", seed)
-        scene.run(3.6)  # 2 of them until it dies while it writes
+        scene.run(3.6)  # a kill during a write may take 2 s to trigger
         name = scene.told[-2][1].partition(",")[0]
         ways.add("at once" if said == name else "in an operation")
         assert set(scene.world.alive()) == set(scene.world.members)
@@ -75,7 +75,7 @@ def test_all_and_a_majority() -> None:
 def test_one_that_was_away_for_long() -> None:
     scene = Scene()
     scene.do("kill_for_long")
-    scene.run(4.9)  # 2 of them until it dies while it writes
+    scene.run(4.9)  # a kill during a write may take 2 s to trigger
     assert len(scene.world.alive()) == 2
     scene.run(8)
     assert len(scene.world.alive()) == 3

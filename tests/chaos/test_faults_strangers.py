@@ -1,4 +1,4 @@
-"""Bytes that nobody of the cluster meant, as the members see them."""
+"""Garbage, corrupted segments and late bytes, as the members see them."""
 
 from collections import Counter
 
@@ -59,7 +59,7 @@ def test_a_damaged_segment_breaks_its_connection() -> None:
 
 
 def came_late(scene: Scene, a: str, b: str) -> bool:
-    """Whether bytes come from `a` to `b` when there is a newer connection."""
+    """Return whether old bytes from `a` reach `b` while a newer connection exists."""
     came = False
     let_go = scene.net.let_go
 

@@ -1,4 +1,4 @@
-"""Damage behind a journal's last sync marker: left out, and known until all is there again."""
+"""A corrupted journal tail is dropped, and the member stays flagged until it has caught up."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def is_damaged(member: Member) -> bool:
 
 
 def struck(scene: Scene, fault: str) -> tuple[str, int]:
-    """Who lost its tail by this fault, or by one of a later seed, and what was applied before."""
+    """Inject the fault until a tail is corrupted. Return the victim and the prior applied index."""
     applied = 0
     for seed in range(20):
         scene.does(fault, seed)

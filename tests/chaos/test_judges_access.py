@@ -1,4 +1,4 @@
-"""The judge of who may do what: silent where the machine is right."""
+"""The access control model."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ROOT, ANN = ("root", "r"), ("ann", "a")
 
 @pytest.fixture
 def log() -> Log:
-    """Ann may write locks that begin with a."""
+    """Return a log in which ann may write locks with the prefix "a"."""
     log = Log()
     log.apply(BeginAccess("root", "r", b""))
     log.apply(PutRole("some", (Rule("write", "locks", "a"),)), who=ROOT)
@@ -41,7 +41,7 @@ def acquire(name: str, wait: int = 0) -> AcquireLock:
 
 
 def as_if(reply: Any) -> Any:
-    """The machine refused, and is said to have done it."""
+    """Return a `tamper` function that replaces a rejection with `reply`."""
 
     def twist(applied: Any) -> Any:
         assert isinstance(applied.reply, RaftcoordError)

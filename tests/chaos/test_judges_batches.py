@@ -1,4 +1,4 @@
-"""The judges of commands, where one entry holds several."""
+"""The judges on entries that hold several commands."""
 
 from __future__ import annotations
 
@@ -25,25 +25,24 @@ WAITS = AcquireLock("x", "b", ttl=2_000, wait=5_000)
 
 @pytest.fixture
 def log() -> Log:
-    """A log whose first entry gives the lock x to a, lets b wait for it, and opens session 1."""
+    """Return a log with one batch: a acquires x, b waits for it, and session 1 opens."""
     log = Log()
     log.apply_batch(TAKEN, WAITS, OpenSession(9_000))
     return log
 
 
 def unsure(log: Log, *commands: Any, seq: int) -> None:
-    """Tell the judges that the outcome of the batch's first attempt was unknown."""
+    """Report an unknown outcome for the batch's first attempt."""
     log.judges.told(0.0, "n1", batch_of(*commands, seq=seq), "unknown", 0)
 
 
 def answered(applied: Applied, *replies: Any) -> Applied:
-    """Return the same batch with these answers."""
+    """Return the same batch with these replies."""
     assert isinstance(applied.reply, BatchDone)
     return structs.replace(applied, reply=BatchDone(applied.reply.first, replies))
 
 
 def replies(applied: Applied) -> tuple[Any, ...]:
-    """Return the answers of a batch."""
     assert isinstance(applied.reply, BatchDone)
     return applied.reply.replies
 

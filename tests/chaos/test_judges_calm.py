@@ -1,4 +1,4 @@
-"""The judges of what must go on: calm clusters, leaders that nobody hears, callers."""
+"""The liveness judges: healthy clusters, isolated leaders and unanswered requests."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from chaos.simulation.judges.once import Once
 from chaos.simulation.judges.reigns import Reigns
 from tests.chaos.judged import World, broken
 
-# Calm.
+# Healthy clusters.
 
 
 class CalmWorld(World):
-    """Nothing is wrong with it."""
+    """Stub of a world without faults."""
 
     def __init__(self) -> None:
         super().__init__("n1")
@@ -33,7 +33,7 @@ class CalmWorld(World):
 
 
 class Entries:
-    """The newest entry."""
+    """Stub of the newest entry."""
 
     def __init__(self, time: float, clock: int) -> None:
         self.time = time
@@ -42,7 +42,7 @@ class Entries:
 
 @pytest.fixture
 def calm(monkeypatch: pytest.MonkeyPatch) -> Calm:
-    """Of a world that was calm at seconds 0 to 7."""
+    """Return a judge that saw a healthy cluster from second 0 to 7."""
     monkeypatch.setattr(calm_module, "is_calm", lambda world: True)
     judge = Calm(None, Due())  # type: ignore[arg-type]
     for time in range(8):
@@ -51,7 +51,6 @@ def calm(monkeypatch: pytest.MonkeyPatch) -> Calm:
 
 
 def asks(number: str, **arguments: Any) -> Invoke:
-    """A request."""
     return Invoke(0, number, "c1", "n1", "lock.acquire", arguments)
 
 
@@ -91,11 +90,11 @@ def test_a_fault_ends_the_calm(calm: Calm) -> None:
     calm.looked(12.0, CalmWorld())
 
 
-# Who leads and hears nobody.
+# Isolated leaders.
 
 
 class Node:
-    """What is looked up of a node."""
+    """Stub of a node."""
 
     class Settings:
         class Core:
@@ -115,7 +114,7 @@ class Node:
 
 @pytest.fixture
 def world() -> World:
-    """Three members that run."""
+    """Return a world with three running members."""
     world = World("n1", "n2", "n3")
     for host in world.hosts.values():
         host.node = Node()
@@ -170,7 +169,7 @@ def test_a_leader_that_is_stopped_hears_nobody(world: World) -> None:
     judge.looked(5.5, world)
 
 
-# Callers.
+# Responses.
 
 
 def test_callers_who_are_answered_are_fine() -> None:

@@ -1,4 +1,4 @@
-"""The judge of changes of members, by hand-made sequences."""
+"""The judge of membership changes, on hand-made event sequences."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TWO = THREE.without("n3")
 
 
 class Applying:
-    """A machine that applied so much."""
+    """Stub of a state machine at a given index."""
 
     def __init__(self, applied: int) -> None:
         self.applied = self.revision = applied
@@ -46,7 +46,7 @@ class Applying:
 
 
 class Node:
-    """A node whose consensus has committed so much."""
+    """Stub of a node with a commit index."""
 
     def __init__(self) -> None:
         self.raft = self
@@ -54,7 +54,7 @@ class Node:
 
 
 class Scene:
-    """n1 and n2, whose logs begin with the configuration of three; it is applied."""
+    """Members n1 and n2, each with an applied three-voter configuration as its first entry."""
 
     def __init__(self) -> None:
         self.chronicle = Chronicle(Once())
@@ -81,7 +81,7 @@ class Scene:
         self.judges.applied(0, "n1", index, term, 0, b"", applied, machine)
 
     def lead(self, name: str, term: int) -> None:
-        """It leads, and appends its first entry."""
+        """Make the member leader and append its no-op."""
         self.judges.role(1, name, "leader", term)
         self.append(name, term, NO_OP)
 
@@ -96,7 +96,7 @@ class Scene:
         self.world.hosts[name].node.commit = index
 
     def publish(self, index: int, members: Configuration, spoil: int | None = None) -> None:
-        """n1's disk has a snapshot of that entry now."""
+        """Write a snapshot at this index to n1's disk."""
         disk: Any = self.world.hosts["n1"].disk
         path = f"snapshot-{index}.snap"
         file = disk.open(path, create=True)
@@ -147,7 +147,7 @@ def test_a_change_while_that_of_another_leader_is_under_way(scene: Scene) -> Non
     scene.change("n2", 1, LEARNER)
     scene.lead("n2", 2)
     scene.commit("n2", 4)
-    scene.change("n2", 2, FOUR)  # its own first entry lies behind the former change
+    scene.change("n2", 2, FOUR)  # committing its no-op also committed the earlier change
     assert scene.ends["n2"] == 5
 
 

@@ -1,4 +1,4 @@
-"""The judges of decisions and of requests that come twice."""
+"""The models of transactions and request deduplication."""
 
 from __future__ import annotations
 
@@ -32,17 +32,16 @@ from tests.chaos.judged import Log, became, broken, with_events, with_reply
 
 
 def begin(timeout: int = 5_000, **more: Any) -> BeginTransaction:
-    """A transaction of a and b."""
+    """Return a command that begins a transaction with participants a and b."""
     return BeginTransaction(("a", "b"), timeout, **more)
 
 
 def vote(number: int, **votes: Any) -> VoteTransaction:
-    """Votes."""
     return VoteTransaction(number, votes)
 
 
 def decides(decision: str, reason: str | None = None, number: int = 1) -> Any:
-    """A twist: the entry decides so."""
+    """Return a `tamper` function that makes the entry report this decision."""
     state = "committed" if decision == "commit" else "aborted"
     event = Event("transaction.decided", str(number), TransactionEvent(state, decision, reason))
     answer: Any = TransactionAnswer(number, state, decision, reason)  # type: ignore[arg-type]
@@ -51,7 +50,7 @@ def decides(decision: str, reason: str | None = None, number: int = 1) -> Any:
 
 @pytest.fixture
 def log() -> Log:
-    """A log with transaction 1 of a and b, which has 5 s."""
+    """Return a log with transaction 1: participants a and b, timeout 5 s."""
     log = Log()
     log.apply(begin())
     return log
@@ -238,11 +237,11 @@ def test_an_id_that_is_given_again(log: Log) -> None:
         )
 
 
-# Requests that come twice.
+# Duplicate requests.
 
 
 def unsure(log: Log, command: Any, seq: int) -> bytes:
-    """The caller of a request's first attempt was told that its outcome is unknown."""
+    """Report an unknown outcome for the request's first attempt."""
     payload = encode(Envelope("n1", 1, seq, 1, "", command))
     log.judges.told(0.0, "n1", payload, "unknown", 0)
     return payload

@@ -1,4 +1,4 @@
-"""The judge of what is forgotten."""
+"""The model of transaction retention."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FORGOTTEN = Event("transaction.forgotten", "1", None)
 
 @pytest.fixture
 def log() -> Log:
-    """A log with transaction 1, committed and not acknowledged."""
+    """Return a log with transaction 1 committed but not acknowledged."""
     log = Log()
     log.apply(BeginTransaction(("a",), 10_000, "on_request"))
     log.apply(VoteTransaction(1, {"a": "commit"}))

@@ -1,4 +1,4 @@
-"""The judge of callers' own keys: what stands under one is executed once."""
+"""The model of idempotency keys."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ OPENED = SessionOpened(1, 2_000)
 
 
 def entry(seq: int, reply: object, gateway: str = "n1") -> Applied:
-    """A session that is asked for under the key k."""
+    """Return an applied `OpenSession` with the idempotency key "k"."""
     command = OpenSession(2_000)
     envelope = Envelope(gateway, 1, seq, 1, "", command, 1, keyed("k", command))
     return Applied(reply, (), envelope)  # type: ignore[arg-type]
@@ -22,7 +22,7 @@ def entry(seq: int, reply: object, gateway: str = "n1") -> Applied:
 
 @pytest.fixture
 def keys() -> Keys:
-    """The books, with the key's first request in them."""
+    """Return a model that has seen the key's first request."""
     keys = Keys()
     assert keys.execute(1, entry(1, OPENED), fresh=True)[1:] == (OPENED, True)
     return keys

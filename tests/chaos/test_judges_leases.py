@@ -1,4 +1,4 @@
-"""The judges of time: sessions and deadlines, cluster time against real time."""
+"""The judges of sessions, deadlines and cluster time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.chaos.judged import Log, World, broken, with_events, with_reply
 
 @pytest.fixture
 def log() -> Log:
-    """A log with session 1, which lives for 3 s from 1 ms on."""
+    """Return a log with session 1, opened at 1 ms with a TTL of 3 s."""
     log = Log()
     assert isinstance(log.apply(OpenSession(3_000)).reply, SessionOpened)
     return log
@@ -121,13 +121,13 @@ def test_an_id_that_is_given_again(log: Log) -> None:
 
 
 def entry(stamp: int) -> bytes:
-    """A command that carries this cluster time."""
+    """Return a command with this timestamp."""
     return b"\0" + stamp.to_bytes(8, "big") + b"command"
 
 
 @pytest.fixture
 def clocks() -> Clocks:
-    """n1 leads term 1; an entry of 1000 ms was appended at second 10."""
+    """Return a judge that saw n1, leader of term 1, append timestamp 1000 ms at second 10."""
     judge = Clocks()
     judge.began(World("n1", "n2"))
     judge.role(9, "n1", "leader", 1)

@@ -1,4 +1,4 @@
-"""The judge of feature levels: silent where nobody meets what it does not know."""
+"""The judge of feature levels."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PLAIN, NEWS, RAISE = entry(ORDINARY), entry(ADVANCED, 2), entry(RaiseLevel(HIGH)
 
 
 def world(*, old: str = "", level: int = LOW, down: str = "") -> Any:
-    """n1 leads n2 and n3 in term 4."""
+    """Return a world in which n1 leads n2 and n3 in term 4."""
     names = ("n1", "n2", "n3")
     configuration = SimpleNamespace(members=dict.fromkeys(names))
     hosts = {}
@@ -60,7 +60,7 @@ def test_what_the_level_allows_is_appended(level: int) -> None:
 def test_what_needs_more_is_not() -> None:
     judge = judge_of(world())
     judge.appended(1.0, "n2", 9, 4, NEWS)  # a follower only copies
-    judge.appended(1.0, "n1", 9, 3, NEWS)  # and so does a leader what is of another term
+    judge.appended(1.0, "n1", 9, 3, NEWS)  # an entry of another term is also only a copy
     with pytest.raises(Violation, match="appends entry 9, which needs 2"):
         judge.appended(1.0, "n1", 9, 4, NEWS)
 

@@ -1,4 +1,4 @@
-"""The judges of locks, tokens and rings: what a machine does is right, what is changed is not."""
+"""The lock and ring models accept the real state machine and reject tampered results."""
 
 from __future__ import annotations
 
@@ -31,32 +31,30 @@ from tests.chaos.judged import Log, became, broken, with_events, with_reply
 
 
 def token(applied: Applied) -> int:
-    """The token granted."""
     assert isinstance(applied.reply, Granted)
     return applied.reply.token
 
 
 def session(log: Log, ttl: int = 10_000) -> int:
-    """Open one."""
+    """Open a session and return its id."""
     reply = log.apply(OpenSession(ttl)).reply
     assert isinstance(reply, SessionOpened)
     return reply.id
 
 
 def take(name: str, owner: str, *, ttl: int | None = 1_000, wait: int = 0) -> AcquireLock:
-    """An acquire without a session."""
+    """Return an acquire command without a session."""
     return AcquireLock(name, owner, None, ttl, wait)
 
 
 @pytest.fixture
 def log() -> Log:
-    """An empty log."""
     return Log()
 
 
 @pytest.fixture
 def held(log: Log) -> int:
-    """The token of a: b and c wait."""
+    """Let a acquire x while b and c wait. Return a's token."""
     held = token(log.apply(take("x", "a")))
     log.apply(take("x", "b", wait=60_000))
     log.apply(take("x", "c", wait=60_000))
@@ -64,12 +62,12 @@ def held(log: Log) -> int:
 
 
 def granted(event: Event, **changed: object) -> Event:
-    """The event of a grant, with another reply."""
+    """Return the grant event with these reply fields replaced."""
     data = event.data
     return Event(event.kind, event.key, LockGranted(data.requests, replace(data.reply, **changed)))
 
 
-# What a machine does.
+# Valid behaviour.
 
 
 def test_all_a_lock_goes_through_is_fine(log: Log, held: int) -> None:
@@ -116,7 +114,7 @@ def test_a_place_that_is_over_is_taken_anew_at_the_end(log: Log, held: int) -> N
         log.apply(ReleaseLock("x", owner, lock.token))
 
 
-# What it must not do.
+# Violations.
 
 
 def test_a_token_that_was_there_before(log: Log, held: int) -> None:
@@ -241,7 +239,7 @@ def test_the_tables_say_something_else(log: Log) -> None:
 
 
 def only(kind: str) -> Callable[[Applied], Applied]:
-    """Leave the events of this kind."""
+    """Return a `tamper` function that keeps only the events of this kind."""
     return lambda it: with_events(it, *[event for event in it.events if event.kind == kind])
 
 

@@ -1,4 +1,4 @@
-"""The judges of leaders, logs, applied entries and reads, by hand-made sequences."""
+"""The judges of leaders, logs, applied entries and reads, on hand-made event sequences."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.chaos.judged import Log, World, broken
 
 
 class Machine:
-    """A machine that says what it is told to."""
+    """Stub of a state machine with fixed index, clock and digest."""
 
     def __init__(self, applied: int = 0, clock: int = 0, digest: int = 7) -> None:
         self.applied = self.revision = applied
@@ -107,7 +107,7 @@ def test_a_term_that_falls() -> None:
 
 @pytest.fixture
 def logs() -> Logs:
-    """Two members that hold entries 0 to 3, of which 0 to 2 are applied."""
+    """Return a model of two members that hold entries 0 to 3, with 0 to 2 applied."""
     chronicle = Chronicle(Once())
     judge = Logs(chronicle)
     for member in ("n1", "n2"):
@@ -203,11 +203,11 @@ def test_a_leader_with_another_entry_where_one_was_applied(logs: Logs) -> None:
         logs.role(3, "n3", "leader", 3)
 
 
-# Who the members are.
+# Membership.
 
 
 class Follower:
-    """A node with so much applied, by whose books these are the members."""
+    """Stub of a node with an applied index and a configuration history."""
 
     def __init__(self, applied: int, *known: Configuration) -> None:
         self.raft = self
@@ -231,7 +231,7 @@ def test_a_member_that_goes_by_other_members(logs: Logs) -> None:
         judge.looked(2, world)
 
 
-# What is applied.
+# Applied entries.
 
 
 def test_members_that_apply_the_same_are_fine() -> None:

@@ -1,4 +1,4 @@
-"""What a power cut would leave is read off the simulated platters, and judged."""
+"""Reading the durable journals, and the durability and vote checks based on them."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, DirectEdges, No
 
 @pytest.fixture
 def world() -> World:
-    """A journal, new."""
+    """Return a new journal."""
     world = World()
     world.create()
     return world
 
 
 def watched(disk: SimDisk) -> Platter:
-    """The platter of a disk, told of its operations."""
+    """Return a reader that is notified of the disk's operations."""
     platter = Platter(disk)
     disk.watch = lambda operation, path, size: platter.changed(operation)
     return platter
@@ -65,7 +65,7 @@ def test_an_entry_that_was_cut_is_held_no_more(world: World) -> None:
 
 
 def worst(disk: SimDisk) -> dict[int, int]:
-    """What the product finds after the worst power cut now: index → term."""
+    """Return index → term as recovery would find it after losing all unsynced writes."""
     left = copy.copy(disk)
     left.__dict__ = copy.deepcopy({k: v for k, v in disk.__dict__.items() if k != "watch"})
     left.watch = None
@@ -191,7 +191,7 @@ class Three:
             self.platters.started(0, name, 1)
 
     def new(self, name: str, incarnation: int) -> None:
-        """An empty disk with a journal."""
+        """Give the member an empty disk with a new journal."""
         disk = self.world.hosts[name].disk = SimDisk()  # type: ignore[assignment]
         disk.watch = lambda operation, path, size: self.platters.wrote(
             0, name, operation, path, size
@@ -208,7 +208,7 @@ class Three:
         )
 
     def append(self, index: int, *synced: str) -> None:
-        """All have the entry, these durably."""
+        """Append the entry on all members and sync it on those in `synced`."""
         for name, journal in self.journals.items():
             journal.add(b"\0command", index, 1)
             if name in synced:
@@ -218,7 +218,7 @@ class Three:
                 journal.taken(None)
 
     def applied(self, index: int, member: str = "n1") -> None:
-        """A member applies it, as the first."""
+        """Report the first application of an entry."""
         self.chronicle.terms.append(1)
         applied = Entry(
             0.0, member, index, index, 1, 0, 0, None, True, None, (), _NO_MACHINE, last=True
@@ -312,7 +312,7 @@ def test_older_entries_are_applied_with_the_leaders_own_first_one() -> None:
 
 
 def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) -> None:
-    """A member votes."""
+    """Record a vote in a member's journal."""
     journal = three.journals[name]
     journal.setCurrentTerm(term, whom)
     job = journal.take() if synced else None
@@ -339,7 +339,7 @@ def test_a_vote_that_is_given_again_in_another_life() -> None:
     vote(three, "n1", 1, "n2")
     judge.looked(1, three.world)
     three.platters.stopped(2, "n1", 1, "kill")
-    three.new("n1", 0)  # it forgot
+    three.new("n1", 0)  # same incarnation, but the vote is lost
     three.platters.started(3, "n1", 2)
     vote(three, "n1", 1, "n3")
     with broken("election safety", "n1 voted for n3 and for n2 in term 1"):

@@ -1,4 +1,4 @@
-"""The judge of full disks: silent where a cluster does what it can, loud where it does not."""
+"""The judge of full disks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CLIENTS, TIME = REGULAR + STAMP + b"lock", REGULAR + STAMP + b"time"
 
 
 def world(*, full: str = "", far: str = "", behind: str = "") -> Any:
-    """n1 leads n2 and n3 in term 4."""
+    """Return a world in which n1 leads n2 and n3 in term 4."""
     members = {name: _member(name, full, behind) for name in ("n1", "n2", "n3")}
     cuts = {(a, b): 0.0 for a in far.split() for b in members if a != b}
     net = SimpleNamespace(loss=0, loss_reset=0, _cuts=cuts, _slow={}, _narrow={})

@@ -1,4 +1,4 @@
-"""The judge of who is told what was decided."""
+"""The judge of decision callbacks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ URLS = {"a": "http://receiver.example/a"}
 
 
 class Told:
-    """A log with transaction 1, committed, of a, who is to be told; n1 leads."""
+    """Committed transaction 1 with a pending callback to participant a; n1 is the leader."""
 
     def __init__(self) -> None:
         self.log = Log()
@@ -36,13 +36,13 @@ class Told:
         self.judge.began(self.world)
 
     def hear(self, decision: str, *answers: int) -> None:
-        """a is told, and answers."""
+        """Deliver the decision to a, which responds with these statuses."""
         message = {"transaction": 1, "participant": "a", "decision": decision}
         for status in (None, *answers):
             self.judge.heard(0.0, "n1", message, status)
 
     def end(self, time: int) -> None:
-        """The world ends at this cluster time."""
+        """End the run at this cluster time."""
         self.world.hosts["n1"].node.cluster_time = time
         self.judge.ended(0.0, self.world)
 

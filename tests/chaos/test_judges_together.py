@@ -1,5 +1,4 @@
-"""The judge of locks, where several are wanted at once: what a machine does is right, what is
-changed is not."""
+"""The lock model on multi-lock acquires."""
 
 from __future__ import annotations
 
@@ -30,23 +29,22 @@ LONG = 60_000
 
 @pytest.fixture
 def log() -> Log:
-    """An empty log."""
     return Log()
 
 
 def take(log: Log, name: str, owner: str, wait: int = 0, mode: str = "exclusive") -> int:
-    """Acquire one; the token, 0 where it waits."""
+    """Acquire one lock. Return the token, or 0 if the request waits."""
     reply = log.apply(AcquireLock(name, owner, None, LONG, wait, mode=mode)).reply  # type: ignore[arg-type]
     return reply.token if isinstance(reply, Granted) else 0
 
 
 def both(owner: str, wait: int = 0, mode: str = "exclusive") -> AcquireLocks:
-    """An acquire of x and y."""
+    """Return a command that acquires x and y."""
     return AcquireLocks(("x", "y"), owner, None, LONG, wait, mode=mode)  # type: ignore[arg-type]
 
 
 def without(kind: str, key: str) -> Callable[[Applied], Applied]:
-    """All events but this one."""
+    """Return a `tamper` function that drops this event."""
     return lambda it: with_events(it, *[e for e in it.events if (e.kind, e.key) != (kind, key)])
 
 
@@ -142,7 +140,7 @@ def test_several_go_to_somebody_past_one_who_waits(log: Log) -> None:
 
 
 def _to_all(log: Log, applied: Applied) -> Applied:
-    """As if all that c waits for had been free for c."""
+    """Rewrite the events so that c is granted both locks."""
     released, granted = applied.events
     reply = granted.data.reply
     x = replace(reply, owner="c")

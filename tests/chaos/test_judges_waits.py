@@ -1,4 +1,4 @@
-"""The judges of bounds on requests, and of callers that hang up."""
+"""The judges of request limits and client disconnects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HUNG_UP = "no answer within 0.100 s"
 
 
 class Scene:
-    """One node, n1, with a machine, and a caller that asks it."""
+    """Stub of node n1 with a real state machine and one client."""
 
     def __init__(self) -> None:
         self.machine = Machine()
@@ -54,7 +54,7 @@ class Scene:
         self.index = 0
 
     def ask(self, owner: str, time: float, why: str | None = HUNG_UP) -> None:
-        """The caller asks for lock "x" and hangs up, or does not."""
+        """Request lock "x" and disconnect, unless `why` is None."""
         arguments = {"name": "x", "owner": owner, "ttl": 9.0, "wait": 5.0}
         line = Invoke(0, f"c-{owner}-{time}", "c", "n1", "lock.acquire", arguments)
         self.waits.invoked(time, line)
@@ -62,7 +62,7 @@ class Scene:
         self.waits.answered(time + 0.1, Result(1, line.id, outcome, why=why))
 
     def apply(self, command: Any, time: float) -> None:
-        """The node applies an entry."""
+        """Apply an entry on the node."""
         self.index += 1
         payload = encode(Envelope("n1", 1, self.index, self.index, "", command))
         applied = self.machine.apply(self.index, 1, 0, payload)
@@ -71,7 +71,7 @@ class Scene:
         self.limits.applied(*arguments)
 
     def look(self, *times: float) -> None:
-        """Time passes."""
+        """Call the judge's `tick` at each of these times."""
         for time in times:
             self.waits.looked(time, self.world)
 

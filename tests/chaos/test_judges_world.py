@@ -1,7 +1,6 @@
-"""The judges in a real simulated world: silent where the product is whole, loud where it is broken.
+"""The judges in a full simulation: they accept correct code and catch injected bugs.
 
-The deliberate faults of `chaos.mutation` are many more; here is one for each judge that has to look
-into a node.
+`chaos.mutation` has many more bugs. The ones here also assert which judge reports them.
 """
 
 from __future__ import annotations
@@ -43,7 +42,6 @@ CUTS = replace(THREE, load=80.0, pause=0.5, faults={"isolate_leader": 4, "split"
 
 
 def play(seed: int, profile: Profile = THREE, **more: Any) -> Outcome:
-    """One run."""
     return simulate(seed, profile, **more)
 
 
@@ -65,7 +63,7 @@ def test_a_whole_product_breaks_no_rule(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def early(kind: type) -> Callable[[pytest.MonkeyPatch], None]:
-    """Send messages of a kind before what they rest on is durable."""
+    """Return a patch that sends messages of this type before their records are durable."""
     durable = Core.send_durable
 
     def send(core: Core, node: Any, message: Any) -> None:
@@ -189,7 +187,7 @@ BROKEN: dict[str, tuple[Callable[[pytest.MonkeyPatch], None], Profile, tuple[str
     "run twice": (run_twice, FORGETFUL, ("applied once",)),
     "leak": (leak, THREE, ("bounds",)),
 }
-"""What is done to the product, in what kind of world, and who may find it."""
+"""Bug → its patch, the profile to run, and the judges that may report it."""
 
 
 @pytest.mark.parametrize("what", BROKEN)
@@ -224,7 +222,7 @@ def test_a_table_that_grows_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_judges_take_a_quarter_of_a_run_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where others work on this machine too, some runs show more."""
+    """Retry a few times, because a busy machine distorts the measurement."""
     spent = Counter[str]()
     whole = assembly.all_judges
 

@@ -194,7 +194,7 @@ def test_nothing_real_is_there(what: str):
 
 
 class Ticking:
-    """A host that notes the time once a second, and 0.1 s after each note."""
+    """A host that records the time every second, and again 0.1 s later."""
 
     def __init__(self, loop: VirtualLoop, name: str) -> None:
         self.loop, self.notes, self.echoes = loop, [], []
@@ -221,7 +221,7 @@ def test_a_paused_host_stands_still_and_then_catches_up():
     assert other.notes == [1.0, 2.0, 3.0, 4.0, 5.0]
     loop.resume("n1")
     loop.run_until(7.0)
-    # Its timers fired late, and its task slept on from there.
+    # Its timers fired late, and its next sleep started from then.
     assert paused.notes == [1.0, 5.5, 6.5]
     assert paused.echoes == [5.5, 5.6, 6.6]
 
@@ -355,7 +355,7 @@ def test_a_run_is_the_same_under_every_hash_seed():
 
 
 def test_it_is_fast_enough_for_long_runs():
-    """More than 100,000 callbacks a second on an idle machine; a quarter of it on a busy one."""
+    """An idle machine runs over 100,000 callbacks per second; require a quarter of that."""
     loop, left = VirtualLoop(1), [50_000]
 
     def turn(*_: Any) -> None:

@@ -1,4 +1,4 @@
-"""Patches are applied and undone for sure; hunts end where they should; tables are read again."""
+"""Patching, the search for catching seeds, and the `mutate` command."""
 
 import argparse
 from pathlib import Path
@@ -25,7 +25,7 @@ from tests.chaos import fake_simulation as fake
 
 
 def vote(mine: int, theirs: int) -> bool:
-    """Whether a member whose log ends at `mine` votes for one whose log ends at `theirs`."""
+    """Return whether a member with last index `mine` votes for one with last index `theirs`."""
     mine_end, their_end = elections.LogEnd(1, mine), elections.LogEnd(1, theirs)
     return grants_vote(
         asked_term=2, term=2, voted_for=None, candidate="n2", mine=mine_end, theirs=their_end
@@ -36,7 +36,7 @@ def test_a_patch_reaches_whoever_holds_the_function_and_is_undone() -> None:
     edit = Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "")
     assert not vote(5, 3)
     with patched([edit]):
-        assert vote(5, 3)  # this module imported it by its name
+        assert vote(5, 3)  # although this module imported the function by name
     assert not vote(5, 3)
     with pytest.raises(ZeroDivisionError), patched([edit]):
         raise ZeroDivisionError
@@ -117,11 +117,11 @@ def test_there_are_enough_of_them_and_of_each_room() -> None:
         assert rooms.count(room) >= 2, room
 
 
-# Hunts.
+# The search.
 
 
 def mutation(name: str, within: int = 5) -> Mutation:
-    """One that changes nothing."""
+    """Return a mutation that changes nothing."""
     return Mutation(name, "room", "Nothing.", (), within)
 
 
@@ -129,7 +129,7 @@ CATCHERS = {"first": 1, "third": 3, "never": 0}
 
 
 def pretend(attempt: Try) -> fake.Outcome:
-    """A run in which the mutation's name says from which seed on it is caught."""
+    """Fake a run: `CATCHERS` gives the first seed that catches each mutation."""
     if attempt.name == "raises":
         raise AssertionError("the product says no")
     at = CATCHERS[attempt.name]
@@ -179,7 +179,6 @@ def test_code_that_breaks_a_rule_as_it_is_is_told() -> None:
 
 
 def caught(name: str, judge: str, seed: int) -> Finding:
-    """A finding."""
     found = Finding(mutation(name), 1, 5)
     found.heard(seed, Broken(judge, "text", 1.0))
     return found
@@ -206,7 +205,7 @@ def test_a_damaged_table_is_refused_with_its_line(tmp_path: Path) -> None:
 
 
 def run(*arguments: str) -> int:
-    """The exit code of `mutate` with these arguments."""
+    """Run `mutate` and return its exit status."""
     parser = argparse.ArgumentParser()
     command.register(parser.add_subparsers(required=True), pretend)
     options = parser.parse_args(["mutate", *arguments])

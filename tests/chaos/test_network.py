@@ -1,4 +1,4 @@
-"""The virtual network: what TCP does."""
+"""The virtual network behaves like TCP."""
 
 import asyncio
 

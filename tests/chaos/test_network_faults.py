@@ -1,4 +1,4 @@
-"""The virtual network: what TCP does when it is hurt."""
+"""The virtual network under partitions, resets, pauses and kills."""
 
 import pytest
 
@@ -137,7 +137,7 @@ def test_a_paused_host_keeps_its_connections_and_reads_later():
     world.run(30)
     assert called.data == b""
     assert caller.transport.get_write_buffer_size() == WINDOW
-    assert late.result()[1].events == ["made"]  # the kernel took the call
+    assert late.result()[1].events == ["made"]  # the kernel accepted the connection
     assert len(world.served) == 1
     world.loop.resume("s")
     world.run(1)

@@ -1,4 +1,4 @@
-"""The virtual network: links that are narrow or lossy, damage, and bytes that come late."""
+"""The virtual network with limited bandwidth, loss, corruption and delayed bytes."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Faults that the simulation found in the product, each as the story that showed it."""
+"""Scripted regression tests for bugs found by the simulation."""
 
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.world import World
@@ -6,7 +6,7 @@ from raftcoord.consensus.node import Node, Outcome
 
 
 def quiet_world(members: int) -> World:
-    """Members without faults and without clients."""
+    """Start a cluster without faults or clients."""
     world = World(1, profile=replace(PROFILES["five"], members=members, spares=0, clients=0))
     world.begin()
     world.until(lambda: _settled(world), 10, "a leader whose first entry is everywhere")
@@ -35,7 +35,7 @@ def cut(world: World, names: list[str], others: list[str]) -> None:
 
 
 def knows(world: World, name: str, learner: str) -> bool:
-    """Whether a member's configuration has the learner's new folder, committed or not."""
+    """Return whether the member's latest configuration has the learner's new incarnation."""
     members = node(world, name).raft.history.current.members
     return learner in members and members[learner].incarnation != 0
 
@@ -48,7 +48,7 @@ def test_a_wiped_member_whose_taking_in_was_not_committed_asks_again() -> None:
     others = [name for name in sorted(world.members) if name not in (leader, wiped)]
     world.wipe(wiped)
     world.start(wiped)
-    # Only the leader and the wiped one hold the entry that takes it in; then they are apart.
+    # Only the leader and the wiped member get the entry that adds it; then they are partitioned.
     world.until(lambda: world.members[wiped].node is not None, 5, "the wiped member runs")
     cut(world, [leader], others)
     cut(world, [wiped], others)
@@ -64,8 +64,10 @@ def test_a_wiped_member_whose_taking_in_was_not_committed_asks_again() -> None:
 
 
 def test_a_keepalive_that_was_answered_counts_from_when_it_was_asked() -> None:
-    """While nothing could be committed, a lease that was due kept the time of all that came: a
-    session ended up to seconds before what its answered keepalives promised."""
+    """While commits stall, an overdue lease must not hold back the timestamps of keepalives.
+
+    Otherwise a session expires up to seconds earlier than its keepalives promised.
+    """
     world = quiet_world(3)
     leader = world.leader()
     assert leader is not None
@@ -108,7 +110,7 @@ def test_a_keepalive_that_was_answered_counts_from_when_it_was_asked() -> None:
 
 
 def test_a_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
-    """It holds the entry that took it in and does not know that it was committed."""
+    """The member holds the entry that added it, but does not know that it is committed."""
     world = quiet_world(5)
     leader = world.leader()
     assert leader is not None

@@ -1,4 +1,4 @@
-"""Schedules: drawn from a seed, saved, read again, and carried out."""
+"""Generating, saving, reading and running fault schedules."""
 
 from collections import Counter
 from pathlib import Path
@@ -94,7 +94,7 @@ def test_an_unreadable_schedule_is_refused_with_line_and_reason(
 
 
 class _Noted:
-    """A world that is nothing but time, and faults that note what they are asked to do."""
+    """Stub of a world with only a loop, and fake faults that log their actions."""
 
     def __init__(self) -> None:
         self.log: list[tuple[float, str]] = []

@@ -1,4 +1,4 @@
-"""`chaos simulate`: what is asked, what is said of it, and how it ends."""
+"""Options, output and exit status of `chaos simulate`."""
 
 import argparse
 import os
@@ -19,7 +19,7 @@ Stories = list[tuple[int, str, Path]]
 
 
 def run(*arguments: str, stories: Stories | None = None) -> int:
-    """The exit code of `simulate` with these arguments, over fake runs; stories are noted."""
+    """Run `simulate` on fake runs and return its exit status; record calls of `explain`."""
 
     def explain(seed: int, profile: Profile, out: Path, say: command.Say) -> int:
         assert stories is not None
@@ -129,7 +129,7 @@ def test_a_signal_ends_it_with_what_is_known(
     limit = time.monotonic() + 60
     while f"seed {last} " not in shown and time.monotonic() < limit:
         shown += process.stdout.readline()
-    os.killpg(process.pid, number)  # as a terminal and timeout(1) do: the workers get it too
+    os.killpg(process.pid, number)  # like a terminal or timeout(1): signal the workers too
     out, err = process.communicate(timeout=60)
     assert f"interrupted after {last} of {int(last) + 1} runs" in out
     assert f"{last} runs" in out

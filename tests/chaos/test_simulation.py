@@ -1,4 +1,4 @@
-"""Whole clusters with their clients under faults, each a function of its seed."""
+"""Complete simulated runs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CALM = replace(THREE, seconds=4.0)
 
 
 def judged(outcome: Outcome) -> Outcome:
-    """A run in which nothing was broken, and something was done."""
+    """Assert that the run is valid and not trivial."""
     assert outcome.broken is None, outcome.broken
     assert outcome.counts["ok"] > 100, "the run says nothing: hardly anything was acknowledged"
     assert sum(outcome.done.values()) > 5

@@ -1,4 +1,4 @@
-"""Whether simulated clients make the nodes send several commands as one entry, and how."""
+"""Simulated clients make the nodes batch commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftcoord.server.http.fast_writes import LockChange
 
 
 class Batches(Observer):
-    """Counts the entries with several commands, and what is in them."""
+    """Counter of batches and their contents."""
 
     def __init__(self) -> None:
         self.seen = Counter[str]()

@@ -1,4 +1,4 @@
-"""Simulated clients: what they hear, and what the member does when they go away."""
+"""Simulated clients: their outcomes, and the cleanup after they disconnect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ IDLE = replace(PROFILES["three"], clients=0)
 
 
 class House:
-    """A world without a load of its own, and one caller."""
+    """A cluster without background load, and one agent."""
 
     def __init__(self, way: Way) -> None:
         self.way = way
@@ -49,7 +49,7 @@ class House:
         return operation
 
     def queue(self, name: str) -> tuple[int, int]:
-        """Holders of a lock and those who wait, by the state of all members."""
+        """Return a lock's (holders, waiters) counts, or (-1, -1) if the members disagree."""
         seen = {
             (len(lock.holders), lock.queue)
             for member in self.world.members.values()
@@ -87,7 +87,7 @@ def test_a_node_that_does_not_run_was_never_asked(house: House) -> None:
     down = house.follower()
     house.ask("lock.read", node=down, name="a")
     house.world.kill(down)
-    house.world.run(0.1)  # the end of the connection arrives
+    house.world.run(0.1)  # the reset arrives
     assert house.ask("lock.read", node=down, name="a").outcome == "never-sent"
 
 
@@ -109,7 +109,7 @@ def test_a_paused_node_is_waited_for_until_patience_ends(house: House) -> None:
     node = house.follower()
     house.world.pause(node)
     heard = house.ask("lock.read", node=node, name="a")
-    # The node's kernel takes a connection; what nobody shook hands on was not sent.
+    # The kernel accepts the connection, but a stream sends nothing before its handshake.
     assert heard.outcome == ("never-sent" if house.way == "stream" else "unknown")
     assert heard.end - heard.begin == pytest.approx(PATIENCE * 1e9, rel=0.01)
 
@@ -136,7 +136,7 @@ def test_who_hangs_up_gives_back_the_grant_too(house: House) -> None:
     holder = house.ask("lock.acquire", name="a", owner="x", ttl=30.0)
     task = house.begin(house.agent.ask("lock.acquire", name="a", owner="y", ttl=30.0, wait=20.0))
     house.world.until(lambda: house.queue("a") == (1, 1), 5, "it waits")
-    # The answer is on its way when the caller goes away.
+    # The response is in flight when the client disconnects.
     house.begin(
         house.caller("c1.b").ask("lock.release", name="a", owner="x", token=holder.answer["token"])
     )

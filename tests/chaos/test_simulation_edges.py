@@ -1,4 +1,4 @@
-"""A simulated run looks at no real clock, and draws no real chance."""
+"""A simulated run uses no real clock and no unseeded randomness."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ REAL = (
     *((random, name) for name in ("random", "randint", "uniform", "choice", "getrandbits")),
 )
 OURS = {("chaos.simulation.simulate", "monotonic")}
-"""Says how long a run took."""
+"""Measures the real duration of the run."""
 SEEDED = {("raftcoord.client.caller", "uniform")}
-"""Draws from the run's seed, see `chaos.simulation.stillness`."""
+"""Seeded by `chaos.simulation.stillness`."""
 
 
 @pytest.fixture
 def looked(monkeypatch: pytest.MonkeyPatch) -> set[tuple[str, str]]:
-    """Module and function of each look at something real."""
+    """Record (module, function) for each use of a real clock or random source."""
     seen: set[tuple[str, str]] = set()
 
     def watched(name: str, real: Callable[..., Any]) -> Callable[..., Any]:

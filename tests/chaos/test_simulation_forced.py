@@ -1,4 +1,4 @@
-"""A cluster that the last member of another began, whose majority was lost; both under faults."""
+"""A cluster forked from the last survivor of another, with both running under faults."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.chaos.test_simulation_restore import ALL, FLEETING, judges, played
 
 
 def interrupted(seed: int) -> World:
-    """All lose power while faults are played, and only one disk is found again."""
+    """Run a cluster under faults and stop it without a recovery phase."""
     world = World(seed, profile=FLEETING)
     for member in world.members.values():
         member.cluster = "former"
@@ -35,7 +35,7 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
     found = [member for member in old.members.values() if not member.damaged]
     left = found[seed % len(found)]
     left.disk.crash(left.rng, power=True)
-    # Those who join begin behind an entry that nobody applied as one.
+    # Joining members start after an index that was never applied as an entry.
     watching = [one for one in judges() if not isinstance(one, Logs)]
     new = World(seed + 100, profile=ALL, observers=watching)
     known = {other.name: other.addresses for other in new.members.values()}
@@ -56,7 +56,7 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
     new._roll._index, new._roll._newest = begun.last, begun.members
     played(new, seed + 100)
     history = new.history()
-    history.run[FRESH] = False  # nothing counts from 1
+    history.run[FRESH] = False  # counters do not start at 1
     assert not any(judge(history).violations.values())
     for member in new.members.values():
         assert member.node is not None

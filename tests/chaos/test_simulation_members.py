@@ -1,4 +1,4 @@
-"""Members that come and go in a simulated world, as documented."""
+"""Adding, removing and wiping members of a simulated cluster."""
 
 from __future__ import annotations
 

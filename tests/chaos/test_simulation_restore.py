@@ -1,4 +1,4 @@
-"""A cluster that was made from a backup of another, which went through faults, under faults."""
+"""A cluster restored from another's backup, with both running under faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftcoord.machine.fork import LEAP, Successor
 
 ALL = replace(PROFILES["three"], seconds=5.0)
 FLEETING = replace(ALL, workloads=("locks", "sessions"))
-"""Loads of which nothing is left in a restored cluster."""
+"""Workloads that leave no state in a restored cluster."""
 
 
 def played(world: World, seed: int) -> None:
@@ -85,9 +85,9 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) 
     members = {name: Member(*member.addresses, 7) for name, member in new.members.items()}
     new._roll._index, new._roll._newest = successor.applied, Configuration(members, origin=7)
     played(new, seed + 100)
-    if before is FLEETING:  # else it finds what the former cluster's clients did
+    if before is FLEETING:  # otherwise the checkers see state from the old cluster's clients
         history = new.history()
-        history.run[FRESH] = False  # nothing counts from 1
+        history.run[FRESH] = False  # counters do not start at 1
         assert not any(judge(history).violations.values())
     for member in new.members.values():
         assert member.node is not None

@@ -1,4 +1,4 @@
-"""Bounds so small that a short run meets them."""
+"""Randomized limits, small enough for a short run to reach them."""
 
 from __future__ import annotations
 

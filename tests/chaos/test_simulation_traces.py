@@ -1,4 +1,4 @@
-"""A seed is one run, whatever the hash seed and on every Python that has what the product needs."""
+"""A seed gives the same trace under every hash seed and every supported Python."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ for name, seed in (("three", 3), ("three", 21), ("five", 5), ("three", 61), ("th
 
 
 def told_by(python: str, hash_seed: str) -> list[str]:
-    """What an interpreter says of the runs."""
+    """Run `PROGRAM` in this interpreter and return its output lines."""
     finished = subprocess.run(
         [python, "-c", PROGRAM],
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)},
@@ -34,7 +34,7 @@ def told_by(python: str, hash_seed: str) -> list[str]:
 
 
 def is_equipped(python: str, minor: int) -> bool:
-    """Whether it is this version, and has the packages."""
+    """Return whether the interpreter has this version and the required packages."""
     code = "import sys, aiohttp, msgspec, pysyncobj; print(sys.version_info[1])"
     tried = subprocess.run([python, "-c", code], capture_output=True, text=True, timeout=60)
     return tried.stdout.strip() == str(minor)

@@ -1,4 +1,4 @@
-"""What observers are told of a world is what happens in it, once and in order."""
+"""Observers receive every event once and in order."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CALM = replace(PROFILES["three"], seconds=5.0)
 
 
 class Notes(Observer):
-    """Notes everything."""
+    """Observer that records all events."""
 
     def __init__(self) -> None:
         self.world: World | None = None

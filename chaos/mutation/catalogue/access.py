@@ -1,4 +1,4 @@
-"""Faults in who may do what."""
+"""Mutations of access control."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ MUTATIONS = (
     Mutation(
         "rights-at-the-door-only",
         "access",
-        "A right is not looked at again when the command is applied.",
+        "Permissions are not rechecked when a command is applied.",
         (
             Edit(
                 "machine.execution:Execution._carry_out",
@@ -27,7 +27,7 @@ MUTATIONS = (
     Mutation(
         "revoked-credential-works",
         "access",
-        "A credential that was revoked is good for as long as its identity is there.",
+        "A revoked credential stays valid while its identity exists.",
         (
             Edit(
                 "machine.access.changes:Changes.delete_credential",
@@ -41,7 +41,7 @@ MUTATIONS = (
     Mutation(
         "prefix-but-its-last-letter",
         "access",
-        "A rule is about all names that begin nearly as it says.",
+        "A rule ignores the last character of its prefix.",
         (
             Edit(
                 "machine.access.access:reach_of",
@@ -55,7 +55,7 @@ MUTATIONS = (
     Mutation(
         "last-admin-goes",
         "access",
-        "The last who may change access loses that right.",
+        "The last administrator can lose the right to manage access.",
         (
             Edit(
                 "machine.access.changes:Changes._keep_an_admin",
@@ -69,7 +69,7 @@ MUTATIONS = (
     Mutation(
         "wait-outlives-its-right",
         "access",
-        "Who waits for a lock gets it, though he may not have it any more.",
+        "A waiter is granted a lock after losing permission for it.",
         (
             Edit(
                 "machine.access.revocation:EndedRights.refusal",
@@ -83,7 +83,7 @@ MUTATIONS = (
     Mutation(
         "answer-not-looked-at-again",
         "access",
-        "A door answers a read by the rights that it knew when it was asked.",
+        "Permissions are not rechecked when a read completes.",
         (Edit("server.api.auth:Auth.answered", "elif reads(route):", "elif False:"),),
         within=20,
         base="access",

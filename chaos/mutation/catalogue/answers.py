@@ -1,4 +1,4 @@
-"""Faults in what is done once and answered once."""
+"""Mutations of request deduplication and of the delivery of outcomes."""
 
 from chaos.mutation.focus import CUTS, KILLS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "retry-applied-twice",
         "answers",
-        "A request that comes again is executed again.",
+        "A retried request is executed again.",
         (
             Edit("machine.execution:Execution.answer", "if known is not None:", "if False:"),
             Edit("machine.execution:Execution.answer_batch", "if known is not None:", "if False:"),
@@ -19,20 +19,20 @@ MUTATIONS = (
     Mutation(
         "answers-lost-in-a-snapshot",
         "answers",
-        "A snapshot does not hold the answers that retries are to get.",
+        "Snapshots omit the replies stored for retries.",
         (Edit("machine.machine:Machine._tables", "        self.answers.answers,\n", ""),),
         focus=SNAPSHOTS,
     ),
     Mutation(
         "low-ignored",
         "answers",
-        "Answers that no retry will ask for are kept.",
+        "Stored replies are kept after no retry can need them.",
         (Edit("machine.requests.dedup:RequestDedup._note", "if low > gateway.low:", "if False:"),),
     ),
     Mutation(
         "answer-of-another-request",
         "answers",
-        "A request gets the answer that was stored for the one before it.",
+        "A request gets the stored reply of the previous request.",
         (
             Edit(
                 "machine.requests.dedup:RequestDedup.begin",
@@ -44,8 +44,7 @@ MUTATIONS = (
     Mutation(
         "members-differ",
         "machine",
-        "What ends with a session ends in another order on every second member, and nobody compares"
-        " digests.",
+        "Every second member cleans up a session in reverse order, and digests are not compared.",
         (
             Edit(
                 "machine.store.tables:Store.__init__",
@@ -71,7 +70,7 @@ MUTATIONS = (
     Mutation(
         "bug-not-undone",
         "machine",
-        "What a failing command had changed before it failed stays, on every member alike.",
+        "A failing command's partial changes are not rolled back on any member.",
         (
             Edit(
                 "machine.execution:Execution._undo",
@@ -92,7 +91,7 @@ MUTATIONS = (
     Mutation(
         "retry-under-no-id",
         "gateway",
-        "A retry is sent without the id of the request.",
+        "A retry is sent without its request id.",
         (
             Edit(
                 "server.gateway.pending_commands:PendingCommands._try_again",
@@ -113,7 +112,7 @@ MUTATIONS = (
     Mutation(
         "unknown-told-as-refused",
         "gateway",
-        "A caller whose command may have been executed is told that it was not.",
+        "A timed-out command that may have been executed is reported as rejected.",
         (
             Edit(
                 "server.gateway.pending_commands:Submission.run_out",
@@ -127,7 +126,7 @@ MUTATIONS = (
     Mutation(
         "unknown-told-as-done",
         "gateway",
-        "An attempt whose outcome is unknown is given up at once, as refused.",
+        "An attempt with an unknown outcome is reported as rejected instead of retried.",
         (
             Edit(
                 "server.gateway.pending_commands:SentEntry._outcome",
@@ -148,7 +147,7 @@ MUTATIONS = (
     Mutation(
         "grant-not-told",
         "gateway",
-        "Who waited and was granted the lock is told what the next one is told.",
+        "A waiter's outcome is delivered to the next waiter.",
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.event",
@@ -162,7 +161,7 @@ MUTATIONS = (
     Mutation(
         "keepalives-mixed-up",
         "gateway",
-        "Keepalives that travel together get each other's answers.",
+        "Batched keepalives get each other's replies.",
         (
             Edit(
                 "server.gateway.gateway:Gateway._send_gathered",
@@ -176,7 +175,7 @@ MUTATIONS = (
     Mutation(
         "never-answered",
         "gateway",
-        "A command whose time is over is never answered.",
+        "A command that times out never gets a response.",
         (
             Edit(
                 "server.gateway.pending_commands:_Deadlines._ring",

@@ -1,4 +1,4 @@
-"""Faults in entries that hold several commands."""
+"""Mutations of batches and fast paths."""
 
 from chaos.mutation.focus import CALM, CUTS
 from chaos.mutation.mutation import Mutation
@@ -11,13 +11,13 @@ WAITS = {
     "pause": 0.2,
     "faults": {"reset": 3, "slow_link": 2, "kill_leader": 2},
 }
-"""Many callers wait for few locks, and many attempts have an unknown outcome."""
+"""High lock contention, and many attempts with an unknown outcome."""
 
 MUTATIONS = (
     Mutation(
         "batch-command-lost",
         "batches",
-        "The last command of a batch is not carried out.",
+        "The last command of a batch is not executed.",
         (
             Edit(
                 "machine.execution:Execution.answer_batch",
@@ -30,7 +30,7 @@ MUTATIONS = (
     Mutation(
         "batch-answers-swapped",
         "batches",
-        "The callers of a batch get its answers in reverse order.",
+        "The replies of a batch are delivered in reverse order.",
         (
             Edit(
                 "server.gateway.in_flight:SentEntry._settle",
@@ -43,14 +43,14 @@ MUTATIONS = (
     Mutation(
         "batch-with-one-revision",
         "batches",
-        "All commands of a batch are answered with the revision of the first.",
+        "All commands of a batch report the revision of the first.",
         (Edit("server.gateway.in_flight:Submission.settle_in_batch", "first + place", "first"),),
         focus=CALM,
     ),
     Mutation(
         "release-behind-an-expiry-of-its-batch",
         "batches",
-        "What is due ends before the commands with priority of a batch are carried out.",
+        "Deadlines fire before the priority commands of a batch are executed.",
         (
             Edit(
                 "machine.execution:Execution.answer_batch",
@@ -63,7 +63,7 @@ MUTATIONS = (
     Mutation(
         "batch-carried-out-again",
         "batches",
-        "A batch that is repeated is carried out again.",
+        "A retried batch is executed again.",
         (Edit("machine.execution:Execution.answer_batch", "if known is not None:", "if False:"),),
         within=10,
         focus=CUTS,
@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "batch-repeats-that-a-wait-goes-on",
         "batches",
-        "A repeated batch answers that an acquire waits, although it was granted meanwhile.",
+        "A retried batch reports an acquire as queued although it has been granted.",
         (
             Edit(
                 "machine.requests.dedup:RequestDedup.present",

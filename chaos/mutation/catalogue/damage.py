@@ -1,4 +1,4 @@
-"""Faults in what a member does when the end of its journal was damaged."""
+"""Mutations of recovery from a corrupted journal tail."""
 
 from typing import Any
 
@@ -12,13 +12,13 @@ TAILS: dict[str, Any] = {
     "load": 60.0,
     "faults": {"flip_needed_tail": 5, "flip_tail": 1, "kill": 1},
 }
-"""Members that lose what they acknowledged, while few others have it."""
+"""Members lose acknowledged entries that few others hold."""
 
 MUTATIONS = (
     Mutation(
         "cut-tail-votes",
         "journal",
-        "A member that lost the end of its log votes all the same.",
+        "A member that lost its log's tail still votes.",
         (
             Edit(
                 "consensus.raft.elections:Electing.on_pre_vote_request",
@@ -37,7 +37,7 @@ MUTATIONS = (
     Mutation(
         "cut-tail-taken-for-unfinished",
         "journal",
-        "Damage behind the last sync marker is taken for a write that was not finished.",
+        "Corruption after the last sync marker is treated as an incomplete write.",
         (
             Edit(
                 "consensus.storage.recovery:_Reader._judge",
@@ -51,7 +51,7 @@ MUTATIONS = (
     Mutation(
         "damaged-header-taken-for-a-spare",
         "journal",
-        "A new file whose header is damaged is taken for one that was never begun.",
+        "A new segment with a corrupted header is treated as unused.",
         (
             Edit(
                 "consensus.storage.recovery:_Reader._judge_headless",
@@ -65,7 +65,7 @@ MUTATIONS = (
     Mutation(
         "cut-tail-forgotten-at-the-next-start",
         "journal",
-        "A member that lost the end of its log, and starts once more, knows nothing of it.",
+        "A member forgets on its next restart that it lost its log's tail.",
         (
             Edit(
                 "consensus.storage.recovery:_Reader.recover",
@@ -79,7 +79,7 @@ MUTATIONS = (
     Mutation(
         "cut-tail-healed-by-any-append",
         "journal",
-        "A member that lost the end of its log votes again as soon as it hears a leader.",
+        "A member that lost its log's tail votes again after any append from a leader.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.on_append",
@@ -93,7 +93,7 @@ MUTATIONS = (
     Mutation(
         "cut-tail-stands",
         "journal",
-        "A member that lost the end of its log stands for election.",
+        "A member that lost its log's tail becomes a candidate.",
         (Edit("consensus.raft.elections:Electing.elect", "or self.log.tail_cut", ""),),
         within=10,
         focus=TAILS,

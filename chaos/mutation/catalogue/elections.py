@@ -1,4 +1,4 @@
-"""Faults in who may lead."""
+"""Mutations of Raft leader election."""
 
 from chaos.mutation.focus import CUTS, KILLS, RIVALS, WIPES
 from chaos.mutation.mutation import Mutation
@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "vote-twice",
         "elections",
-        "A member votes for everybody who asks in its term.",
+        "A member votes for every candidate of its term.",
         (
             Edit(
                 "consensus.rules.elections:grants_vote",
@@ -23,7 +23,7 @@ MUTATIONS = (
     Mutation(
         "vote-forgotten",
         "elections",
-        "A vote is kept in memory alone, and is forgotten by a restart.",
+        "A vote is kept only in memory and lost on restart.",
         (
             Edit(
                 "consensus.raft.elections:Electing.on_vote_request",
@@ -50,7 +50,7 @@ MUTATIONS = (
     Mutation(
         "vote-for-a-shorter-log",
         "elections",
-        "Whoever asks gets the vote, however much its log lacks.",
+        "A candidate gets votes even if its log is out of date.",
         (
             Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", ""),
             Edit("consensus.rules.elections:grants_pre_vote", " and theirs >= mine", ""),
@@ -61,7 +61,7 @@ MUTATIONS = (
     Mutation(
         "quorum-one-short",
         "elections",
-        "One vote less than a majority makes a leader.",
+        "A candidate wins with one vote less than a majority.",
         (
             Edit(
                 "consensus.rules.elections:is_quorum",
@@ -74,7 +74,7 @@ MUTATIONS = (
     Mutation(
         "deposed-leader-keeps-answering",
         "elections",
-        "A leader that hears of a higher term takes the term and goes on leading.",
+        "A leader adopts a higher term without stepping down.",
         (
             Edit(
                 "consensus.raft.elections:Electing.follow",
@@ -87,7 +87,7 @@ MUTATIONS = (
     Mutation(
         "new-leader-drops-what-is-not-committed",
         "elections",
-        "A new leader begins with the log up to its commit index.",
+        "A new leader truncates its log to its commit index.",
         (
             Edit(
                 "consensus.raft.core:Core.lead_from_here",
@@ -103,7 +103,7 @@ MUTATIONS = (
     Mutation(
         "wiped-member-votes",
         "membership",
-        "A member that lost its data folder comes back as the voter it was.",
+        "A member that lost its data directory returns as the same voter.",
         (
             Edit(
                 "consensus.bootstrap.startup:_create",
@@ -117,7 +117,7 @@ MUTATIONS = (
     Mutation(
         "stale-answer-counted",
         "transport",
-        "What a data folder that is gone answered is counted for the one in its place.",
+        "Responses from one incarnation of a member are counted for another.",
         (
             Edit(
                 "consensus.raft.core:Core.same_folder",

@@ -1,4 +1,4 @@
-"""Faults in what a commit rests on, and in telling what was decided."""
+"""Mutations of transaction guards and decision callbacks."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
@@ -10,7 +10,7 @@ MUTATIONS = (
     Mutation(
         "guards-not-judged",
         "transactions",
-        "Guards are looked at when a transaction begins, and not when it commits.",
+        "Guards are checked when a transaction begins, but not when it commits.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions._commit",
@@ -23,7 +23,7 @@ MUTATIONS = (
     Mutation(
         "guard-on-any-token",
         "transactions",
-        "A guard on a lock holds while anybody has the lock.",
+        "A lock guard holds if the lock has any holder.",
         (
             Edit(
                 "machine.transactions.guards:Guards._holds",
@@ -51,7 +51,7 @@ MUTATIONS = (
     Mutation(
         "guard-on-any-owner",
         "transactions",
-        "A guard on the owner of a key holds whoever owns it.",
+        "A key-owner guard holds if the key has any owner.",
         (
             Edit(
                 "machine.transactions.guards:Guards._holds",
@@ -65,7 +65,7 @@ MUTATIONS = (
     Mutation(
         "vote-behind-the-rollback",
         "transactions",
-        "A participant that has rolled back may vote as it did before.",
+        "A participant can repeat its vote after rolling back.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions.vote",
@@ -79,7 +79,7 @@ MUTATIONS = (
     Mutation(
         "any-answer-acknowledges",
         "callbacks",
-        "Whatever a participant answers when it is told a decision counts as its acknowledgement.",
+        "Any HTTP status from a callback counts as an acknowledgement.",
         (
             Edit(
                 "server.callbacks.notifier:DecisionNotifier._try",
@@ -92,7 +92,7 @@ MUTATIONS = (
     Mutation(
         "told-by-anybody",
         "callbacks",
-        "A member that does not lead tells decisions, too.",
+        "Followers send decision callbacks too.",
         (
             Edit(
                 "server.callbacks.notifier:DecisionNotifier.leader_changed",
@@ -105,7 +105,7 @@ MUTATIONS = (
     Mutation(
         "left-untold-by-the-next-leader",
         "callbacks",
-        "A new leader tells what is decided under it, and not what the last one left.",
+        "A new leader does not send the callbacks that its predecessor left pending.",
         (
             Edit(
                 "server.callbacks.notifier:DecisionNotifier.leader_changed",

@@ -1,4 +1,4 @@
-"""Faults in what is done once under a caller's own key."""
+"""Mutations of idempotency keys."""
 
 from chaos.mutation.focus import CUTS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
@@ -10,14 +10,14 @@ MUTATIONS = (
     Mutation(
         "keys-lost-in-a-snapshot",
         "keys",
-        "A snapshot does not hold what was done under callers' keys.",
+        "Snapshots omit idempotency keys.",
         (Edit("machine.machine:Machine._tables", "        self.keys.table,\n", ""),),
         focus={**SNAPSHOTS, **KEYED},
     ),
     Mutation(
         "key-not-known-while-it-waits",
         "keys",
-        "A repeat of an acquire that waits in a queue counts as the first.",
+        "A retry of a queued acquire is treated as a new request.",
         (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.once",
@@ -30,7 +30,7 @@ MUTATIONS = (
     Mutation(
         "key-kept-by-its-node",
         "keys",
-        "What was done under a key is known again through the same node only.",
+        "An idempotency key is recognized only through the node that first received it.",
         (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.once",
@@ -45,7 +45,7 @@ MUTATIONS = (
     Mutation(
         "fetched-grant-given-back",
         "keys",
-        "A grant is given back when its first attempt's caller is gone, whoever fetched it since.",
+        "A grant is released when its first attempt is cancelled, even if a retry received it.",
         (
             Edit(
                 "machine.replays:Repeats._join",
@@ -59,8 +59,7 @@ MUTATIONS = (
     Mutation(
         "taken-back-and-remembered",
         "keys",
-        "An acquire that was taken back keeps its key: who comes again is told of a grant that is"
-        " over.",
+        "A cancelled acquire keeps its key, so a retry receives a grant that has ended.",
         (
             Edit(
                 "machine.requests.idempotency:IdempotencyKeys.settle",

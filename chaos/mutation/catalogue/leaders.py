@@ -1,4 +1,4 @@
-"""Faults in elections of callers, and in slots."""
+"""Mutations of client leader elections and run-once slots."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
@@ -9,7 +9,7 @@ MUTATIONS = (
     Mutation(
         "value-goes-with-its-leader",
         "elections of callers",
-        "When nobody leads any more, what the last leader proclaimed is forgotten.",
+        "An election loses its proclaimed value when it becomes vacant.",
         (
             Edit(
                 "machine.locks.elections:Elections._vacate",
@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "former-leader-proclaims",
         "elections of callers",
-        "Whoever led once may set the value, with the token of a term that is over.",
+        "A former leader can set the value with a stale token.",
         (
             Edit(
                 "machine.locks.elections:Elections.proclaim",
@@ -36,7 +36,7 @@ MUTATIONS = (
     Mutation(
         "slot-for-everybody",
         "slots",
-        "A slot that is taken is given to the next claimant, too.",
+        "A claimed slot is also granted to the next claimant.",
         (
             Edit(
                 "machine.locks.once:Once.known",

@@ -1,4 +1,4 @@
-"""Faults in time, sessions and what lives with them."""
+"""Mutations of cluster time, sessions and leases."""
 
 from chaos.mutation.focus import KILLS, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
@@ -11,7 +11,7 @@ MUTATIONS = (
     Mutation(
         "clock-leaps-at-a-failover",
         "clock",
-        "The clock of a new leader begins five seconds ahead.",
+        "A new leader's clock starts five seconds ahead.",
         (
             Edit(
                 "consensus.raft.proposals:Serving._first_applied",
@@ -25,7 +25,7 @@ MUTATIONS = (
     Mutation(
         "clock-runs-fast-after-a-failover",
         "clock",
-        "The clock of every leader but the first runs at twice its pace.",
+        "Cluster time runs at double speed after its first three seconds.",
         (
             Edit(
                 "consensus.rules.clock:ClusterClock.read",
@@ -38,7 +38,7 @@ MUTATIONS = (
     Mutation(
         "clock-stands-still",
         "clock",
-        "No time passes between two entries of a leader's.",
+        "Cluster time advances at a tenth of its speed.",
         (
             Edit(
                 "consensus.rules.clock:ClusterClock.read",
@@ -51,7 +51,7 @@ MUTATIONS = (
     Mutation(
         "nothing-expires-by-itself",
         "clock",
-        "No entry is written when something is due and nobody asks for anything.",
+        "An idle leader appends no entry when a deadline passes.",
         (
             Edit(
                 "consensus.raft.proposals:Serving._advance_clock",
@@ -65,7 +65,7 @@ MUTATIONS = (
     Mutation(
         "session-lives-too-long",
         "sessions",
-        "A session that is over lives three seconds more.",
+        "A session expires three seconds late.",
         (
             Edit(
                 "machine.sessions:Sessions.live",
@@ -88,7 +88,7 @@ MUTATIONS = (
     Mutation(
         "keepalive-adds-up",
         "sessions",
-        "A keepalive lengthens the session from its end, not from now.",
+        "A keepalive extends the session from its old expiry instead of from now.",
         (
             Edit(
                 "machine.sessions:Sessions._extend",
@@ -102,7 +102,7 @@ MUTATIONS = (
     Mutation(
         "members-outlive-their-session",
         "rings",
-        "The ring members of a session that has ended stay.",
+        "Ring members remain after their session ends.",
         (Value("machine.sessions:ENDING", ("wait", "transaction", "grant")),),
         within=10,
         focus=SESSIONS,
@@ -110,7 +110,7 @@ MUTATIONS = (
     Mutation(
         "transactions-outlive-their-session",
         "transactions",
-        "The open transactions of a session that has ended stay open.",
+        "Transactions stay open after their session ends.",
         (
             Value("machine.sessions:ENDING", ("wait", "grant", "member")),
             Edit(
@@ -125,7 +125,7 @@ MUTATIONS = (
     Mutation(
         "lease-from-the-wrong-moment",
         "locks",
-        "A refreshed lease begins where the old one would have ended.",
+        "A refresh extends the lease from its old expiry instead of from now.",
         (
             Edit(
                 "machine.locks.grants:Grants.extend",
@@ -141,7 +141,7 @@ MUTATIONS = (
     Mutation(
         "lease-ends-early",
         "locks",
-        "A lease counts as over a fifth of a second before it is.",
+        "A lease counts as expired 200 ms early.",
         (
             Edit(
                 "machine.locks.grants:Grants.live",
@@ -155,7 +155,7 @@ MUTATIONS = (
     Mutation(
         "deadlines-lost-at-a-restore",
         "snapshots",
-        "What a snapshot holds of deadlines is not read, so nothing expires that was there.",
+        "Deadlines are not restored from a snapshot, so restored objects never expire.",
         (
             Edit(
                 "machine.machine:Machine._load",
@@ -168,7 +168,7 @@ MUTATIONS = (
     Mutation(
         "token-reused-after-a-restore",
         "snapshots",
-        "After a restore tokens are counted from one again.",
+        "Tokens restart at 1 after a snapshot is restored.",
         (
             Edit(
                 "machine.machine:Machine._load",

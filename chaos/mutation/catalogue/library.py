@@ -1,4 +1,4 @@
-"""Faults in several locks at once, in reentrancy, and in the client library."""
+"""Mutations of multi-locks, reentrancy and the client library."""
 
 from chaos.mutation.focus import CALM
 from chaos.mutation.mutation import Mutation
@@ -17,7 +17,7 @@ MUTATIONS = (
     Mutation(
         "several-beyond-the-room",
         "locks",
-        "Who waits for several locks gets them when the first of them is free.",
+        "A multi-lock waiter is granted all its locks when only the first is free.",
         (
             Edit(
                 "machine.locks.scheduler:LockScheduler._may_have_all",
@@ -31,7 +31,7 @@ MUTATIONS = (
     Mutation(
         "several-passed-by-anybody",
         "locks",
-        "Who waits for several locks is passed by whoever wants one of them.",
+        "Any client can overtake a multi-lock waiter.",
         (
             Edit(
                 "machine.locks.scheduler:LockScheduler.has_one_of",
@@ -46,7 +46,7 @@ MUTATIONS = (
     Mutation(
         "first-release-ends-it",
         "locks",
-        "A lock that its holder has twice is free after one release.",
+        "A lock acquired twice by its holder is free after one release.",
         (Edit("machine.locks.locks:Locks.release", "if grant.again:", "if False:"),),
         within=20,
         focus=SHARING,
@@ -54,7 +54,7 @@ MUTATIONS = (
     Mutation(
         "lease-counted-from-the-answer",
         "client",
-        "A client that is cut off believes in its lock for a second longer than the cluster.",
+        "A partitioned client trusts its lease a second longer than the cluster does.",
         (
             Edit(
                 "client.leases:Lease.renewed",
@@ -68,7 +68,7 @@ MUTATIONS = (
     Mutation(
         "loss-unnoticed",
         "client",
-        "A client says that it holds a lock until it gives that back.",
+        "A client reports a lock as held until it releases it.",
         (
             Edit(
                 "client.book:Held.remaining",

@@ -1,4 +1,4 @@
-"""Faults in what members send each other, and in how members come and go."""
+"""Mutations of the peer transport and of membership tracking."""
 
 from chaos.mutation.focus import GARBAGE, MEMBERS, RESETS
 from chaos.mutation.mutation import Mutation
@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "frame-checksum-not-checked",
         "transport",
-        "A frame whose checksum is wrong is read.",
+        "A frame with a wrong checksum is accepted.",
         (
             Edit(
                 "consensus.transport.frames:FrameReader._decode", "zlib.crc32(body) != crc", "False"
@@ -20,7 +20,7 @@ MUTATIONS = (
     Mutation(
         "called-no-more",
         "transport",
-        "A member whose connection broke is not called again.",
+        "A broken peer connection is not re-established.",
         (
             Edit(
                 "consensus.transport.transport:PeerTransport.lost",
@@ -33,7 +33,7 @@ MUTATIONS = (
     Mutation(
         "forwarded-twice",
         "transport",
-        "A proposal that is sent on to the leader is sent twice.",
+        "A proposal is forwarded to the leader twice and not deduplicated.",
         (
             Edit(
                 "consensus.raft.proposals:Serving.take_proposals",
@@ -48,7 +48,7 @@ MUTATIONS = (
     Mutation(
         "cut-configuration-stays",
         "membership",
-        "The members of an entry that was cut from the log stay in force.",
+        "A configuration stays in effect after its entry is truncated.",
         (
             Edit(
                 "consensus.rules.membership:ConfigurationHistory.cut",
@@ -63,7 +63,7 @@ MUTATIONS = (
     Mutation(
         "learner-never-promoted",
         "membership",
-        "A member that came back as a learner stays one.",
+        "A member that rejoined as a learner is never promoted.",
         (
             Edit(
                 "consensus.raft.raft:Raft._promote",

@@ -1,4 +1,4 @@
-"""Faults in how the members of a cluster are changed."""
+"""Mutations of membership changes."""
 
 from typing import Any
 
@@ -17,13 +17,13 @@ CHANGES: dict[str, Any] = {
         "isolate_leader": 1,
     },
 }
-"""Leaders that come and go, and are asked for more changes than they may make."""
+"""Frequent elections, and more membership changes than a leader may accept."""
 
 MUTATIONS = (
     Mutation(
         "change-before-an-entry-of-its-own",
         "membership",
-        "A leader changes the members before it has committed an entry of its own term.",
+        "A leader changes membership before committing an entry of its own term.",
         (
             Edit(
                 "consensus.raft.raft:Raft.change_configuration",
@@ -37,7 +37,7 @@ MUTATIONS = (
     Mutation(
         "changes-pile-up",
         "membership",
-        "A leader changes the members while another change is under way.",
+        "A leader changes membership while another change is in progress.",
         (
             Edit(
                 "consensus.raft.raft:Raft.change_configuration",
@@ -51,7 +51,7 @@ MUTATIONS = (
     Mutation(
         "two-changes-in-one",
         "membership",
-        "One change may take away two voters.",
+        "One membership change can remove two voters.",
         (
             Edit(
                 "consensus.rules.membership:is_single_change",
@@ -65,7 +65,7 @@ MUTATIONS = (
     Mutation(
         "snapshot-of-members-to-be",
         "membership",
-        "A snapshot holds the members by the log's end, committed or not.",
+        "A snapshot stores the log's latest configuration, even if it is uncommitted.",
         (
             Edit(
                 "consensus.raft.snapshotter:Packing.take_snapshot",

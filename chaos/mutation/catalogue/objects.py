@@ -1,4 +1,4 @@
-"""Faults in locks, rings, transactions and the simple protocol."""
+"""Mutations of locks, rings, transactions and the simple protocol."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit, Value
@@ -14,7 +14,7 @@ MUTATIONS = (
     Mutation(
         "two-holders",
         "locks",
-        "A lock that is held is given to the next who asks.",
+        "A held lock is granted to a second client.",
         (
             Edit(
                 "machine.locks.locks:Locks.check_free",
@@ -27,7 +27,7 @@ MUTATIONS = (
     Mutation(
         "token-counted-by-lock",
         "locks",
-        "A lock that became free counts its tokens anew.",
+        "Every seventh grant can reuse an earlier token.",
         (
             Edit(
                 "machine.locks.grants:Grants.give",
@@ -42,7 +42,7 @@ MUTATIONS = (
     Mutation(
         "release-without-the-token",
         "locks",
-        "Whoever names a lock may release and refresh it.",
+        "Any client can release or refresh a lock without its token.",
         (
             Edit(
                 "machine.locks.locks:Locks._held",
@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "last-come-first-served",
         "locks",
-        "A lock goes to the last who waits.",
+        "A lock is granted to the newest waiter.",
         (
             Edit(
                 "machine.locks.scheduler:LockScheduler.serve",
@@ -85,7 +85,7 @@ MUTATIONS = (
     Mutation(
         "wait-end-ignored",
         "locks",
-        "A wait goes on when its time is over.",
+        "A wait continues after its timeout.",
         (
             Edit(
                 "machine.locks.queue:Queues.append",
@@ -114,7 +114,7 @@ MUTATIONS = (
     Mutation(
         "waiter-forgotten",
         "locks",
-        "A lock that is released is free, whoever waits for it.",
+        "A release frees the lock without serving its waiters.",
         (
             Edit(
                 "machine.locks.scheduler:LockScheduler.free",
@@ -128,7 +128,7 @@ MUTATIONS = (
     Mutation(
         "dead-waiter-granted",
         "locks",
-        "A waiter whose session has ended stays in the queue, and gets the lock.",
+        "A waiter stays queued after its session ends and is granted the lock.",
         (
             Value("machine.sessions:ENDING", ("transaction", "grant", "member")),
             Edit(
@@ -156,7 +156,7 @@ MUTATIONS = (
     Mutation(
         "ring-version-not-raised",
         "rings",
-        "A member that is changed or leaves makes no new version of its ring.",
+        "Updating or removing a ring member does not increment the version.",
         (
             Edit(
                 "machine.rings.rings:Rings._next",
@@ -169,7 +169,7 @@ MUTATIONS = (
     Mutation(
         "member-does-not-leave",
         "rings",
-        "A member that leaves is still in the ring, with a new version.",
+        "Leaving a ring increments its version but keeps the member.",
         (
             Edit(
                 "machine.rings.rings:Rings._place",
@@ -182,7 +182,7 @@ MUTATIONS = (
     Mutation(
         "lookup-by-an-older-version",
         "rings",
-        "A key is looked up in the ring as it was before its last change.",
+        "A lookup uses the ring's previous version.",
         (
             Edit(
                 "machine.rings.points:RingPoints.of",
@@ -195,7 +195,7 @@ MUTATIONS = (
     Mutation(
         "decision-without-a-vote",
         "transactions",
-        "A transaction commits although somebody has not voted.",
+        "A transaction commits although a vote is missing.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions.commit", "if missing:", "if False:"
@@ -219,7 +219,7 @@ MUTATIONS = (
     Mutation(
         "abort-after-commit",
         "transactions",
-        "A rollback takes a commit back.",
+        "A rollback overrides a commit.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions.rollback",
@@ -232,7 +232,7 @@ MUTATIONS = (
     Mutation(
         "timeout-not-applied",
         "transactions",
-        "A transaction stays open when its time is over.",
+        "A transaction stays open after its timeout.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions._over",
@@ -251,7 +251,7 @@ MUTATIONS = (
     Mutation(
         "timeout-too-early",
         "transactions",
-        "A transaction is aborted three tenths of a second before its time.",
+        "A transaction times out 300 ms early.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions._over",
@@ -279,7 +279,7 @@ MUTATIONS = (
     Mutation(
         "acknowledgement-lost",
         "transactions",
-        "Of several acknowledgements only the last is kept.",
+        "Each acknowledgement erases the earlier ones.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions._acked",
@@ -293,7 +293,7 @@ MUTATIONS = (
     Mutation(
         "prepared-over",
         "simple",
-        "A prepare takes the place of one that is not decided.",
+        "A prepare replaces an undecided one.",
         (
             Edit(
                 "machine.simple:Simple.prepare",
@@ -321,7 +321,7 @@ MUTATIONS = (
     Mutation(
         "one-permit-too-many",
         "locks",
-        "Who waited is let in where one permit is missing.",
+        "A waiter is granted a semaphore although one permit is missing.",
         (
             Edit(
                 "machine.locks.scheduler:LockScheduler.serve",
@@ -335,7 +335,7 @@ MUTATIONS = (
     Mutation(
         "reader-passes-a-writer",
         "locks",
-        "Who shares a lock is let in past those who wait.",
+        "A shared acquire overtakes queued waiters.",
         (
             Edit(
                 "machine.locks.locks:Locks.check_free",
@@ -349,7 +349,7 @@ MUTATIONS = (
     Mutation(
         "delay-forgotten",
         "locks",
-        "A lock is free at once when its holder is lost, whatever delay it asked for.",
+        "The lock delay is ignored when a holder is lost.",
         (
             Edit(
                 "machine.locks.grants:Grants.closed_until",

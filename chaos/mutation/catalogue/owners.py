@@ -1,4 +1,4 @@
-"""Faults in rings that hand over."""
+"""Mutations of key handoff in rings."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "any-acknowledgement-counts",
         "handoff",
-        "A member that acknowledged a version is taken to have let go of what it lost later.",
+        "Acknowledging a version also releases the keys that the member lost in later ones.",
         (
             Edit(
                 "machine.rings.handoff:Handoff.acknowledge",
@@ -40,7 +40,7 @@ MUTATIONS = (
     Mutation(
         "ownership-without-a-new-token",
         "handoff",
-        "A new owner of a key gets the token of the one before.",
+        "A key's new owner gets the previous owner's token.",
         (
             Edit(
                 "machine.rings.handoff:_taken",

@@ -1,5 +1,6 @@
-"""Faults in what happens seldom: full queues, callers that hang up, waits across a snapshot, a
-snapshot in pieces, rings that are made again, reads that are to be new enough."""
+"""Mutations of rare paths: full queues, client disconnects, waits across a snapshot, chunked
+snapshots, recreated rings and reads with a minimum revision.
+"""
 
 from typing import Any
 
@@ -45,7 +46,7 @@ MUTATIONS = (
     Mutation(
         "no-bound-of-commands",
         "gateway",
-        "However many commands have no outcome yet, another one is taken.",
+        "The limit on pending commands is ignored.",
         (
             Edit(
                 "server.gateway.pending_commands:PendingCommands._check_room",
@@ -58,7 +59,7 @@ MUTATIONS = (
     Mutation(
         "no-bound-of-numbers",
         "gateway",
-        "Requests are numbered beyond what the machine keeps answers for.",
+        "Request numbers can exceed the deduplication window.",
         (
             Edit(
                 "server.gateway.pending_commands:PendingCommands._check_room",
@@ -72,7 +73,7 @@ MUTATIONS = (
     Mutation(
         "no-bound-of-proposals",
         "proposals",
-        "However many proposals wait for their turn, another one is taken.",
+        "The limit on queued proposals is ignored.",
         (
             Edit(
                 "consensus.raft.pending:ProposalQueue.put",
@@ -85,7 +86,7 @@ MUTATIONS = (
     Mutation(
         "no-bound-of-acquires",
         "gateway",
-        "However many acquires wait at a node, another one is taken.",
+        "The limit on waiting acquires is ignored.",
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.is_full",
@@ -98,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "no-bound-of-reads",
         "gateway",
-        "However many reads wait at a node, another one is taken.",
+        "The limit on waiting reads is ignored.",
         (
             Edit(
                 "server.gateway.read_batcher:ReadBatcher.linearizable",
@@ -111,7 +112,7 @@ MUTATIONS = (
     Mutation(
         "wait-outlives-its-caller",
         "gateway",
-        "Who hangs up while an acquire waits is granted the lock when the turn comes.",
+        "A waiter is granted the lock after its client has disconnected.",
         (
             Edit(
                 "server.gateway.waiters:LockWaiters._give_up",
@@ -124,7 +125,7 @@ MUTATIONS = (
     Mutation(
         "place-not-given-back",
         "gateway",
-        "The place in the queue of who hung up is not given back.",
+        "A disconnected client's wait is not cancelled in the replicated queue.",
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.finish",
@@ -137,7 +138,7 @@ MUTATIONS = (
     Mutation(
         "wait-passed-over",
         "gateway",
-        "A snapshot took the place of entries, and nobody looks for the waits that ended in them.",
+        "Waits that ended in entries replaced by a snapshot are never completed.",
         (
             Edit(
                 "server.gateway.gateway:Gateway.resync",
@@ -151,7 +152,7 @@ MUTATIONS = (
     Mutation(
         "first-piece-taken-for-all",
         "snapshots",
-        "The first piece of a snapshot is taken for the whole file.",
+        "The first chunk of a snapshot is treated as the whole file.",
         (
             Edit(
                 "consensus.raft.snapshot_transfer:SnapshotReceiver.chunk",
@@ -164,7 +165,7 @@ MUTATIONS = (
     Mutation(
         "version-begins-anew",
         "rings",
-        "A ring that is made again begins at version 1.",
+        "A recreated ring restarts at version 1.",
         (
             Edit(
                 "machine.rings.rings:Rings._make",
@@ -178,7 +179,7 @@ MUTATIONS = (
     Mutation(
         "settings-not-changed",
         "rings",
-        "A change of a ring's settings makes a version and changes nothing.",
+        "Changing a ring's settings increments its version but has no effect.",
         (
             Edit(
                 "machine.rings.rings:Rings.put",
@@ -192,7 +193,7 @@ MUTATIONS = (
     Mutation(
         "commit-soon-forgotten",
         "transactions",
-        "A commit is forgotten while a participant has not acknowledged it.",
+        "A commit is forgotten before all participants have acknowledged it.",
         (
             Edit(
                 "machine.transactions.transactions:Transactions._decided",
@@ -205,7 +206,7 @@ MUTATIONS = (
     Mutation(
         "read-not-new-enough",
         "gateway",
-        "A read that is to see a certain revision does not wait for it.",
+        "A read does not wait for its minimum revision.",
         (
             Edit(
                 "server.gateway.gateway:Gateway.read",
@@ -218,7 +219,7 @@ MUTATIONS = (
     Mutation(
         "peek-under-another-revision",
         "gateway",
-        "What a node has, however old, is shown under the next revision.",
+        "A stale read reports a revision that is one too high.",
         (
             Edit(
                 "server.gateway.read_batcher:ReadBatcher.stale",

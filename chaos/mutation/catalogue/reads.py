@@ -1,4 +1,4 @@
-"""Faults in reads, and in what a leader may say without the log."""
+"""Mutations of linearizable reads and other responses that bypass the log."""
 
 from chaos.mutation.focus import CUTS, KILLS
 from chaos.mutation.mutation import Mutation
@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "read-without-a-quorum",
         "reads",
-        "A leader answers reads without asking whether it still leads.",
+        "A leader serves reads without confirming its leadership.",
         (
             Edit(
                 "consensus.raft.reads:ReadRounds.serve",
@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "read-before-the-first-commit",
         "reads",
-        "A new leader answers reads before an entry of its own term is committed.",
+        "A new leader serves reads before committing an entry of its own term.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.send_appends",
@@ -36,7 +36,7 @@ MUTATIONS = (
     Mutation(
         "read-at-a-follower",
         "reads",
-        "A follower answers reads by what it has.",
+        "A follower serves reads from its local state.",
         (
             Edit(
                 "consensus.raft.proposals:Serving.read",
@@ -49,7 +49,7 @@ MUTATIONS = (
     Mutation(
         "read-before-it-is-applied",
         "reads",
-        "A read is answered when its index is known, whether or not it is applied here.",
+        "A read is served before its read index is applied locally.",
         (
             Edit(
                 "consensus.raft.proposals:Serving._when_applied",
@@ -63,7 +63,7 @@ MUTATIONS = (
     Mutation(
         "read-without-the-barrier",
         "gateway",
-        "The gateway reads what is here, as if a stale read had been asked for.",
+        "The gateway treats every read as a stale read.",
         (
             Edit(
                 "server.gateway.gateway:Gateway.read",
@@ -76,7 +76,7 @@ MUTATIONS = (
     Mutation(
         "read-joins-a-barrier-under-way",
         "gateway",
-        "A read that comes while a barrier is asked for is answered with it.",
+        "A read joins a barrier that started before the read arrived.",
         (
             Edit(
                 "server.gateway.read_batcher:ReadBatcher._pass",
@@ -97,7 +97,7 @@ MUTATIONS = (
     Mutation(
         "refusal-without-the-barrier",
         "gateway",
-        "An acquire is refused by what is here, without asking whether it is still so.",
+        "An acquire is rejected from local state without a read barrier.",
         (
             Edit(
                 "server.gateway.waiters:LockWaiters.begin",

@@ -1,4 +1,4 @@
-"""Faults in what is copied, counted and committed."""
+"""Mutations of log replication and commit."""
 
 from chaos.mutation.focus import CUTS, POWER, UNSENT
 from chaos.mutation.mutation import Mutation
@@ -8,14 +8,14 @@ MUTATIONS = (
     Mutation(
         "acknowledge-before-sync",
         "replication",
-        "Votes and acknowledgements leave before what they rest on is durable.",
+        "Votes and acknowledgements are sent before their records are durable.",
         (Edit("consensus.raft.core:Core.send_durable", "self.needs <= self.log.synced", "True"),),
         focus=POWER,
     ),
     Mutation(
         "leader-counts-itself-before-sync",
         "replication",
-        "The leader counts its own copy as soon as it has written it.",
+        "The leader counts its own copy before syncing it.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.count_copies",
@@ -28,14 +28,14 @@ MUTATIONS = (
     Mutation(
         "refusal-counted",
         "replication",
-        "An append that was refused counts as one that was acknowledged.",
+        "A rejected append counts as acknowledged.",
         (Edit("consensus.rules.replication:next_after_answer", "if ok:", "if True:"),),
         focus=CUTS,
     ),
     Mutation(
         "old-leader-heeded",
         "replication",
-        "A follower takes the entries of a leader whose term is over.",
+        "A follower accepts entries from a leader with a stale term.",
         (
             Edit(
                 "consensus.raft.elections:Electing.heed_leader",
@@ -56,7 +56,7 @@ MUTATIONS = (
                 "index > commit and term_at(index) == term",
                 "index > commit",
             ),
-            # One entry each: else the first entry of the leader's own travels with the older ones.
+            # One entry per append, or the leader's no-op would travel with the older entries.
             Edit(
                 "consensus.raft.replication:Replicating._send_entries",
                 "if batch and size > self.settings.batch:",
@@ -82,7 +82,7 @@ MUTATIONS = (
     Mutation(
         "matching-entries-cut",
         "replication",
-        "An append cuts the log also where it holds what the log holds.",
+        "An append truncates the log even if the entries match.",
         (
             Edit(
                 "consensus.rules.replication:plan_append",
@@ -109,7 +109,7 @@ MUTATIONS = (
     Mutation(
         "log-match-not-checked",
         "replication",
-        "A follower appends behind an entry that is not the leader's.",
+        "A follower appends without checking the previous entry's term.",
         (
             Edit(
                 "consensus.rules.replication:plan_append",
@@ -123,7 +123,7 @@ MUTATIONS = (
     Mutation(
         "commit-without-a-match",
         "replication",
-        "A follower commits as much as the leader has, also where its own log goes another way.",
+        "A follower adopts the leader's commit index even if its log diverges.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.on_append",
@@ -144,7 +144,7 @@ MUTATIONS = (
     Mutation(
         "applied-before-committed",
         "replication",
-        "A leader applies what it has appended, before anybody else has it.",
+        "A leader applies entries before they are committed.",
         (
             Edit(
                 "consensus.raft.proposals:Serving.apply_committed",
@@ -158,7 +158,7 @@ MUTATIONS = (
     Mutation(
         "applied-index-jumps",
         "replication",
-        "One entry of fifty is passed over, on every member alike.",
+        "Every member skips every fiftieth entry.",
         (
             Edit(
                 "consensus.raft.proposals:Serving.apply_committed",
@@ -173,7 +173,7 @@ MUTATIONS = (
     Mutation(
         "told-of-another-term",
         "replication",
-        "A caller is told that its entry was applied when another took its place.",
+        "A proposal is reported as applied although another entry replaced it.",
         (
             Edit(
                 "consensus.raft.pending:WaitingCallers.applied",
@@ -192,7 +192,7 @@ MUTATIONS = (
     Mutation(
         "cut-told-as-refused",
         "replication",
-        "A caller whose entry was replaced here is told that it is executed nowhere.",
+        "A locally truncated proposal is reported as rejected instead of unknown.",
         (
             Edit(
                 "consensus.raft.pending:WaitingCallers.cut",

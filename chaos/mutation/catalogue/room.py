@@ -1,4 +1,4 @@
-"""Faults in what is done where disks are full."""
+"""Mutations of full-disk handling."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ FULL: dict[str, Any] = {
     "faults": {"full_disk_of_leader": 1},
     "workloads": ("locks", "sessions", "rings", "transactions"),
 }
-"""The disk of the leader is full for long, and all else is well."""
+"""The leader's disk is full for a long time, with no other faults."""
 
 OFTEN: dict[str, Any] = {**FULL, "pause": 0.7, "faults": {"full_disk": 1}}
 OFTEN_MOST: dict[str, Any] = {**FULL, "pause": 3.0, "faults": {"full_disk_of_majority": 1}}
@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "full-disk-not-heeded",
         "journal",
-        "A leader whose disk is full appends what clients ask for.",
+        "A leader with a full disk appends client commands.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.has_room",
@@ -36,7 +36,7 @@ MUTATIONS = (
     Mutation(
         "full-followers-not-heeded",
         "journal",
-        "A leader appends what clients ask for while the disks of most followers are full.",
+        "A leader appends client commands while a majority of disks is full.",
         (
             Edit(
                 "consensus.raft.replication:Replicating.has_room",
@@ -50,7 +50,7 @@ MUTATIONS = (
     Mutation(
         "no-hand-over-for-room",
         "journal",
-        "A leader whose disk is full goes on to lead, though others have room.",
+        "A leader with a full disk does not transfer leadership.",
         (
             Edit(
                 "consensus.raft.raft:Raft._hand_over_for_room",

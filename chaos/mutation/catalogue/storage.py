@@ -1,4 +1,4 @@
-"""Faults in what a member writes down and reads again."""
+"""Mutations of the journal and snapshots."""
 
 from chaos.mutation.focus import DISKS, FLIPS, KILLS, MEMBERS, POWER, SNAPSHOTS
 from chaos.mutation.mutation import Mutation
@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "sync-skipped",
         "journal",
-        "The journal writes, and never syncs.",
+        "The journal writes but never syncs.",
         (
             Edit(
                 "consensus.storage.writer:_write",
@@ -21,7 +21,7 @@ MUTATIONS = (
     Mutation(
         "failed-sync-ignored",
         "journal",
-        "A member whose sync failed goes on as if it had not.",
+        "A member continues after a failed sync.",
         (
             Edit(
                 "consensus.storage.writer:Stream.taken",
@@ -35,7 +35,7 @@ MUTATIONS = (
     Mutation(
         "record-checksum-not-checked",
         "journal",
-        "A record whose checksum is wrong is taken for what was written.",
+        "A journal record with a wrong checksum is accepted.",
         (
             Edit(
                 "consensus.storage.records:decode",
@@ -49,7 +49,7 @@ MUTATIONS = (
     Mutation(
         "boot-not-counted",
         "journal",
-        "Each start of a member has the number of the one before, so request ids come again.",
+        "A restart does not increment the boot counter, so request ids repeat.",
         (
             Edit(
                 "consensus.storage.journal:Journal._restart",
@@ -63,7 +63,7 @@ MUTATIONS = (
     Mutation(
         "log-behind-a-snapshot-lost-at-the-start",
         "journal",
-        "A member that starts with a snapshot drops the entries behind it.",
+        "A member that starts from a snapshot drops the entries after it.",
         (
             Edit(
                 "consensus.storage.journal:Journal._restart",
@@ -76,7 +76,7 @@ MUTATIONS = (
     Mutation(
         "suffix-lost-at-a-snapshot",
         "snapshots",
-        "A follower that marks its own snapshot drops what it acknowledged and has not committed.",
+        "A follower drops acknowledged but uncommitted entries when it takes a snapshot.",
         (
             Edit(
                 "consensus.raft.snapshotter:Packing.care_for_snapshots",
@@ -92,7 +92,7 @@ MUTATIONS = (
     Mutation(
         "snapshot-claims-too-much",
         "snapshots",
-        "A snapshot says that it holds one entry more than it does.",
+        "A snapshot's index is one too high.",
         (
             Edit(
                 "consensus.raft.snapshotter:Packing.take_snapshot",
@@ -106,7 +106,7 @@ MUTATIONS = (
     Mutation(
         "snapshot-without-its-configuration",
         "snapshots",
-        "A member installs a snapshot and keeps the members that it knew before.",
+        "A member installs a snapshot but keeps its old configuration.",
         (
             Edit(
                 "consensus.raft.snapshotter:Packing._install",
@@ -121,7 +121,7 @@ MUTATIONS = (
     Mutation(
         "snapshot-without-its-state",
         "snapshots",
-        "A member installs a snapshot and keeps the state that it had.",
+        "A member installs a snapshot but keeps its old state.",
         (
             Edit(
                 "consensus.raft.snapshotter:Packing._install",
@@ -160,7 +160,7 @@ MUTATIONS = (
     Mutation(
         "snapshot-checksums-not-checked",
         "snapshots",
-        "A damaged snapshot is taken for what was written.",
+        "A corrupted snapshot is accepted.",
         (
             Edit(
                 "consensus.storage.snapshot_file:Reader._piece",

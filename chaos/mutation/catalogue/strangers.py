@@ -1,4 +1,4 @@
-"""Faults in how members tell each other from strangers."""
+"""Mutations of peer authentication."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ MUTATIONS = (
     Mutation(
         "proof-not-checked",
         "transport",
-        "Whoever says hello as a member is taken for it.",
+        "The handshake accepts any proof.",
         (
             Edit(
                 "consensus.transport.handshake:Handshake._check_proof",
@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "challenge-always-the-same",
         "transport",
-        "Callers are challenged with the same number each time, so that a record of one will do.",
+        "The handshake challenge is constant, so a recorded handshake can be replayed.",
         (
             Edit(
                 "consensus.transport.handshake:Handshake.__init__",

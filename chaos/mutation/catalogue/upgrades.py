@@ -1,4 +1,4 @@
-"""Clusters of old and new builds."""
+"""Mutations of feature levels during rolling upgrades."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
@@ -15,7 +15,7 @@ MUTATIONS = (
     Mutation(
         name="level-not-asked-for",
         room="feature levels",
-        breaks="The leader appends what only some members know.",
+        breaks="The leader appends commands that some members do not support.",
         changes=(
             Edit(
                 "consensus.raft.proposals:Serving._append_asked",
@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         name="level-of-a-majority",
         room="feature levels",
-        breaks="The level rises to what all members know but one.",
+        breaks="The feature level rises although one member does not support it.",
         changes=(
             Edit(
                 "consensus.raft.raft:Raft._raise_level",
@@ -44,7 +44,7 @@ MUTATIONS = (
     Mutation(
         name="absent-member-not-asked",
         room="feature levels",
-        breaks="The level rises though a member is not there to say what it knows.",
+        breaks="The feature level rises while a member is unreachable.",
         changes=(
             Edit(
                 "consensus.raft.raft:Raft._raise_level",
@@ -58,7 +58,7 @@ MUTATIONS = (
     Mutation(
         name="level-lost-by-snapshots",
         room="feature levels",
-        breaks="A member that takes a snapshot forgets to what the level had risen.",
+        breaks="Restoring a snapshot resets the feature level.",
         changes=(
             Edit(
                 "machine.machine:Machine._load",

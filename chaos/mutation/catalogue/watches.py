@@ -1,4 +1,4 @@
-"""Faults in what watchers are told."""
+"""Mutations of watches."""
 
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import Edit
@@ -9,7 +9,7 @@ MUTATIONS = (
     Mutation(
         "watch-woken-behind-the-news",
         "watches",
-        "Who waits for an event is woken by it, and goes on behind it.",
+        "A watch skips the event that woke it.",
         (Edit("server.gateway.watches:Watches.applied", "revision - 1", "revision"),),
         within=10,
         focus=WATCHING,
@@ -17,7 +17,7 @@ MUTATIONS = (
     Mutation(
         "watch-tells-again",
         "watches",
-        "Where several revisions are told at once, all but the first are told again.",
+        "After delivering several revisions, a watch repeats all but the first.",
         (Edit("server.gateway.watches:Watch.next", "groups[-1][0]", "groups[0][0]"),),
         within=10,
         focus=WATCHING,
@@ -25,7 +25,7 @@ MUTATIONS = (
     Mutation(
         "feed-left-out-of-snapshots",
         "watches",
-        "A node that starts from a snapshot does not know the latest events before it.",
+        "Restoring a snapshot loses its latest events.",
         (Edit("machine.machine:Machine._load", "contents.events", "contents.events[:-5]"),),
         within=10,
         focus=WATCHING,
