@@ -5,6 +5,6 @@
 - `report`: runs both and writes the report and the schedule.
 """
 
-from chaos.explain.telling import explain
+from chaos.explain.report import explain
 
 __all__ = ["explain"]

@@ -13,7 +13,7 @@ from chaos.history import History, Invoke, Result
 from chaos.simulation.observer import Observer
 
 if TYPE_CHECKING:
-    from chaos.simulation.world import World
+    from chaos.simulation.cluster.world import World
     from raftcoord.machine.machine import Applied, Machine
 
 _LASTS = re.compile(r" for ([\d.]+) s")

@@ -14,7 +14,7 @@ import msgspec
 
 from chaos.explain.seen import Message
 from chaos.explain.words import describe
-from chaos.simulation.ask import unframe
+from chaos.simulation.clients.direct import unframe
 from raftcoord.consensus.messages import AnyMessage
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader
 from raftcoord.consensus.transport.handshake import Hello, Identity

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from chaos.simulation.pool import cores
+from chaos.simulation.runner.pool import cores
 
 if TYPE_CHECKING:
-    from chaos.mutation.hunt import Finding, Hunt, Play
+    from chaos.mutation.search import Finding, Hunt, Play
 
 USAGE = 64
 INTERRUPTED = 130
@@ -41,7 +41,7 @@ def register(
 
 def _go(options: argparse.Namespace, play: Play | None) -> int:
     """Run the command. Raises OSError if the table cannot be written."""
-    from chaos.mutation import hunt
+    from chaos.mutation import search as hunt
     from chaos.mutation.catalogue import MUTATIONS
 
     unknown = [name for name in options.only or () if name not in MUTATIONS]

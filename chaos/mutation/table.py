@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from chaos.history import Unreadable
-from chaos.mutation.hunt import CRASH, Finding
+from chaos.mutation.search import CRASH, Finding
 
 _HEAD = "| mutation | room | what it breaks | caught by | seeds | seed |"
 _RULE = "|---|---|---|---|---|---|"

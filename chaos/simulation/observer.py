@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from raftcoord.machine.machine import Applied, Machine
 
 World = Any
-"""`chaos.simulation.world.World`, which cannot be imported here without a cycle."""
+"""`chaos.simulation.cluster.world.World`, which cannot be imported here without a cycle."""
 
 
 class Observer:

@@ -18,12 +18,12 @@ import msgspec
 
 from chaos.history import read_checked
 from chaos.simulation.faults import FAULTS
-from chaos.simulation.faults.act import Act
+from chaos.simulation.faults.context import Act
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import Profile
 
 if TYPE_CHECKING:
-    from chaos.simulation.world import World
+    from chaos.simulation.cluster.world import World
 
 BEGIN = 1.5
 """Virtual seconds without faults at the start, to elect a leader and append some entries."""

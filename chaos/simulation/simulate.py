@@ -6,16 +6,16 @@ import time
 from collections.abc import Sequence
 
 from chaos.checkers import judge
+from chaos.simulation.cluster.recovery import settle
+from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
 from chaos.simulation.observer import Observer
 from chaos.simulation.outcome import Broken, Outcome, Step
 from chaos.simulation.profiles import Profile, Way
+from chaos.simulation.runtime.determinism import no_collections, stillness
 from chaos.simulation.schedule import Trouble, draw
-from chaos.simulation.settling import settle
-from chaos.simulation.stillness import no_collections, stillness
 from chaos.simulation.trace import Trace
 from chaos.simulation.violation import Violation
-from chaos.simulation.world import World
 
 NOT_OF_A_PART = frozenset(("coverage",))
 """History checkers that do not apply to a run that was cut short."""

@@ -17,7 +17,7 @@ from raftcoord.commands import AcquireLock, Envelope, encode
 from tests.chaos.test_report_page import Outline
 
 if TYPE_CHECKING:
-    from chaos.simulation.world import World
+    from chaos.simulation.cluster.world import World
     from raftcoord.machine.machine import Applied, Machine
 
 BEGIN = 1000.0

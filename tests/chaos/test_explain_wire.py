@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chaos.explain.wire import Wire, asked
-from chaos.simulation.ask import frame
+from chaos.simulation.clients.direct import frame
 from raftcoord.consensus import messages as m
 from raftcoord.consensus.transport.frames import FrameWriter
 from raftcoord.consensus.transport.handshake import Acceptor, Dialer, Identity

@@ -9,9 +9,9 @@ import pytest
 
 from chaos.mutation import table
 from chaos.mutation.catalogue import MUTATIONS
-from chaos.mutation.hunt import CRASH, Finding, Hunt
+from chaos.mutation.search import CRASH, Finding, Hunt
 from chaos.simulation.outcome import Broken
-from chaos.simulation.pool import cores
+from chaos.simulation.runner.pool import cores
 
 PAGE = Path(__file__).parents[2] / "docs" / "mutations.md"
 

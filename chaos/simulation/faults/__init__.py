@@ -5,20 +5,20 @@ repair, and returns whether it applied.
 """
 
 from chaos.simulation.faults import (
-    changes,
     clocks,
-    damage,
     disks,
     intruders,
     links,
     moves,
     operations,
     processes,
-    strangers,
-    tails,
     upgrades,
 )
-from chaos.simulation.faults.act import Act, Catalogue, Fault
+from chaos.simulation.faults import corruption as damage
+from chaos.simulation.faults import garbage as strangers
+from chaos.simulation.faults import journal_tail as tails
+from chaos.simulation.faults import membership as changes
+from chaos.simulation.faults.context import Act, Catalogue, Fault
 
 FAULTS: dict[str, Fault] = {
     **processes.FAULTS,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chaos.simulation.edges import SimEdges
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.runtime.environment import SimEdges
 
 FAULTS = Catalogue()
 

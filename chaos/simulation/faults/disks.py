@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.faults.context import Act, Catalogue
 from chaos.simulation.faults.processes import come_back
 
 FAULTS = Catalogue()

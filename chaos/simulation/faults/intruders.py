@@ -7,8 +7,8 @@ import hmac
 from random import Random
 from typing import Any
 
-from chaos.simulation.faults.act import Act, Catalogue
-from chaos.simulation.faults.strangers import HOST
+from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.garbage import HOST
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import REGULAR
 from raftcoord.consensus.transport.frames import FrameWriter

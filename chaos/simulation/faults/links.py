@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import permutations
 
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.faults.context import Act, Catalogue
 
 FAULTS = Catalogue()
 

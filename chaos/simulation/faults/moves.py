@@ -5,7 +5,7 @@ All configuration files have the new address from then on. Processes that run ha
 
 from __future__ import annotations
 
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.faults.context import Act, Catalogue
 from chaos.simulation.faults.processes import come_back
 
 FAULTS = Catalogue()

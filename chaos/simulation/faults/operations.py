@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from chaos.simulation.faults.act import Act, Catalogue
-from chaos.simulation.faults.losses import may_leave
+from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.data_loss import may_leave
 
 FAULTS = Catalogue()
 

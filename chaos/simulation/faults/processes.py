@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from chaos.simulation.disk import Killed, Moment
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.runtime.disk import Killed, Moment
 
 FAULTS = Catalogue()
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from chaos.simulation.builds import NEW, OLD
-from chaos.simulation.faults.act import Act, Catalogue
+from chaos.simulation.cluster.builds import NEW, OLD
+from chaos.simulation.faults.context import Act, Catalogue
 from chaos.simulation.faults.processes import come_back
 
 if TYPE_CHECKING:

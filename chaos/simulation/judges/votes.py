@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.logs import Logs
-from chaos.simulation.judges.platter import Platter
-from chaos.simulation.judges.platters import Platters
+from chaos.simulation.judges.raft.durable_journal import Platter
+from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.raft.quorums import Platters
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 

@@ -1,0 +1,323 @@
+"""Simulated clients: one host per client, with one agent per workload.
+
+Agents run the workloads of `chaos.workloads` unchanged and record the same history as real clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from random import Random
+from typing import TYPE_CHECKING
+
+from chaos.history import Invoke, Result
+from chaos.simulation.clients.connections import DeskLine, HttpLine, Line
+from chaos.simulation.clients.library import Native
+from chaos.simulation.clients.streams import Streams
+from chaos.simulation.profiles import Way
+from chaos.workloads import WORKLOADS, workload
+from chaos.workloads.caller import Caller, Grasp
+from chaos.workloads.heard import Heard
+from chaos.workloads.locks import Locks, OwnLock
+from chaos.workloads.native import Native as OfTheLibrary
+from chaos.workloads.requests import Request
+from chaos.workloads.workload import Workload
+
+if TYPE_CHECKING:
+    from chaos.simulation.runtime.loop import VirtualLoop
+
+BREATHLESS = 0.5
+"""Share of operations that start right after the previous one; later pauses compensate."""
+STEP = 0.05
+BEAT = 10 * STEP
+"""Time grids, in virtual seconds, on which the lockstep host sends requests: `STEP` for
+back-to-back requests, `BEAT` for all others.
+"""
+SHARE = 4
+"""Load of the lockstep host, as a multiple of any other host's load."""
+USUAL = ("locks", "sessions", "keyed", "simple")
+"""Workloads of the lockstep host. A run with none of them has no lockstep host."""
+UNCONTENDED = 4
+"""Extra lockstep agents with one private lock each, which nodes respond to in groups."""
+IMPATIENT = 0.01
+"""Share of requests for which the client disconnects early."""
+
+OF_THE_LIBRARY = OfTheLibrary.name
+"""The workload that uses the client library; it runs only in stream mode."""
+
+Write = Callable[[Invoke | Result], None]
+
+
+class SimAgent(Caller):
+    """An agent in virtual time.
+
+    Args:
+        ports: node → its direct or HTTP port.
+        write: appends a line to the history.
+        pause: minimum mean interval between the starts of two operations, in seconds.
+        streams: connections shared with other agents; if None, the agent opens its own.
+        native: the host's instance of the client library.
+        impatient: share of requests for which the agent disconnects early.
+        credential: sent with requests that have no credential of their own.
+        lockstep: send at the same instants and to the same node as the host's other agents, so that
+            the node batches the requests.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        loop: VirtualLoop,
+        ports: Mapping[str, int],
+        random: Random,
+        write: Write,
+        *,
+        pause: float = 0.0,
+        way: Way = "desk",
+        streams: Streams | None = None,
+        native: Native | None = None,
+        impatient: float = 0.0,
+        credential: str | None = None,
+        in_step: bool = False,
+    ) -> None:
+        super().__init__(name, ports, random)
+        self.stopping = False
+        self._loop = loop
+        self._ports = ports
+        self._put = write
+        self._interval = pause
+        self._kind: type[Line] = HttpLine if way == "http" else DeskLine
+        self._streams = streams
+        self._native = native
+        self._limit: asyncio.Timeout | None = None
+        self._impatient = impatient
+        self._credential = credential
+        self._in_step = in_step
+        self._lines: dict[str, Line] = {}
+        self._resting: asyncio.Future[None] | None = None
+        self._next = loop.time() + pause * random.random()
+        if streams is not None:
+            streams.join()
+        if native is not None:
+            native.join()
+
+    async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
+        assert self._native is not None, "the client library comes by the stream"
+        return await self._native.grasp(name, self.name, ttl=ttl, wait=wait)
+
+    def stop(self) -> None:
+        """Let the current step finish, skipping its pauses."""
+        self.stopping = True
+        if self._resting is not None and not self._resting.done():
+            self._resting.set_result(None)
+
+    async def pause(self, seconds: float) -> None:
+        await self._rest(self._loop.time() + seconds)
+
+    async def _rest(self, until: float) -> None:
+        if self.stopping:
+            return
+        resting = self._resting = self._loop.create_future()
+        timer = self._loop.call_at(until, _wake, resting)
+        await resting
+        timer.cancel()
+
+    def close(self) -> None:
+        """Close the agent's connections, which cancels its request in flight."""
+        if self._limit is not None:
+            with suppress(RuntimeError):  # the response has already arrived
+                self._limit.reschedule(self._loop.time())
+        if self._streams is not None:
+            self._streams.leave()
+        if self._native is not None:
+            self._native.leave()
+        for line in self._lines.values():
+            line.close()
+        self._lines.clear()
+
+    def _limited(self, limit: asyncio.Timeout) -> None:
+        self._limit = limit
+
+    def _now(self) -> int:
+        return round(self._loop.time() * 1e9)
+
+    def _write(self, line: Invoke | Result) -> None:
+        self._put(line)
+
+    async def _keep_pace(self) -> None:
+        now = self._loop.time()
+        waits = now < self._next and not self.chance(BREATHLESS)
+        if self._in_step:
+            grid = BEAT if waits else STEP
+            await self._rest(grid * math.ceil((self._next if waits else now) / grid + 0.01))
+        elif waits:
+            await self._rest(self._next)
+        self._next = max(now, self._next) + self._interval
+
+    def _choose(self) -> str:
+        if self._in_step:
+            return self.nodes[round(self._loop.time() / STEP) % len(self.nodes)]
+        return super()._choose()
+
+    async def _exchange(self, node: str, request: Request, patience: float) -> Heard:
+        if self._impatient and self.chance(self._impatient):
+            patience = 0.2 * self.random.random() ** 3
+        if self._credential is not None and request.credential is None:
+            request = replace(request, credential=self._credential)
+        if self._streams is not None:
+            return await self._streams.ask(node, request, patience, self._limited)
+        line = self._lines.get(node)
+        if line is None or not line.open:
+            port = self._ports[node]
+            try:
+                async with asyncio.timeout(patience):
+                    _, line = await self._loop.create_connection(
+                        lambda: self._kind(port), port=port
+                    )
+            except OSError as error:
+                return Heard("never-sent", why=f"no connection: {error}")
+            self._lines[node] = line
+        return await line.ask(request, patience)
+
+
+def _wake(resting: asyncio.Future[None]) -> None:
+    if not resting.done():
+        resting.set_result(None)
+
+
+class Clients:
+    """All clients of a simulation.
+
+    Args:
+        ports: node → the port that clients connect to.
+        http_ports: node → its HTTP port.
+        count: number of hosts. The last one runs in lockstep (see `SimAgent`) and never uses the
+            direct protocol.
+        load: total operations per virtual second.
+        loads: workload names; empty means all.
+        credential: see `SimAgent`.
+
+    Attributes:
+        counts: outcome → number of operations.
+        waiting: id → operation that has not completed.
+    """
+
+    def __init__(
+        self,
+        loop: VirtualLoop,
+        seed: int,
+        ports: Mapping[str, int],
+        write: Write,
+        *,
+        doors: Mapping[str, int] | None = None,
+        count: int,
+        load: float,
+        loads: tuple[str, ...] = (),
+        way: Way = "desk",
+        credential: str | None = None,
+    ) -> None:
+        self.counts = Counter[str]()
+        self.waiting: dict[str, Invoke] = {}
+        self._loop = loop
+        self._seed = seed
+        self._ports = ports
+        self._doors = doors or ports
+        self._put = write
+        self._way = way
+        self._credential = credential
+        self._streams: dict[str, Streams] = {}
+        self._natives: dict[str, Native] = {}
+        names = [name for name in loads or WORKLOADS if way == "stream" or name != OF_THE_LIBRARY]
+        self._kinds: list[type[Workload]] = [workload(name) for name in names]
+        self._count = count
+        self._usual = [kind for kind in self._kinds if kind.name in USUAL]
+        self._in_step = f"c{count}" if self._usual else None
+        hosts = count - 1 + SHARE if self._usual else count
+        self._pause = hosts * len(self._kinds) / load
+        self._agents: list[SimAgent] = []
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def begin(self) -> None:
+        """Start all agents."""
+        if self._in_step is not None:
+            self._loop.net.in_step.add(self._in_step)
+        for number in range(1, self._count + 1):
+            host = f"c{number}"
+            with self._loop.host(host):
+                for place, kind in enumerate(self._kinds_of(host)):
+                    name = f"{host}.{kind.name}"
+                    pause = self._pause
+                    if host == self._in_step:
+                        name, pause = f"{name}-{place}", pause / SHARE
+                    if kind is OwnLock:
+                        pause = BEAT
+                    agent = self.agent(name, pause=pause, impatient=IMPATIENT)
+                    self._agents.append(agent)
+                    self._tasks.append(self._loop.create_task(_work(agent, kind(agent))))
+
+    def _kinds_of(self, host: str) -> list[type[Workload]]:
+        """Return a host's workloads. The lockstep host runs only the most common ones."""
+        if host != self._in_step:
+            return self._kinds
+        usual = [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
+        return usual + [OwnLock] * (UNCONTENDED if Locks in usual else 0)
+
+    def agent(
+        self,
+        name: str,
+        *,
+        nodes: tuple[str, ...] | None = None,
+        pause: float = 0.0,
+        impatient: float = 0.0,
+    ) -> SimAgent:
+        """Create an agent that connects to `nodes`, by default to all nodes."""
+        streams, native, host = None, None, name.partition(".")[0]
+        in_step, way, known = host == self._in_step, self._way, self._ports
+        if in_step and way == "desk":
+            way, known = "http", self._doors
+        ports = {node: known[node] for node in nodes or known}
+        if self._way == "stream":
+            streams = self._streams.setdefault(host, Streams(self._ports, self._credential))
+            native = self._natives.setdefault(host, Native(host, self._ports))
+        random = Random(f"{self._seed}/{name}")
+        return SimAgent(
+            name,
+            self._loop,
+            ports,
+            random,
+            self._note,
+            pause=pause,
+            way=way,
+            streams=streams,
+            native=native,
+            impatient=impatient,
+            credential=self._credential,
+            in_step=in_step,
+        )
+
+    def stop(self) -> None:
+        """Let all agents finish."""
+        for agent in self._agents:
+            agent.stop()
+
+    @property
+    def done(self) -> bool:
+        """Whether all agents have finished."""
+        return all(task.done() for task in self._tasks)
+
+    def _note(self, line: Invoke | Result) -> None:
+        if isinstance(line, Invoke):
+            self.waiting[line.id] = line
+        else:
+            self.counts[line.outcome] += 1
+            del self.waiting[line.id]
+        self._put(line)
+
+
+async def _work(agent: SimAgent, load: Workload) -> None:
+    while not agent.stopping:
+        await load.step()
+    agent.close()

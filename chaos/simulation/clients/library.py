@@ -1,0 +1,78 @@
+"""The real client library, running on the virtual loop instead of its own thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, TypeVar, cast
+
+from chaos.simulation.clients.streams import HOST, Connector
+from chaos.workloads.caller import PATIENCE, Grasp
+from raftcoord.client import fast_path
+from raftcoord.client.agents import Agents
+from raftcoord.client.book import Book, Held
+from raftcoord.client.caller import Caller
+from raftcoord.client.leases import Leases
+from raftcoord.client.locking import Locker, Terms
+from raftcoord.client.sweeping import Sweeper
+from raftcoord.errors import RaftcoordError
+
+T = TypeVar("T")
+
+
+class _Loop:
+    """Threadless replacement for the library's background loop."""
+
+    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        # Callers that await a concurrent future accept an asyncio task too.
+        return cast("Future[T]", asyncio.get_running_loop().create_task(coroutine))
+
+
+class Native:
+    """One instance of the client library. `ports` maps each node to its HTTP port."""
+
+    def __init__(self, name: str, ports: Mapping[str, int]) -> None:
+        urls = tuple([f"http://{HOST}:{port}" for port in ports.values()])
+        caller = Caller(urls, PATIENCE, lambda: Connector(force_close=True))
+        book, loop = Book(), _Loop()
+        leases = Leases(loop, caller, {"client": name})
+        sweeper = Sweeper(caller, book, loop.begin)
+        self._locker = Locker(caller, Agents(name), leases, book, sweeper)
+        leases.verify = self._locker.verify
+        self._users = 0
+
+    def join(self) -> None:
+        """Register an agent as a user."""
+        self._users += 1
+
+    def leave(self) -> None:
+        """Unregister an agent; the last one closes the client."""
+        self._users -= 1
+        if not self._users:
+            asyncio.get_running_loop().create_task(self._close())
+
+    async def _close(self) -> None:
+        await self._locker.leases.close()
+        await self._locker.caller.close()
+
+    async def grasp(self, name: str, owner: str, *, ttl: float, wait: float) -> Grasp | None:
+        """Acquire a lock through the library. Return None on failure."""
+        try:
+            held = await fast_path.acquire(self._locker, Terms((name,), ttl), owner, wait)
+        except RaftcoordError:
+            return None
+        return _Grasp(self._locker, held)
+
+
+class _Grasp:
+    def __init__(self, locker: Locker, held: Held) -> None:
+        self._locker = locker
+        self._held = held
+        self.token = next(iter(held.tokens.values()))
+        self.remaining = held.remaining
+
+    async def release(self) -> None:
+        with suppress(RaftcoordError):
+            await fast_path.release(self._locker, self._held)

@@ -1,0 +1,258 @@
+"""A simulated cluster with its clients.
+
+Each member runs the full server as `raftcoord.server.process` assembles it; only the event loop,
+disk, clock and randomness are simulated. Clients run workloads while the nemesis injects faults and
+observers check invariants. `recovery` ends the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from chaos.checkers.clocks import HONEST
+from chaos.checkers.counters import FRESH
+from chaos.checkers.facts import FORGETFUL
+from chaos.history import FORMAT, Header, History, Invoke, Result, paired
+from chaos.simulation.clients.agents import Clients
+from chaos.simulation.cluster.builds import OLD
+from chaos.simulation.cluster.members import DESK_PORT, HTTP_PORT, KNOWN, Member
+from chaos.simulation.cluster.processes import Lives
+from chaos.simulation.cluster.sizes import sizes_of
+from chaos.simulation.observer import Observer
+from chaos.simulation.profiles import Profile, Way
+from chaos.simulation.violation import Violation
+from chaos.workloads.rights import ADMIN
+from raftcoord.consensus.node import Node
+from raftcoord.consensus.raft.pending import Outcome
+from raftcoord.consensus.rules.membership import Configuration
+from raftcoord.errors import AccessBegun
+from raftcoord.server.api.auth import operators
+
+GLANCE = 0.01
+"""Polling interval of `World.until`, in virtual seconds."""
+LOOK = 0.5
+"""Virtual seconds between calls of `Observer.tick`."""
+FIRST = "first"
+"""Name of the host and agent that enable access control."""
+BEGINNING = 15.0
+"""Virtual seconds allowed for enabling access control."""
+AGAIN = 1.0
+"""Virtual seconds between attempts to remove a member."""
+
+
+class World(Lives):
+    """A cluster, its clients, and the operator's membership actions.
+
+    Args:
+        observers: receive all events; raising `Violation` ends the run.
+        way: the clients' protocol.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        *,
+        profile: Profile,
+        observers: Sequence[Observer] = (),
+        way: Way = "desk",
+    ) -> None:
+        super().__init__(
+            seed,
+            members=profile.members,
+            spares=profile.spares,
+            sync=profile.sync,
+            observers=observers,
+        )
+        self.profile = profile
+        self._way = way
+        self.sizes = sizes_of(seed, profile.sizes)
+        for host in self.hosts.values():
+            host.sizes = self.sizes
+            host.levels = OLD if profile.old else host.levels
+        self._leaving: set[str] = set()
+        base = DESK_PORT if way == "desk" else HTTP_PORT
+        self.clients = Clients(
+            self.loop,
+            seed,
+            {host.name: base + host.number for host in self.hosts.values()},
+            self._note,
+            doors={host.name: HTTP_PORT + host.number for host in self.hosts.values()},
+            count=profile.clients,
+            load=profile.load,
+            loads=profile.workloads,
+            way=way,
+            credential=operators(KNOWN) if profile.asks else None,
+        )
+        self.observers.began(self)
+
+    # Membership.
+
+    @property
+    def spares(self) -> list[str]:
+        """Hosts that do not belong to the cluster."""
+        return [name for name in self.hosts if name not in self.members]
+
+    def add(self, name: str) -> bool:
+        """Add an empty spare as a learner, to be promoted once it has caught up."""
+        if name in self.members:
+            return False
+        self.members[name] = self.hosts[name]
+        self.wipe(name)
+        self.start(name)
+        return True
+
+    def promote(self, name: str) -> bool:
+        """Request a learner's promotion. Return False if there is no running leader."""
+        return self._ask_leader(lambda leader: leader.promote(name, lambda _: None))
+
+    def remove(self, name: str, may: Callable[[], bool] = lambda: True) -> bool:
+        """Remove a member through the leader, then stop its process and delete its data.
+
+        The request is retried until it succeeds, but sent only while `may()` is true. Return False
+        if `name` is not a member or is already being removed.
+        """
+        if name not in self.members or name in self._leaving:
+            return False
+        self._leaving.add(name)
+        self._remove(name, may)
+        return True
+
+    def _remove(self, name: str, may: Callable[[], bool]) -> None:
+        if name not in self._leaving:
+            return
+        if self._is_out(name):
+            self._left(name)
+            return
+
+        def done(outcome: Outcome) -> None:
+            if outcome.kind == "applied":
+                # Defer the kill: this callback may be running in the removed process.
+                self.loop.later(self.loop.time(), self._left, name)
+
+        if may():
+            self._ask_leader(lambda leader: leader.remove(name, done))
+        self.loop.later(self.loop.time() + AGAIN, self._remove, name, may)
+
+    def _left(self, name: str) -> None:
+        if name in self._leaving:
+            self._leaving.discard(name)
+            del self.members[name]
+            self.wipe(name)
+
+    def _remove_again(self) -> None:
+        """Remove learners that have no process, as an operator would.
+
+        A wiped node can send a join request between its removal and the end of its process.
+        """
+        known = self.configuration()
+        for name, member in known.members.items() if known is not None else ():
+            if name not in self.members and not member.voter:
+                self._ask_leader(partial(Node.remove, name=name, done=lambda _: None))
+
+    def _ask_leader(self, ask: Callable[[Node], None]) -> bool:
+        leader = self.leader()
+        node = None if leader is None else self.members[leader].node
+        if leader is None or node is None or self.members[leader].paused:
+            return False
+        with self.loop.host(leader):
+            ask(node)
+        return True
+
+    def configuration(self) -> Configuration | None:
+        """Return the committed configuration, or None while a change is in progress."""
+        return self._roll.committed()
+
+    def _is_out(self, name: str) -> bool:
+        known = self.configuration()
+        return known is not None and name not in known.members
+
+    # Running.
+
+    def begin(self) -> None:
+        """Start all members and the clients."""
+        for name in self.members:
+            self.start(name)
+        if self.profile.asks:
+            with self.loop.host(FIRST):
+                task = self.loop.create_task(self._ask_for_credentials())
+            self.until(task.done, BEGINNING, "access begins")
+        self.clients.begin()
+        self.loop.later(self.loop.time() + LOOK, self._look)
+
+    async def _ask_for_credentials(self) -> None:
+        """Enable access control first: resources acquired earlier would have no owning identity."""
+        agent = self.clients.agent(FIRST)
+        while not (asked := await agent.ask("rights.begin", identity=ADMIN)).ok:
+            if asked.slug == AccessBegun.slug:
+                break
+            await agent.pause(0.05)
+        agent.close()
+
+    def run(self, seconds: float) -> None:
+        """Advance virtual time. Raises the first violation."""
+        self.loop.run_until(self.loop.time() + seconds, check=False)
+        self.raise_violation()
+
+    def until(self, condition: Callable[[], bool], limit: float, what: str) -> None:
+        """Run until the condition holds. Raises a liveness violation after `limit` seconds."""
+        end = self.loop.time() + limit
+        while not condition() and self.loop.time() < end:
+            self.run(min(GLANCE, end - self.loop.time()))
+        if not condition():
+            text = f"{what}: not within {limit:g} virtual seconds; {self.picture()}"
+            raise Violation("liveness", text)
+
+    def history(self) -> History:
+        """Return the history of client operations and process kills so far."""
+        run = {
+            "seed": self.seed,
+            FRESH: self._way != "stream",  # the client library sends unrecorded requests
+            HONEST: self.clocks_honest,
+            FORGETFUL: self.sizes.forgetful,
+        }
+        header = Header(FORMAT, tuple(self.members), run)
+        return paired([header, *self.lines])
+
+    def note_fault(self, name: str, detail: str) -> None:
+        """Report the start or end of a fault to the observers."""
+        self.observers.fault(self.loop.time(), name, detail)
+
+    def picture(self) -> str:
+        """Describe the state of every member."""
+        return "; ".join(_stand(member) for member in self.members.values())
+
+    def _look(self) -> None:
+        self._trust_again()
+        self._remove_again()
+        self.observers.looked(self.loop.time(), self)
+        self.loop.later(self.loop.time() + LOOK, self._look)
+
+    def _trust_again(self) -> None:
+        """Return wiped members to the normal start mode once they are voters again."""
+        known = self.configuration()
+        for name, member in self.members.items():
+            if member.start_as == "join" and known is not None and member.node is not None:
+                taken = known.members.get(name)
+                same = taken is not None and taken.incarnation == member.node.incarnation
+                if taken is not None and same and taken.voter:
+                    member.start_as = "normal"
+
+    def _note(self, line: Invoke | Result) -> None:
+        self.lines.append(line)
+        if isinstance(line, Invoke):
+            self.observers.invoked(self.loop.time(), line)
+        else:
+            self.observers.answered(self.loop.time(), line)
+
+
+def _stand(member: Member) -> str:
+    node = member.node
+    if node is None:
+        return f"{member.name} down ({member.stopped_for})"
+    raft = node.raft
+    return (
+        f"{member.name}{' paused' if member.paused else ''} {node._role()} term {raft.term}"
+        f" commit {raft.commit} last {raft.last().index} applied {node.applied}"
+        f" voters {' '.join(sorted(raft.voters))}"
+    )

@@ -1,0 +1,117 @@
+"""Definition and registration of faults, and the context in which they run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from chaos.simulation.cluster.world import World
+
+
+class Stage(Protocol):
+    """The part of the nemesis that faults use.
+
+    Attributes:
+        cuts: (source, target) → number of faults that currently cut this direction.
+    """
+
+    cuts: Counter[tuple[str, str]]
+
+    def later(
+        self, seconds: float, what: Callable[..., object], *args: object, at_end: bool
+    ) -> None:
+        """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
+
+    def note(self, name: str, detail: str) -> None:
+        """Report a fault to the observers."""
+
+
+class Act:
+    """Context of one step of a schedule.
+
+    Args:
+        rng: this step's own generator, for victims and durations.
+        name: name of the fault.
+    """
+
+    def __init__(self, stage: Stage, world: World, rng: Random, name: str) -> None:
+        self.stage = stage
+        self.world = world
+        self.rng = rng
+        self.name = name
+
+    def after(self, seconds: float, what: Callable[..., object], *args: object) -> None:
+        """Schedule a follow-up action, which is dropped if the nemesis stops first."""
+        self.stage.later(seconds, what, *args, at_end=False)
+
+    def until(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
+        """Call `undo` after `seconds` or when the nemesis stops, whichever comes first."""
+
+        def over() -> None:
+            undo(*args)
+            self.note("over")
+
+        self.stage.later(seconds, over, at_end=True)
+
+    def note(self, detail: str) -> None:
+        """Report the fault's victims and duration to the observers."""
+        self.stage.note(self.name, detail)
+
+    # Choosing victims.
+
+    def member(self) -> str:
+        """Pick a random member."""
+        return self.rng.choice(sorted(self.world.members))
+
+    def running(self) -> str | None:
+        """Pick a random member that is running and not paused."""
+        running = sorted(self.world.alive())
+        return self.rng.choice(running) if running else None
+
+    def two(self) -> tuple[str, str]:
+        """Pick two different members, in random order."""
+        a, b = self.rng.sample(sorted(self.world.members), 2)
+        return a, b
+
+
+Do = Callable[[Act], bool]
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A fault that a schedule can contain.
+
+    Args:
+        do: injects the fault; returns False if it does not apply right now.
+        weight: relative frequency; with 0, the fault occurs only in profiles that name it.
+        rare: leave it out of most schedules, because it forces the judges to skip checks.
+    """
+
+    name: str
+    do: Do
+    weight: int
+    rare: bool = False
+
+
+class Catalogue(dict[str, Fault]):
+    """Registry of faults, keyed by function name."""
+
+    def of(self, weight: int) -> Callable[[Do], Do]:
+        """Return a decorator that registers a fault with this weight."""
+        return self._adding(weight, rare=False)
+
+    def rare(self, weight: int) -> Callable[[Do], Do]:
+        """Return a decorator that registers a rare fault with this weight."""
+        return self._adding(weight, rare=True)
+
+    def _adding(self, weight: int, *, rare: bool) -> Callable[[Do], Do]:
+        def add(do: Do) -> Do:
+            name = do.__name__
+            self[name] = Fault(name, do, weight, rare)
+            return do
+
+        return add

@@ -1,0 +1,101 @@
+"""Data corruption and loss, on one member at a time and never on a majority."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.data_loss import may_lose, restart_damaged
+from chaos.simulation.faults.processes import come_back
+from chaos.simulation.runtime.disk import SimDisk
+from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.records import Kind
+
+FAULTS = Catalogue()
+
+Spot = tuple[str, int, int]
+"""Byte range in a file: path, start, end."""
+
+JOURNAL, SNAPSHOTS = "data/journal", "data/snapshots"
+
+
+@FAULTS.of(2)
+def wipe(act: Act) -> bool:
+    """Delete one member's data directory; the member rejoins as a learner."""
+    name, world = act.member(), act.world
+    if not may_lose(world, name):
+        return False
+    world.wipe(name)
+    act.note(name)
+    come_back(act, name, act.rng.uniform(0.05, 1.5))
+    return True
+
+
+@FAULTS.of(2)
+def flip_entry(act: Act) -> bool:
+    """Flip a bit of a log entry in one member's journal."""
+    return _flip(act, lambda disk: record_spots(disk, Kind.ENTRY))
+
+
+@FAULTS.of(2)
+def flip_vote(act: Act) -> bool:
+    """Flip a bit of a term-and-vote record, or of a segment header, which repeats both."""
+    return _flip(act, lambda disk: record_spots(disk, Kind.VOTE, Kind.HEADER))
+
+
+@FAULTS.of(1)
+def flip_journal(act: Act) -> bool:
+    """Flip a bit anywhere in one member's journal, including unused space."""
+    return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, JOURNAL)])
+
+
+@FAULTS.of(2)
+def flip_snapshot(act: Act) -> bool:
+    """Flip a bit in one of a member's snapshots."""
+    return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, SNAPSHOTS)])
+
+
+def _flip(act: Act, spots_of: Callable[[SimDisk], list[Spot]]) -> bool:
+    world, rng, name = act.world, act.rng, act.member()
+    member = world.hosts[name]
+    spots = spots_of(member.disk)
+    if not spots or member.damaged or not may_lose(world, name):
+        return False
+    path, begin, end = rng.choice(spots)
+    offset, bit = rng.randrange(begin, end), rng.randrange(8)
+    seconds = rng.choice((0.0, rng.uniform(0.0, 4.0)))
+    # Report first, so that observers can still read the intact data.
+    act.note(f"{name}, bit {bit} of byte {offset} of {path}, seen in {seconds:.2f} s")
+    member.damaged = True
+    member.disk.flip(path, offset, bit)
+    restart_damaged(act, name, seconds)
+    return True
+
+
+def _files(disk: SimDisk, folder: str) -> list[tuple[str, int]]:
+    """Return path and size of each non-empty file in a directory."""
+    if not disk.exists(folder):
+        return []
+    paths = [f"{folder}/{name}" for name in disk.list(folder)]
+    return [(path, size) for path in paths if (size := len(disk.content(path))) > 0]
+
+
+def record_spots(disk: SimDisk, *kinds: Kind) -> list[Spot]:
+    """Return the byte ranges of the valid journal records of these kinds."""
+    spots: list[Spot] = []
+    for path, _ in _files(disk, JOURNAL):
+        number = segments.number_of(path.rpartition("/")[2])
+        data = disk.content(path)
+        found = None if number is None else segments.decode_header(data, number, path)
+        if number is None or found is None:
+            continue
+        header, offset = found
+        if Kind.HEADER in kinds:
+            spots.append((path, 0, offset))
+        start = records.seed(header.cluster, header.node, number)
+        while (record := records.decode(data, offset, start)) is not None:
+            end = offset + records.OVERHEAD + len(record[1])
+            if record[0] in kinds:
+                spots.append((path, offset, end))
+            offset = end
+    return spots

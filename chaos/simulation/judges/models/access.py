@@ -1,0 +1,193 @@
+"""Access control: every successful request is allowed by the roles at its revision.
+
+The model is built from the commands that change access. A log entry is checked against the state
+before it. A response without an entry must be allowed by some state at or after its revision,
+because the server checks again when it responds and a right may have been restored by then.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from chaos.history import Invoke, Result
+from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.commands import (
+    AcquireLock,
+    AcquireLocks,
+    AdvanceClock,
+    AnyCommand,
+    Batch,
+    CancelAcquire,
+    CancelWait,
+    KeepAlive,
+    NoteCallbacks,
+    Queued,
+    RaiseLevel,
+    RefreshLock,
+    ReleaseLock,
+    ReleaseLocks,
+)
+from raftcoord.commands.access import (
+    OPERATOR,
+    BeginAccess,
+    DeleteCredential,
+    DeleteIdentity,
+    DeleteRole,
+    PutCredential,
+    PutIdentity,
+    PutRole,
+    Rule,
+)
+from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
+from raftcoord.machine.events import RequestId
+
+ACCESS = "access"
+_RANK = {"read": 1, "write": 2, "admin": 3}
+_ALL = Rule("admin", "*")
+_BY_NODES = (AdvanceClock, RaiseLevel, NoteCallbacks, CancelAcquire)
+_VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
+
+
+class _Books(NamedTuple):
+    """The access tables after a revision."""
+
+    revision: int
+    roles: dict[str, tuple[Rule, ...]]
+    identities: dict[str, tuple[str, ...]]
+    credentials: dict[str, str]
+
+    def allows(self, identity: str, verb: str, name: str) -> bool:
+        """Return whether the identity may do this to a lock; an empty name means everything."""
+        kind = "locks" if name else "*"
+        return any(
+            rule.kind in (kind, "*")
+            and _RANK[rule.verb] >= _RANK[verb]
+            and name[: len(rule.prefix)] == rule.prefix
+            for role in self.identities.get(identity, ())
+            for rule in self.roles.get(role, ())
+        )
+
+    def changed(self, revision: int, command: AnyCommand) -> _Books | None:
+        """Return the tables after this command, or None if it does not change them."""
+        roles, identities = {**self.roles}, {**self.identities}
+        credentials = {**self.credentials}
+        if isinstance(command, BeginAccess):
+            roles["admin"] = (_ALL,)
+            identities[command.identity] = ("admin", *identities.get(command.identity, ()))
+            credentials[command.credential] = command.identity
+        elif isinstance(command, PutRole):
+            roles[command.name] = command.rules
+        elif isinstance(command, DeleteRole):
+            del roles[command.name]
+        elif isinstance(command, PutIdentity):
+            identities[command.name] = command.roles
+        elif isinstance(command, DeleteIdentity):
+            del identities[command.name]
+            credentials = {key: who for key, who in credentials.items() if who != command.name}
+        elif isinstance(command, PutCredential):
+            credentials[command.credential] = command.identity
+        elif isinstance(command, DeleteCredential):
+            del credentials[command.credential]
+        else:
+            return None
+        return _Books(revision, roles, identities, credentials)
+
+
+class Access(Observer):
+    """Model of roles, identities and credentials."""
+
+    def __init__(self) -> None:
+        self._books = [_Books(0, {}, {}, {})]
+        self._waiting: dict[RequestId, str] = {}
+        self._asked: dict[str, Invoke] = {}
+
+    def read(self, entry: Entry) -> None:
+        self._judge_waits(entry)
+        envelope = entry.envelope
+        if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
+            return
+        books, command = self._books[-1], envelope.command
+        assert not isinstance(command, Batch), "the chronicle divides it"
+        if books.credentials and not isinstance(command, _BY_NODES):
+            self._judge(entry, books, envelope.identity, envelope.credential, command)
+        if isinstance(entry.reply, Queued):
+            request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
+            self._waiting[request] = envelope.identity
+        after = books.changed(entry.revision, command)
+        if after is not None:
+            self._books.append(after)
+            if after.credentials and not any(
+                after.allows(who, "admin", "") for who in after.credentials.values()
+            ):
+                text = f"after entry {entry.number} nobody can change access any more"
+                raise Violation(ACCESS, text)
+
+    def _judge(
+        self, entry: Entry, books: _Books, identity: str, credential: str, command: AnyCommand
+    ) -> None:
+        if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
+            return
+        text = f"entry {entry.number} does {type(command).__name__} for {identity or 'nobody'}"
+        if books.credentials.get(credential) != identity:
+            raise Violation(ACCESS, f"{text}, by a credential that stands for nobody")
+        for name in _names(command):
+            if not books.allows(identity, "write", name):
+                raise Violation(ACCESS, f"{text}, who may not, to {name or 'everything'}")
+
+    def _judge_waits(self, entry: Entry) -> None:
+        """Check ended waits against the old tables: deadlines fire before the entry's command."""
+        books = self._books[-1]
+        for event in entry.events:
+            if event.kind not in ("lock.granted", "lock.wait-ended"):
+                continue
+            error = getattr(event.data, "error", None)
+            forbidden = isinstance(error, Forbidden | Unauthenticated)
+            for request in event.data.requests:
+                identity = self._waiting.pop(request, None)
+                if identity is None or identity == OPERATOR or not books.credentials:
+                    continue
+                may = books.allows(identity, "write", event.key)
+                if forbidden and may:
+                    text = f"entry {entry.number} ends {identity}'s wait for {event.key}"
+                    raise Violation(ACCESS, f"{text}, who may have it")
+                if error is None and not may:
+                    text = f"entry {entry.number} grants {event.key} to {identity}, who waited"
+                    raise Violation(ACCESS, f"{text} and may not have it any more")
+
+    # Responses to clients.
+
+    def invoked(self, time: float, line: Invoke) -> None:
+        if line.kind in _VERBS:
+            self._asked[line.id] = line
+
+    def answered(self, time: float, line: Result) -> None:
+        asked = self._asked.pop(line.id, None)
+        if asked is None or line.status is None or line.status >= 500 or line.revision is None:
+            return
+        if line.slug in (Forbidden.slug, Unauthenticated.slug):
+            return
+        public = str(asked.arguments["credential"]).partition(".")[0]
+        name, verb = str(asked.arguments["name"]), _VERBS[asked.kind]
+        later = [books for books in self._books if books.revision > line.revision]
+        then = self._books[len(self._books) - len(later) - 1]
+        for books in (then, *later):
+            if not books.credentials:
+                return
+            who = books.credentials.get(public)
+            if who is not None and books.allows(who, verb, name):
+                return
+        text = f"{asked.node} answers {asked.kind} of {name} with {line.status} at revision"
+        raise Violation(ACCESS, f"{text} {line.revision}, and the caller may not hear it since")
+
+
+def _names(command: AnyCommand) -> tuple[str, ...]:
+    """Return the locks that a command affects; an empty name requires a right to everything."""
+    if isinstance(command, AcquireLock | ReleaseLock | RefreshLock | CancelWait):
+        return (command.name,)
+    if isinstance(command, AcquireLocks):
+        return command.names
+    if isinstance(command, ReleaseLocks):
+        return tuple(command.tokens)
+    return ("",)

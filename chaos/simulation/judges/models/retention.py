@@ -1,0 +1,73 @@
+"""Decided transactions are kept for their retention period.
+
+The period starts at the decision for an abort, and at the last acknowledgement for a commit.
+"""
+
+from __future__ import annotations
+
+from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.violation import Violation
+from raftcoord.commands import (
+    AcknowledgeTransaction,
+    BeginTransaction,
+    ForgetTransaction,
+    TransactionAnswer,
+    bounds,
+)
+
+DECISIONS = "decisions"
+
+
+class _Remembered:
+    """A transaction's missing acknowledgements, and the length and start of its retention (ms)."""
+
+    def __init__(self, waits_for: set[str], retention: int) -> None:
+        self.waits_for = waits_for
+        self.retention = retention
+        self.committed = False
+        self.since: int | None = None
+
+
+class Forgetting:
+    """Model of transactions with participants. `forgotten` counts the deleted ones."""
+
+    def __init__(self) -> None:
+        self.forgotten = 0
+        self._all: dict[int, _Remembered] = {}
+
+    def read(self, entry: Entry) -> None:
+        command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
+        if isinstance(command, BeginTransaction) and isinstance(entry.reply, TransactionAnswer):
+            retention = bounds.RETENTION if command.retention is None else command.retention
+            self._all[entry.reply.id] = _Remembered(set(command.participants), retention)
+        for event in entry.events:
+            if event.kind == "transaction.decided":
+                known = self._all.get(int(event.key))
+                if known is not None:
+                    known.committed = event.data.decision == "commit"
+                    known.since = None if known.committed else entry.clock
+            elif event.kind == "transaction.forgotten" and not (
+                isinstance(command, ForgetTransaction) and event.key == str(command.id)
+            ):
+                self._forget(entry, int(event.key))
+        if isinstance(command, AcknowledgeTransaction) and isinstance(
+            entry.reply, TransactionAnswer
+        ):
+            known = self._all.get(command.id)
+            if known is not None and command.participant in known.waits_for:
+                known.waits_for.discard(command.participant)
+                if known.committed and not known.waits_for:
+                    known.since = entry.clock
+
+    def _forget(self, entry: Entry, number: int) -> None:
+        known = self._all.pop(number, None)
+        if known is None:
+            return
+        self.forgotten += 1
+        text = f"entry {entry.number} forgets transaction {number}"
+        if known.since is None:
+            names = ", ".join(sorted(known.waits_for))
+            raise Violation(DECISIONS, f"{text}, which {names} did not acknowledge")
+        early = known.since + known.retention - entry.clock
+        if early > 0:
+            raise Violation(DECISIONS, f"{text} {early} ms before its time")

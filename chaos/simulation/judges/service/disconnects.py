@@ -1,0 +1,162 @@
+"""A client waiting at a node is in the replicated queue, and a disconnected client is not.
+
+If an acquire's connection closes before the response, the node must cancel the wait or release the
+grant. This is checked once the node has noticed the disconnect and has no pending commands, unless
+it has restarted. A grant made before then is accepted, because its response may have been sent.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+from chaos.history import Invoke, Result
+from chaos.simulation.judges.service.liveness import is_reachable
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.machine.events import RequestId
+from raftcoord.machine.locks.locks import holder_of
+from raftcoord.machine.locks.queue import Holder
+from raftcoord.machine.machine import Applied, Machine
+
+ANSWERS = "answers"
+HEARD = 2.0
+"""Virtual seconds within which a reachable node notices a closed connection."""
+TOLD = 5.0
+"""Virtual seconds after which a node reports an unknown outcome. A paused node may do so before it
+notices the disconnect; a later grant then ends only with its lease.
+"""
+
+
+@dataclass
+class _Gone:
+    """An acquire abandoned by its client.
+
+    Attributes:
+        asked: time of the request.
+        time: time of the disconnect.
+        life: the node's process number at the disconnect.
+        cut: the last time at which the node was unreachable.
+        known: the time by which the node must have noticed the disconnect.
+    """
+
+    asked: float
+    time: float
+    line: Invoke
+    life: int
+    cut: float = 0.0
+    known: float | None = None
+    was_frozen: bool = False
+
+
+class Waits(Observer):
+    """Tracker of abandoned acquires.
+
+    Attributes:
+        left: number of abandoned acquires verified as cleaned up.
+    """
+
+    def __init__(self) -> None:
+        self.left = 0
+        self._open: dict[str, tuple[float, Invoke]] = {}
+        self._owners = Counter[str]()
+        self._lives: dict[str, int] = {}
+        self._gone: list[_Gone] = []
+        self._granted: dict[tuple[str, str], float] = {}
+
+    def started(self, time: float, member: str, life: int) -> None:
+        self._lives[member] = life
+
+    def fault(self, time: float, name: str, detail: str) -> None:
+        if name == "late_bytes":
+            self._gone.clear()  # the delayed bytes may include the FIN
+
+    def invoked(self, time: float, line: Invoke) -> None:
+        if line.kind == "lock.acquire":
+            self._open[line.id] = time, line
+            self._owners[str(line.arguments["owner"])] += 1
+
+    def answered(self, time: float, line: Result) -> None:
+        found = self._open.pop(line.id, None)
+        if found is not None and (line.why or "").startswith("no answer within"):
+            since, asked = found
+            self._gone.append(_Gone(since, time, asked, self._lives.get(asked.node, 0)))
+
+    def applied(
+        self,
+        time: float,
+        member: str,
+        index: int,
+        term: int,
+        stamp: int,
+        payload: bytes,
+        applied: Applied,
+        machine: Machine,
+    ) -> None:
+        for event in applied.events:
+            if event.kind == "lock.granted":
+                reply = event.data.reply
+                owner = getattr(reply, "owner", None)
+                if owner is not None:
+                    self._granted.setdefault((reply.name, owner), time)
+
+    def looked(self, time: float, world: Any) -> None:
+        for name, member in world.members.items():
+            if member.gateway is not None and member.gateway.is_open:
+                self._check_queued(name, member)
+        self._gone = [gone for gone in self._gone if not self._is_over(time, world, gone)]
+
+    def ended(self, time: float, world: Any) -> None:
+        self.looked(time, world)
+
+    def _check_queued(self, name: str, member: Any) -> None:
+        gateway, queues = member.gateway, member.machine.locks.queues
+        for wait in gateway.acquires._waits.values():
+            if not wait.queued or wait.taken_back or wait.ended is not None:
+                continue
+            command = wait.command
+            request = RequestId(gateway.submissions.gateway, gateway.submissions.boot, wait.seq)
+            holder = holder_of(command.session, wait.caller.identity, command.owner)
+            for lock in getattr(command, "names", None) or (command.name,):
+                place = queues.place(lock, holder)
+                if place is None or request not in place[1].requests():
+                    text = f"{name} lets {command.owner} wait for {lock}, who is in no queue"
+                    raise Violation(ANSWERS, text)
+
+    def _is_over(self, time: float, world: Any, gone: _Gone) -> bool:
+        """Check an abandoned acquire. Return whether tracking it can stop."""
+        line, member = gone.line, world.members.get(gone.line.node)
+        owner = str(line.arguments["owner"])
+        if member is None or self._lives.get(line.node) != gone.life or self._owners[owner] > 1:
+            return True
+        host = world.loop._hosts.get(line.node)
+        gone.was_frozen |= host is not None and host.blocked
+        if not is_reachable(world, line.node):
+            gone.cut = time
+        if time - max(gone.time, gone.cut) < HEARD:
+            return False
+        gone.known = gone.known or time
+        gateway = member.gateway
+        if not gateway.is_open or len(gateway.submissions) or gateway.acquires.giving_back:
+            return False
+        name, session = str(line.arguments["name"]), line.arguments.get("session")
+        what = _has(member.machine, name, Holder(session, "", owner))
+        granted = self._granted.get((name, owner), 0.0)
+        at_once = not line.arguments.get("wait")
+        is_late = gone.was_frozen and at_once and granted > gone.asked + TOLD
+        if what == "holds" and (granted < gone.known or is_late):
+            return True
+        if what is not None:
+            text = f"{owner} {what} {name} at {line.node}, and went away at {gone.time:.3f}"
+            raise Violation(ANSWERS, text)
+        self.left += 1
+        return True
+
+
+def _has(machine: Machine, name: str, holder: Holder) -> str | None:
+    """Return "holds", "waits for" or None, for use in a violation message."""
+    locks = machine.locks
+    if locks.queues.place(name, holder) is not None:
+        return "waits for"
+    return "holds" if locks.held_by(name, holder) is not None else None

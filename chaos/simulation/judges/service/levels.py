@@ -1,0 +1,89 @@
+"""Feature levels: an old build never finds an unsupported command in the log.
+
+- No entry needs a higher level than the log's.
+- The level rises only as far as every member supports, and gets there in a healthy cluster.
+- A node exits as too old only if the log's level exceeds its own.
+
+A member may be downgraded just after reporting its new build. The leader may rely on a report for
+1.5 seconds; the downgraded member then exits as too old.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.simulation.cluster.builds import NEW
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.commands import RaiseLevel, decode, level_of
+from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
+
+SAFETY = "feature levels"
+TOO_OLD = "upgrade this node"
+"""Part of the exit message of a node that does not support the log's level."""
+HEARD = 1.5
+"""Virtual seconds for which a leader may rely on a member's last reported level."""
+
+
+class Levels(Observer):
+    """Tracker of the level that each member supports now and supported recently."""
+
+    def __init__(self) -> None:
+        self._world: Any = None
+        self._ended: dict[str, tuple[float, int]] = {}
+        self._risen = 0
+        self._raises: dict[tuple[int, int], int] = {}
+
+    def began(self, world: Any) -> None:
+        self._world = world
+
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        known = self._world.hosts[member].runs.highest
+        if TOO_OLD in why and known >= self._risen:
+            text = f"{member} knows feature level {known}, no log has a higher one, and it says"
+            raise Violation(SAFETY, f"{text}: {why}")
+        at, before = self._ended.get(member, (0.0, 0))
+        self._ended[member] = (time, max(known, before) if time - at < HEARD else known)
+
+    def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
+        node = self._world.hosts[member].node
+        if node is None or command[:1] != REGULAR or node.raft.role != LEADER:
+            return
+        if term != node.raft.term:
+            return
+        payload, level = command[HEADER:], self._level_of(node)
+        needed = level_of(payload)
+        if needed <= level:
+            return
+        says = f"{member} leads a log of feature level {level} and appends entry {index}"
+        if type(decode(payload, NEW).command) is not RaiseLevel:
+            raise Violation(SAFETY, f"{says}, which needs {needed}")
+        for name in sorted(node.raft.history.current.members):
+            if self._knew(time, name) < needed:
+                raise Violation(SAFETY, f"{says}, which raises it to {needed}: {name} knows less")
+        self._risen = max(self._risen, needed)
+        self._raises[index, term] = needed
+
+    def _level_of(self, node: Any) -> int:
+        """Return the level committed in a leader's log, which it may not have applied yet."""
+        raft = node.raft
+        committed = [
+            level
+            for (index, term), level in self._raises.items()
+            if index <= raft.commit and raft.term_at(index) == term
+        ]
+        return max([int(node.machine.level), *committed])
+
+    def _knew(self, time: float, member: str) -> int:
+        """Return the highest level of the member's current and recently stopped processes."""
+        host = self._world.hosts[member]
+        at, known = self._ended.get(member, (0.0, 0))
+        recent = known if time - at < HEARD else 0
+        return max(recent, host.runs.highest if self._world.loop.is_alive(member) else 0)
+
+    def ended(self, time: float, world: Any) -> None:
+        known = min(member.runs.highest for member in world.members.values())
+        for name, member in world.members.items():
+            if member.machine.level != known:
+                text = f"every member knows feature level {known}, and {name} has a log of level"
+                raise Violation(SAFETY, f"{text} {member.machine.level}")

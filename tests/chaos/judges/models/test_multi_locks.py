@@ -1,0 +1,156 @@
+"""The lock model on multi-lock acquires."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
+from raftcoord.commands import (
+    AcquireLock,
+    AcquireLocks,
+    AdvanceClock,
+    AllGranted,
+    CancelAcquire,
+    CancelWait,
+    ForceRelease,
+    Granted,
+    ReleaseLock,
+    ReleaseLocks,
+)
+from raftcoord.errors import Deadlock
+from raftcoord.machine.events import AllLocksGranted, Event
+from raftcoord.machine.machine import Applied
+from tests.chaos.judges.harness import Log, broken, with_events, with_reply
+
+LONG = 60_000
+
+
+@pytest.fixture
+def log() -> Log:
+    return Log()
+
+
+def take(log: Log, name: str, owner: str, wait: int = 0, mode: str = "exclusive") -> int:
+    """Acquire one lock. Return the token, or 0 if the request waits."""
+    reply = log.apply(AcquireLock(name, owner, None, LONG, wait, mode=mode)).reply  # type: ignore[arg-type]
+    return reply.token if isinstance(reply, Granted) else 0
+
+
+def both(owner: str, wait: int = 0, mode: str = "exclusive") -> AcquireLocks:
+    """Return a command that acquires x and y."""
+    return AcquireLocks(("x", "y"), owner, None, LONG, wait, mode=mode)  # type: ignore[arg-type]
+
+
+def without(kind: str, key: str) -> Callable[[Applied], Applied]:
+    """Return a `tamper` function that drops this event."""
+    return lambda it: with_events(it, *[e for e in it.events if (e.kind, e.key) != (kind, key)])
+
+
+def test_all_that_several_go_through_is_fine(log: Log) -> None:
+    first = log.apply(both("a")).reply
+    assert isinstance(first, AllGranted)
+    log.apply(both("b", LONG))
+    log.apply(both("b", LONG))
+    log.apply(both("c", 500))
+    log.apply(both("d", LONG))
+    log.apply(CancelWait("x", "d"))
+    take(log, "y", "e", LONG)
+    log.idle(600)
+    second = log.apply(ReleaseLocks(first.tokens, "a")).events[-1].data.reply
+    assert isinstance(second, AllGranted)
+    log.apply(ForceRelease("x"))
+    log.apply(ReleaseLock("y", "b", second.tokens["y"]))
+    log.apply(both("f"))
+    log.apply(both("f", LONG))
+    log.apply(CancelAcquire("x", "f", "n1", 1, log.seq, others=("y",)))
+
+
+def test_who_has_one_passes_who_waits_for_all(log: Log) -> None:
+    x = take(log, "x", "a", mode="shared")
+    log.apply(both("b", LONG))
+    assert take(log, "y", "a", mode="shared")
+    assert take(log, "y", "c", LONG) == 0
+    log.apply(ReleaseLock("x", "a", x))
+
+
+def test_who_gets_all_passes_a_wait_that_is_over_in_the_other_queue(log: Log) -> None:
+    log.apply(AcquireLock("x", "a", None, 300))
+    take(log, "y", "b", mode="shared")
+    log.apply(AcquireLock("y", "c", None, LONG, 300))
+    log.apply(both("d", LONG, "shared"))
+    over = log.apply(AdvanceClock(log.term), after=300, seq=0, gateway="")
+    kinds = [event.kind for event in over.events]
+    assert kinds.index("lock.all-granted") < kinds.index("lock.wait-ended")
+
+
+def test_a_circle_is_looked_at(log: Log) -> None:
+    take(log, "x", "a")
+    take(log, "y", "b")
+    take(log, "y", "a", LONG)
+    refused = log.apply(AcquireLock("x", "b", None, LONG, LONG)).reply
+    assert isinstance(refused, Deadlock)
+    take(log, "z", "c")
+    waits = [
+        {"session": None, "owner": "b", "name": "x"},
+        {"session": None, "owner": "c", "name": "z"},
+    ]
+    with broken("one holder", "for a circle that is none: c neither has nor awaits x"):
+        log.apply(
+            AcquireLock("x", "b", None, LONG, LONG),
+            twist=lambda it: with_reply(it, Deadlock("no", cycle=waits)),
+        )
+
+
+def test_a_part_of_several_is_given(log: Log) -> None:
+    with broken("one holder", "gives a several locks, and y is not his"):
+        log.apply(both("a"), twist=without("lock.granted", "y"))
+
+
+def test_a_part_of_several_is_given_to_who_waited(log: Log) -> None:
+    held = take(log, "x", "a")
+    log.apply(both("b", LONG))
+    with broken("one holder", "answers b with x, y, which is not what he was given"):
+        log.apply(ReleaseLock("x", "a", held), twist=without("lock.granted", "y"))
+
+
+def test_who_waited_for_several_is_not_told(log: Log) -> None:
+    held = take(log, "x", "a")
+    log.apply(both("b", LONG))
+    with broken("one holder", "gives b x, y alone"):
+        log.apply(ReleaseLock("x", "a", held), twist=without("lock.all-granted", "x"))
+
+
+def test_several_are_answered_with_another_ones_token(log: Log) -> None:
+    def strange(applied: Applied) -> Applied:
+        assert isinstance(applied.reply, AllGranted)
+        return with_reply(applied, replace(applied.reply, tokens={"x": 1, "y": 1}))
+
+    with broken("one holder", "and y is not his with token 1"):
+        log.apply(both("a"), twist=strange)
+
+
+def test_several_go_to_somebody_past_one_who_waits(log: Log) -> None:
+    held = take(log, "x", "a")
+    take(log, "x", "b", LONG)
+    log.apply(both("c", LONG))
+    with broken("one holder", "grants x to c, who is not the first of its queue"):
+        log.apply(ReleaseLock("x", "a", held), twist=lambda it: _to_all(log, it))
+
+
+def _to_all(log: Log, applied: Applied) -> Applied:
+    """Rewrite the events so that c is granted both locks."""
+    released, granted = applied.events
+    reply = granted.data.reply
+    x = replace(reply, owner="c")
+    y = replace(x, name="y", token=reply.token + 1)
+    request = replace(granted.data.requests[0], seq=log.seq - 1)
+    answer = AllGranted({"x": x.token, "y": y.token}, "c", None, x.expires_in)
+    return with_events(
+        applied,
+        released,
+        Event("lock.granted", "x", replace(granted.data, requests=(), reply=x)),
+        Event("lock.granted", "y", replace(granted.data, requests=(), reply=y)),
+        Event("lock.all-granted", "x", AllLocksGranted((request,), answer)),
+    )

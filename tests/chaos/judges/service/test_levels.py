@@ -1,0 +1,114 @@
+"""The judge of feature levels."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
+from chaos.simulation.judges.service.levels import HEARD, Levels
+from chaos.simulation.violation import Violation
+from raftcoord.commands import Envelope, RaiseLevel, encode
+from raftcoord.consensus.raft.core import FOLLOWER, LEADER, REGULAR
+
+LOW, HIGH = OLD.highest, NEW.highest
+STAMP = bytes(8)
+
+
+def entry(command: Any, version: int = 1) -> bytes:
+    return REGULAR + STAMP + encode(Envelope("n1", 1, 0, 0, "", command, version), NEW)
+
+
+PLAIN, NEWS, RAISE = entry(ORDINARY), entry(ADVANCED, 2), entry(RaiseLevel(HIGH))
+
+
+def world(*, old: str = "", level: int = LOW, down: str = "") -> Any:
+    """Return a world in which n1 leads n2 and n3 in term 4."""
+    names = ("n1", "n2", "n3")
+    configuration = SimpleNamespace(members=dict.fromkeys(names))
+    hosts = {}
+    for name in names:
+        machine = SimpleNamespace(level=level)
+        raft = SimpleNamespace(
+            role=LEADER if name == "n1" else FOLLOWER,
+            term=4,
+            commit=8,
+            term_at=lambda index: 4,
+            history=SimpleNamespace(current=configuration),
+        )
+        node = SimpleNamespace(raft=raft, machine=machine)
+        hosts[name] = SimpleNamespace(node=node, machine=machine, runs=OLD if name in old else NEW)
+    loop = SimpleNamespace(is_alive=lambda name: name not in down)
+    return SimpleNamespace(hosts=hosts, members=hosts, loop=loop)
+
+
+def judge_of(seen: Any) -> Levels:
+    judge = Levels()
+    judge.began(seen)
+    return judge
+
+
+@pytest.mark.parametrize("level", [LOW, HIGH])
+def test_what_the_level_allows_is_appended(level: int) -> None:
+    judge = judge_of(world(level=level))
+    for command in (PLAIN, NEWS) if level == HIGH else (PLAIN,):
+        judge.appended(1.0, "n1", 9, 4, command)
+
+
+def test_what_needs_more_is_not() -> None:
+    judge = judge_of(world())
+    judge.appended(1.0, "n2", 9, 4, NEWS)  # a follower only copies
+    judge.appended(1.0, "n1", 9, 3, NEWS)  # an entry of another term is also only a copy
+    with pytest.raises(Violation, match="appends entry 9, which needs 2"):
+        judge.appended(1.0, "n1", 9, 4, NEWS)
+
+
+def test_the_level_rises_when_all_know_it() -> None:
+    judge_of(world()).appended(1.0, "n1", 9, 4, RAISE)
+    for lacks in (world(old="n3"), world(down="n3")):
+        with pytest.raises(Violation, match="raises it to 2: n3 knows less"):
+            judge_of(lacks).appended(1.0, "n1", 9, 4, RAISE)
+
+
+def test_a_level_counts_once_it_is_committed() -> None:
+    seen = world()
+    judge = judge_of(seen)
+    judge.appended(1.0, "n1", 9, 4, RAISE)
+    with pytest.raises(Violation):
+        judge.appended(1.0, "n1", 10, 4, NEWS)
+    seen.hosts["n1"].node.raft.commit = 9
+    judge.appended(1.0, "n1", 10, 4, NEWS)
+
+
+def test_who_answered_a_moment_ago_counts_as_it_was() -> None:
+    for later, fine in ((HEARD / 2, True), (HEARD * 2, False)):
+        seen = world()
+        judge = judge_of(seen)
+        judge.stopped(10.0, "n3", 1, "kill")
+        seen.hosts["n3"].runs = OLD
+        if fine:
+            judge.appended(10.0 + later, "n1", 9, 4, RAISE)
+        else:
+            with pytest.raises(Violation):
+                judge.appended(10.0 + later, "n1", 9, 4, RAISE)
+
+
+def test_nobody_is_too_old_for_what_it_knows() -> None:
+    seen = world(old="n3")
+    judge, why = judge_of(seen), "n3 stops: … upgrade this node"
+    judge.stopped(1.0, "n3", 1, "kill")
+    with pytest.raises(Violation, match="n3 knows feature level 1"):
+        judge.stopped(1.0, "n3", 1, why)
+    seen.hosts["n3"].runs = NEW
+    judge.appended(2.0, "n1", 9, 4, RAISE)
+    seen.hosts["n3"].runs = OLD
+    judge.stopped(9.0, "n3", 2, why)
+
+
+def test_in_the_end_the_level_is_what_all_know() -> None:
+    judge_of(world(level=HIGH)).ended(1.0, world(level=HIGH))
+    judge_of(world()).ended(1.0, world(old="n2"))
+    with pytest.raises(Violation, match="every member knows feature level 2"):
+        judge_of(world()).ended(1.0, world())

@@ -1,0 +1,66 @@
+"""A cluster forked from the last survivor of another, with both running under faults."""
+
+from __future__ import annotations
+
+import pytest
+
+from chaos.checkers import judge
+from chaos.checkers.counters import FRESH
+from chaos.simulation.cluster.world import World
+from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.runtime.determinism import stillness
+from chaos.simulation.schedule import Trouble, draw
+from raftcoord.cli.forcing import fork_cluster
+from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
+from raftcoord.machine.fork import LEAP
+from tests.chaos.simulation.cluster.test_restore import ALL, FLEETING, judges, played
+
+
+def interrupted(seed: int) -> World:
+    """Run a cluster under faults and stop it without a recovery phase."""
+    world = World(seed, profile=FLEETING)
+    for member in world.members.values():
+        member.cluster = "former"
+    with stillness(world.loop.time, seed), world.sizes.in_force():
+        world.begin()
+        trouble = Trouble(world, draw(seed, world.profile))
+        world.run(world.profile.seconds)
+        trouble.end()
+    return world
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
+    old = interrupted(seed)
+    found = [member for member in old.members.values() if not member.damaged]
+    left = found[seed % len(found)]
+    left.disk.crash(left.rng, power=True)
+    # Joining members start after an index that was never applied as an entry.
+    watching = [one for one in judges() if not isinstance(one, Logs)]
+    new = World(seed + 100, profile=ALL, observers=watching)
+    known = {other.name: other.addresses for other in new.members.values()}
+    for member in new.members.values():
+        member.start_as = "join"
+    first = new.members[left.name]
+    first.disk, first.start_as = left.disk, "normal"
+    with new.loop.host(first.name):
+        edges = first.edges_for(new.loop, new.sync, pytest.fail)
+        settings = first.make(edges, known, None).node.settings  # type: ignore[arg-type]
+        remains = StoppedNodeData(edges, settings)
+        assert (remains.cluster, remains.votes) == ("former", True)
+        revision = fork_cluster(remains)
+        first.disk.crash(first.rng, power=True)
+        begun = StoppedNodeData(edges, settings)
+        first.disk.crash()
+    assert (begun.last, [*begun.members.members]) == (remains.last + LEAP, [first.name])
+    new._roll._index, new._roll._newest = begun.last, begun.members
+    played(new, seed + 100)
+    history = new.history()
+    history.run[FRESH] = False  # counters do not start at 1
+    assert not any(judge(history).violations.values())
+    for member in new.members.values():
+        assert member.node is not None
+        assert member.node.applied > LEAP + revision
+        assert member.node.raft.is_voter()
+    old.loop.close()
+    new.loop.close()

@@ -1,0 +1,96 @@
+"""A cluster restored from another's backup, with both running under faults."""
+
+from __future__ import annotations
+
+import pytest
+
+from chaos.checkers import judge
+from chaos.checkers.counters import FRESH
+from chaos.simulation.judges import all_judges
+from chaos.simulation.judges.applied_log import Chronicle
+from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.dedup import Once
+from chaos.simulation.judges.service.callbacks import Telling
+from chaos.simulation.observer import Observer
+from chaos.simulation.profiles import PROFILES, Profile, replace
+from chaos.simulation.schedule import Trouble, draw
+from chaos.simulation.cluster.recovery import settle
+from chaos.simulation.runtime.determinism import stillness
+from chaos.simulation.cluster.world import World
+from raftcoord.consensus.bootstrap import backups
+from raftcoord.consensus.rules.membership import Configuration, Member
+from raftcoord.machine.fork import LEAP, Successor
+
+ALL = replace(PROFILES["three"], seconds=5.0)
+FLEETING = replace(ALL, workloads=("locks", "sessions"))
+"""Workloads that leave no state in a restored cluster."""
+
+
+def played(world: World, seed: int) -> None:
+    with stillness(world.loop.time, seed), world.sizes.in_force():
+        world.begin()
+        trouble = Trouble(world, draw(seed, world.profile))
+        world.run(world.profile.seconds)
+        trouble.end()
+        settle(world)
+
+
+class AppliedEntries(Observer):
+    """Index and term of each applied entry: replaces `Chronicle`, which counts from entry 1."""
+
+    def __init__(self) -> None:
+        self._entries: set[tuple[int, int]] = set()
+
+    def applied(self, time: float, member: str, index: int, term: int, *_: object) -> None:
+        self._entries.add((index, term))
+
+    def contains(self, index: int, term: int) -> bool:
+        return (index, term) in self._entries
+
+
+def judges() -> list[Observer]:
+    """Return the judges that do not need a cluster's log from its very first entry."""
+    found = [one for one in all_judges() if not isinstance(one, Chronicle | Once | Telling)]
+    entries = AppliedEntries()
+    next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains
+    return [entries, *found]
+
+
+@pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, FLEETING), (3, FLEETING)])
+def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) -> None:
+    old = World(seed, profile=before)
+    played(old, seed)
+    leader = old.leader()
+    assert leader is not None
+    state = old.members[leader].machine
+    assert state is not None
+    new = World(seed + 100, profile=ALL, observers=judges())
+    for name, member in new.members.items():
+        successor = Successor()
+        successor.restore(state.pack())
+        known = {other.name: other.addresses for other in new.members.values()}
+        with new.loop.host(name):
+            edges = member.edges_for(new.loop, new.sync, pytest.fail)
+            settings = member.make(edges, known, None).node.settings  # type: ignore[arg-type]
+            backups.make_data(
+                edges,
+                settings,
+                successor.fork_cluster("old"),
+                index=successor.applied,
+                clock=successor.clock,
+                birth=7,
+            )
+        member.disk.crash()
+        member.start_as = "normal"
+    members = {name: Member(*member.addresses, 7) for name, member in new.members.items()}
+    new._roll._index, new._roll._newest = successor.applied, Configuration(members, origin=7)
+    played(new, seed + 100)
+    if before is FLEETING:  # otherwise the checkers see state from the old cluster's clients
+        history = new.history()
+        history.run[FRESH] = False  # counters do not start at 1
+        assert not any(judge(history).violations.values())
+    for member in new.members.values():
+        assert member.node is not None
+        assert member.node.applied > LEAP + state.applied
+    old.loop.close()
+    new.loop.close()
