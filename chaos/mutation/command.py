@@ -41,7 +41,7 @@ def register(
 
 def _go(options: argparse.Namespace, play: Play | None) -> int:
     """Run the command. Raises OSError if the table cannot be written."""
-    from chaos.mutation import search as hunt
+    from chaos.mutation import search
     from chaos.mutation.catalogue import MUTATIONS
 
     unknown = [name for name in options.only or () if name not in MUTATIONS]
@@ -57,7 +57,7 @@ def _go(options: argparse.Namespace, play: Play | None) -> int:
         for mutation in chosen:
             _say(f"{mutation.name:42} {mutation.room:14} {mutation.breaks}")
         return 0
-    game = hunt.Hunt(chosen, options.jobs, most=options.seeds, play=play or hunt.play)
+    game = search.Hunt(chosen, options.jobs, most=options.seeds, play=play or search.play)
     return _hunt(game, options.write)
 
 

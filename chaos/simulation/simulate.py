@@ -9,12 +9,11 @@ from chaos.checkers import judge
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import Observer, Trace
 from chaos.simulation.outcome import Broken, Outcome, Step
 from chaos.simulation.profiles import Profile, Way
 from chaos.simulation.runtime.determinism import no_collections, stillness
 from chaos.simulation.schedule import Trouble, draw
-from chaos.simulation.trace import Trace
 from chaos.simulation.violation import Violation
 
 NOT_OF_A_PART = frozenset(("coverage",))

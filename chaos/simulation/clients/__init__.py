@@ -1,0 +1,7 @@
+"""Simulated clients.
+
+- `agents`: runs the workloads and records the history.
+- `connections`, `streams`: client connections for each protocol.
+- `direct`: a protocol that reaches the server's handlers without HTTP.
+- `library`: the real client library on the virtual loop.
+"""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from random import Random
+from typing import Any
 
 from chaos.history import SECOND, Fault, Line
 from chaos.simulation.cluster.builds import NEW, OLD
@@ -12,8 +13,7 @@ from chaos.simulation.cluster.members import Member
 from chaos.simulation.cluster.membership import Roll
 from chaos.simulation.cluster.participants import Outside, Receivers
 from chaos.simulation.cluster.probe import Watch
-from chaos.simulation.guard import Guard
-from chaos.simulation.observer import Observer
+from chaos.simulation.observer import OBSERVED, Observer
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.loop import CallbackError, VirtualLoop
 from chaos.simulation.violation import Violation
@@ -26,6 +26,49 @@ AGAIN = 1.0
 FOREVER = float("inf")
 STOPPED = 8
 """Seconds allowed for a graceful shutdown, not counting pauses and disk stalls."""
+
+
+class Guard(Observer):
+    """Fan-out to several observers that intercepts their exceptions.
+
+    Observers are called from inside server code, which must never see or handle their exceptions.
+
+    Args:
+        fail: called with a violation.
+        bug: called with any other exception.
+    """
+
+    def __init__(
+        self,
+        observers: Sequence[Observer],
+        fail: Callable[[Violation], None],
+        bug: Callable[[BaseException], None],
+    ) -> None:
+        for name in OBSERVED:
+            heard = tuple(
+                getattr(item, name)
+                for item in observers
+                if getattr(type(item), name) is not getattr(Observer, name)
+            )
+            if heard:
+                setattr(self, name, _guarded(heard, fail, bug))
+
+
+def _guarded(
+    methods: tuple[Callable[..., None], ...],
+    fail: Callable[[Violation], None],
+    bug: Callable[[BaseException], None],
+) -> Callable[..., None]:
+    def guarded(*arguments: Any) -> None:
+        for tell in methods:
+            try:
+                tell(*arguments)
+            except Violation as violation:
+                fail(violation)
+            except Exception as error:  # noqa: BLE001 - it is raised where the run ends
+                bug(error)
+
+    return guarded
 
 
 class Lives:

@@ -14,10 +14,9 @@ import msgspec
 from msgspec import Struct
 
 from raftcoord.commands import bounds
-from raftcoord.consensus.raft import proposals as serving
-from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.rules import digests
-from raftcoord.server.gateway import pending_commands as submissions
+from raftcoord.server.gateway import pending_commands
 
 
 class Sizes(Struct, frozen=True):
@@ -39,12 +38,12 @@ class Sizes(Struct, frozen=True):
     segment: int = 1 << 14
     snapshot: int = 16 << 10
     keep: int = 40
-    chunk: int = shipping.CHUNK
+    chunk: int = snapshot_transfer.CHUNK
     checkpoint: int = digests.CHECKPOINT
     in_flight: int = 4_096
     waiting: int = 16_384
     queue: int = 20_000
-    window: int = submissions.WINDOW
+    window: int = pending_commands.WINDOW
     retention: int = bounds.RETENTION
 
     @property
@@ -60,12 +59,12 @@ class Sizes(Struct, frozen=True):
     @contextmanager
     def in_force(self) -> Iterator[None]:
         """Patch the server's constants for the duration of the block."""
-        stored = bounds.STORED_ANSWERS - submissions.WINDOW + self.window
+        stored = bounds.STORED_ANSWERS - pending_commands.WINDOW + self.window
         with (
-            _being(serving, "CHECKPOINT", self.checkpoint),
-            _being(shipping, "CHUNK", self.chunk),
+            _being(proposals, "CHECKPOINT", self.checkpoint),
+            _being(snapshot_transfer, "CHUNK", self.chunk),
             _being(bounds, "STORED_ANSWERS", stored),
-            _being(submissions, "WINDOW", self.window),
+            _being(pending_commands, "WINDOW", self.window),
             _being(bounds, "RETENTION", self.retention),
         ):
             yield
@@ -81,7 +80,7 @@ def _being(module: Any, name: str, value: int) -> Iterator[None]:
         setattr(module, name, real)
 
 
-_CHUNKS = (shipping.CHUNK, 512, 2_048)
+_CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)
 _CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
 _SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
 _RETENTIONS = (bounds.RETENTION, bounds.RETENTION, 2_000)

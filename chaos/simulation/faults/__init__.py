@@ -6,33 +6,29 @@ repair, and returns whether it applied.
 
 from chaos.simulation.faults import (
     clocks,
+    corruption,
     disks,
+    garbage,
     intruders,
+    journal_tail,
     links,
-    moves,
+    membership,
     operations,
     processes,
-    upgrades,
 )
-from chaos.simulation.faults import corruption as damage
-from chaos.simulation.faults import garbage as strangers
-from chaos.simulation.faults import journal_tail as tails
-from chaos.simulation.faults import membership as changes
 from chaos.simulation.faults.context import Act, Catalogue, Fault
 
 FAULTS: dict[str, Fault] = {
     **processes.FAULTS,
     **links.FAULTS,
-    **strangers.FAULTS,
+    **garbage.FAULTS,
     **intruders.FAULTS,
     **disks.FAULTS,
-    **damage.FAULTS,
-    **tails.FAULTS,
+    **corruption.FAULTS,
+    **journal_tail.FAULTS,
     **clocks.FAULTS,
     **operations.FAULTS,
-    **changes.FAULTS,
-    **upgrades.FAULTS,
-    **moves.FAULTS,
+    **membership.FAULTS,
 }
 """All faults. Reordering them changes the schedule of every seed."""
 

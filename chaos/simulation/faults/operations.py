@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from chaos.simulation.cluster.builds import NEW, OLD
 from chaos.simulation.faults.context import Act, Catalogue
 from chaos.simulation.faults.data_loss import may_leave
+from chaos.simulation.faults.processes import come_back
+from raftcoord.commands import Levels
 
 FAULTS = Catalogue()
 
@@ -86,3 +89,67 @@ def _remove(act: Act, name: str) -> bool:
         return False
     act.note(name)
     return act.world.remove(name, partial(may_leave, act.world, name))
+
+
+_TOLD = 0.7
+"""Share of upgrades that use SIGTERM instead of SIGKILL."""
+
+
+@FAULTS.of(0)
+def upgrade(act: Act) -> bool:
+    """Restart one old node with the new build."""
+    old = [name for name, member in act.world.members.items() if member.levels is OLD]
+    return bool(old) and _exchange(act, act.rng.choice(sorted(old)), NEW)
+
+
+@FAULTS.of(0)
+def downgrade(act: Act) -> bool:
+    """Restart one new node with the old build.
+
+    It works if other old nodes remain, and exits as too old if the feature level has risen.
+    """
+    world = act.world
+    new = [name for name, member in world.members.items() if member.levels is NEW]
+    return bool(new) and _exchange(act, act.rng.choice(sorted(new)), OLD)
+
+
+def _exchange(act: Act, name: str, levels: Levels) -> bool:
+    world, rng = act.world, act.rng
+    if name not in world.alive():
+        return False
+    down = rng.uniform(0.05, 1.0)
+    act.note(f"{name} to level {levels.highest}")
+
+    def again() -> None:
+        come_back(act, name, down)
+
+    world.hosts[name].levels = levels
+    if rng.random() >= _TOLD or not world.stop(name, again):
+        world.kill(name)
+        again()
+    return True
+
+
+@FAULTS.of(0)
+def move(act: Act) -> bool:
+    """Restart one member at a new address.
+
+    All configuration files get the new address, but running processes have read the old one.
+    """
+    return _move(act, [act.member()])
+
+
+@FAULTS.of(0)
+def move_all(act: Act) -> bool:
+    """Restart all members at new addresses, so that every address in the log is stale."""
+    return _move(act, sorted(act.world.members))
+
+
+def _move(act: Act, names: list[str]) -> bool:
+    for name in names:
+        act.world.kill(name)
+    for name in names:
+        act.world.hosts[name].moves += 1
+        come_back(act, name, act.rng.uniform(0.05, 1.5))
+    act.note(" ".join(names))
+    return True

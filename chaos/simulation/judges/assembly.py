@@ -15,7 +15,7 @@ from chaos.simulation.judges.raft.check_quorum import Reigns
 from chaos.simulation.judges.raft.cluster_time import Clocks
 from chaos.simulation.judges.raft.configurations import Configurations
 from chaos.simulation.judges.raft.durability import Durability
-from chaos.simulation.judges.raft.elections import ElectionSafety
+from chaos.simulation.judges.raft.elections import ElectionSafety, Votes
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.judges.raft.membership import Membership
 from chaos.simulation.judges.raft.quorums import Platters
@@ -29,7 +29,6 @@ from chaos.simulation.judges.service.limits import Limits
 from chaos.simulation.judges.service.liveness import Calm
 from chaos.simulation.judges.service.peer_identity import Strangers
 from chaos.simulation.judges.service.responses import Answers
-from chaos.simulation.judges.votes import Votes
 from chaos.simulation.observer import Observer
 
 

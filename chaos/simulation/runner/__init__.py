@@ -1,0 +1,7 @@
+"""The `chaos simulate` command.
+
+- `command`: options and output.
+- `campaign`: runs many seeds and summarizes them.
+- `pool`: worker processes.
+- `results`: the file from which a campaign resumes.
+"""

@@ -17,8 +17,7 @@ from aiohttp import client, web_protocol
 from aiohttp.http_websocket import WebSocketWriter
 
 from raftcoord.client import clock
-from raftcoord.server.api import auth
-from raftcoord.server.api import response as answers
+from raftcoord.server.api import auth, response
 
 _LOGS = ("raftcoord", "asyncio", "aiohttp")
 
@@ -64,10 +63,10 @@ def _clock_of(time: Callable[[], float]) -> Iterator[None]:
 @contextmanager
 def _chance_of(seed: int) -> Iterator[None]:
     """Seed the randomness of the client library, its WebSockets and new credentials."""
-    state, module, door = random.getstate(), cast(Any, client), cast(Any, auth)
-    real, real_secrets = module.os, door.secrets
+    state, module, auth_module = random.getstate(), cast(Any, client), cast(Any, auth)
+    real, real_secrets = module.os, auth_module.secrets
     drawn = Random(f"{seed}/credentials")
-    door.secrets = SimpleNamespace(
+    auth_module.secrets = SimpleNamespace(
         token_hex=lambda size: drawn.randbytes(size).hex(),
         token_urlsafe=lambda size: drawn.randbytes(size).hex(),
     )
@@ -78,7 +77,7 @@ def _chance_of(seed: int) -> Iterator[None]:
     try:
         yield
     finally:
-        module.os, door.secrets = real, real_secrets
+        module.os, auth_module.secrets = real, real_secrets
         random.setstate(state)
 
 
@@ -108,23 +107,23 @@ class _Date:
 
 @contextmanager
 def _date_of(time: Callable[[], float]) -> Iterator[None]:
-    real = answers._date
-    answers._date = _Date(time)  # type: ignore[assignment]
+    real = response._date
+    response._date = _Date(time)  # type: ignore[assignment]
     try:
         yield
     finally:
-        answers._date = real
+        response._date = real
 
 
 @contextmanager
 def _no_phrases() -> Iterator[None]:
     """Omit HTTP reason phrases, which differ between Python versions."""
-    real = answers._STATUS_LINES
-    answers._STATUS_LINES = {status: b"HTTP/1.1 %d \r\n" % status for status in real}
+    real = response._STATUS_LINES
+    response._STATUS_LINES = {status: b"HTTP/1.1 %d \r\n" % status for status in real}
     try:
         yield
     finally:
-        answers._STATUS_LINES = real
+        response._STATUS_LINES = real
 
 
 @contextmanager

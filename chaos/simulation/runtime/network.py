@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Callable
 from typing import Any
 
-from chaos.simulation.runtime.endpoint import FIN, AnyProtocol, Endpoint
+from chaos.simulation.runtime.endpoint import FIN, Endpoint
 from chaos.simulation.runtime.hosts import Host, Scheduler
 from chaos.simulation.runtime.links import Links
 
@@ -266,6 +266,3 @@ class Network(Links):
 
 def _hand_over(source: Endpoint, data: bytes, sent: float) -> None:
     source.peer.receive(data, sent)
-
-
-__all__ = ["ADDRESS", "FIN", "AnyProtocol", "Listener", "Network"]

@@ -10,9 +10,8 @@ import heapq
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import Any, TypeVarTuple
+from typing import Any, NoReturn, TypeVarTuple
 
-from chaos.simulation.bare import BareLoop
 from chaos.simulation.runtime.hosts import CURRENT, Host
 
 _Ts = TypeVarTuple("_Ts")
@@ -89,6 +88,45 @@ class HostTimer(asyncio.TimerHandle):
             self._callback, self._args = _nothing, ()
             if self._scheduled:
                 self._loop.timer_cancelled()
+
+
+def _refuse(*_: Any, **__: Any) -> NoReturn:
+    raise RuntimeError("the virtual loop has no real sockets, files, signals, threads or children")
+
+
+_absent: Any = _refuse
+
+
+class BareLoop(asyncio.AbstractEventLoop):
+    """Event loop base that rejects real I/O and stubs the trivial asyncio methods."""
+
+    add_reader = remove_reader = add_writer = remove_writer = _absent
+    add_signal_handler = remove_signal_handler = _absent
+    sock_recv = sock_recv_into = sock_recvfrom = sock_recvfrom_into = _absent
+    sock_sendall = sock_sendto = sock_sendfile = sock_connect = sock_accept = _absent
+    connect_read_pipe = connect_write_pipe = connect_accepted_socket = _absent
+    create_unix_server = create_unix_connection = create_datagram_endpoint = _absent
+    subprocess_exec = subprocess_shell = start_tls = sendfile = _absent
+    run_in_executor = set_default_executor = getaddrinfo = getnameinfo = _absent
+    set_task_factory = set_exception_handler = _absent
+
+    def get_task_factory(self) -> None:
+        return None
+
+    def get_exception_handler(self) -> None:
+        return None
+
+    def get_debug(self) -> bool:
+        return False
+
+    def set_debug(self, enabled: bool) -> None:
+        """Do nothing: debug mode would read the real clock."""
+
+    async def shutdown_asyncgens(self) -> None:
+        """Do nothing; `asyncio.Runner` requires this method."""
+
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """Do nothing; `asyncio.Runner` requires this method."""
 
 
 class Timeline(BareLoop):

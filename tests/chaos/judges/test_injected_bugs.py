@@ -23,8 +23,7 @@ from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.consensus.messages import AppendAnswer, Vote
-from raftcoord.consensus.raft import elections as electing
-from raftcoord.consensus.raft import reads
+from raftcoord.consensus.raft import elections, reads
 from raftcoord.consensus.raft import replication as replicating
 from raftcoord.consensus.raft.core import Core
 from raftcoord.consensus.rules import replication
@@ -32,7 +31,7 @@ from raftcoord.consensus.rules.clock import ClusterClock
 from raftcoord.consensus.storage import journal
 from raftcoord.machine import sessions
 from raftcoord.machine.locks.grants import Grants
-from raftcoord.machine.requests import dedup as answers
+from raftcoord.machine.requests import dedup
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.server.gateway.waiters import LockWaiters
@@ -92,7 +91,7 @@ def count_a_minority(patch: pytest.MonkeyPatch) -> None:
 
 
 def lead_without_a_majority(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(electing, "is_quorum", lambda ids, voters: True)
+    patch.setattr(elections, "is_quorum", lambda ids, voters: True)
 
 
 def keep_leading(patch: pytest.MonkeyPatch) -> None:
@@ -154,7 +153,7 @@ def run_twice(patch: pytest.MonkeyPatch) -> None:
 
     def forgetful(table: Any, envelope: Any) -> Any:
         known = begin(table, envelope)
-        return known if isinstance(known, answers.Stale) else None
+        return known if isinstance(known, dedup.Stale) else None
 
     patch.setattr(RequestDedup, "begin", forgetful)
 

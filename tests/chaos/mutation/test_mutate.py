@@ -74,15 +74,15 @@ def test_a_value_is_changed_and_put_back() -> None:
         (Edit("consensus.rules.elections:grants_vote", "term", ""), "times instead of once"),
         (
             Edit("consensus.rules.elections:nobody", "a", "b"),
-            "there is no consensus.elections:nobody",
+            "there is no consensus.rules.elections:nobody",
         ),
         (
             Edit("consensus.raft.core:Core.nothing", "a", "b"),
-            "there is no consensus.core:Core.nothing",
+            "there is no consensus.raft.core:Core.nothing",
         ),
         (
             Edit("consensus.raft.core:Nobody.last", "a", "b"),
-            "there is no consensus.core:Nobody.last",
+            "there is no consensus.raft.core:Nobody.last",
         ),
         (Edit("consensus.raft.core:LEADER", "2", "3"), "is no function"),
         (Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "("), "be compiled"),

@@ -12,8 +12,8 @@ from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runner import pool
 from chaos.simulation.runner.campaign import Campaign, Job, Run, Summary, describe, profile_of
+from chaos.simulation.runner.command import BadSeeds, parse
 from chaos.simulation.runner.pool import Lost, Pool
-from chaos.simulation.seeds import BadSeeds, parse
 from tests.chaos.simulation import fake_simulation as fake
 
 THREE = PROFILES["three"]

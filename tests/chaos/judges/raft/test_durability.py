@@ -12,9 +12,9 @@ from chaos.simulation.judges.applied_log import Chronicle, Entry
 from chaos.simulation.judges.dedup import Once
 from chaos.simulation.judges.raft.durability import Durability
 from chaos.simulation.judges.raft.durable_journal import Platter
+from chaos.simulation.judges.raft.elections import Votes
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.judges.raft.quorums import Platters
-from chaos.simulation.judges.votes import Votes
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.storage.journal import Journal

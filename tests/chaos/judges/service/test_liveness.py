@@ -10,7 +10,7 @@ from chaos.history import Invoke, Result
 from chaos.simulation.judges.dedup import Once
 from chaos.simulation.judges.models.deadlines import Due
 from chaos.simulation.judges.raft.check_quorum import Reigns
-from chaos.simulation.judges.service import liveness as calm_module
+from chaos.simulation.judges.service import liveness
 from chaos.simulation.judges.service.liveness import Calm
 from chaos.simulation.judges.service.responses import Answers
 from tests.chaos.judges.harness import World, broken
@@ -43,7 +43,7 @@ class Entries:
 @pytest.fixture
 def calm(monkeypatch: pytest.MonkeyPatch) -> Calm:
     """Return a judge that saw a healthy cluster from second 0 to 7."""
-    monkeypatch.setattr(calm_module, "is_calm", lambda world: True)
+    monkeypatch.setattr(liveness, "is_calm", lambda world: True)
     judge = Calm(None, Due())  # type: ignore[arg-type]
     for time in range(8):
         judge.looked(time, CalmWorld())

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from chaos.simulation.cluster import recovery as settling
+from chaos.simulation.cluster import recovery
+from chaos.simulation.cluster.recovery import settle
+from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.assembly import all_judges
 from chaos.simulation.profiles import PROFILES, replace
-from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.violation import Violation
-from chaos.simulation.cluster.world import World
 from chaos.workloads.caller import Caller
 
 FIVE = replace(PROFILES["five"], clients=2, load=20.0, sizes={"snapshot": 1 << 20})
@@ -66,7 +66,7 @@ def test_what_is_written_during_the_last_look_may_still_be_on_its_way(
         written = await agent.ask("lock.acquire", name="late", owner="a", ttl=60.0)
         return written.ok
 
-    monkeypatch.setattr(settling, "read_everything", look)
+    monkeypatch.setattr(recovery, "read_everything", look)
     monkeypatch.setattr("chaos.simulation.cluster.world.GLANCE", 0.0001)
     settle(world)
 

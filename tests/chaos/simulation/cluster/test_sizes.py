@@ -6,25 +6,24 @@ from typing import Any
 
 import pytest
 
+from chaos.simulation.cluster.sizes import Sizes, sizes_of
 from chaos.simulation.judges.service.limits import Limits
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.simulate import simulate
-from chaos.simulation.cluster.sizes import Sizes, sizes_of
 from raftcoord.commands import bounds
-from raftcoord.consensus.raft import proposals as serving
-from raftcoord.consensus.raft import snapshot_transfer as shipping
+from raftcoord.consensus.raft import proposals, snapshot_transfer
 from raftcoord.consensus.raft.snapshot_transfer import SnapshotReceiver
 from raftcoord.consensus.rules.digests import Digests
-from raftcoord.server.gateway import pending_commands as submissions
+from raftcoord.server.gateway import pending_commands
 
 SMALL = replace(PROFILES["three"], seconds=6.0, http_every=0)
 
 
 def constants() -> tuple[int, ...]:
     return (
-        serving.CHECKPOINT,
-        shipping.CHUNK,
-        submissions.WINDOW,
+        proposals.CHECKPOINT,
+        snapshot_transfer.CHUNK,
+        pending_commands.WINDOW,
         bounds.STORED_ANSWERS,
         bounds.RETENTION,
     )
