@@ -1,78 +1,103 @@
-"""Playing a seed and telling its story."""
+"""The report on one seed: verdict, minimal schedule and trace."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import html
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from chaos.explain.focus import focus
-from chaos.explain.page import Story, page
+from chaos.checkers import judge
 from chaos.explain.recording import Recording
-from chaos.explain.shrinking import Trial, shrink
+from chaos.explain.shrinking import Say, Trial, shrink
 from chaos.simulation import schedule
 from chaos.simulation.observer import Observer
-from chaos.simulation.outcome import Outcome
+from chaos.simulation.outcome import Broken, Outcome
 from chaos.simulation.profiles import PROFILES, Profile
 from chaos.simulation.simulate import simulate
 
-Say = Callable[[str], None]
-
 
 def explain(seed: int, profile: Profile, out: Path, say: Say) -> int:
-    """Write the story of a seed as a page, and its schedule beside it (`….schedule.jsonl`).
+    """Run a seed, shrink it if it fails, and write a report.
 
-    Where the seed breaks a rule, the shortest run that still does is looked for first.
+    Args:
+        out: the report file; an HTML page if its suffix is .html or .htm, else plain text. The
+            schedule is written next to it, with the suffix .schedule.jsonl.
+        say: prints a line of progress.
 
     Returns:
-        0 where no rule was broken, 1 where one was.
+        1 if the seed violates an invariant, else 0.
 
-    Raises OSError, and what `simulate` raises.
+    Raises:
+        OSError: a file cannot be written.
     """
-    say(f"playing seed {seed} ({profile.name})")
-    with _place(out):
-        return _tell(seed, profile, out, say)
+    say(f"running seed {seed} ({profile.name})")
+    with _reserved(out):
+        schedule_file = out.with_suffix(".schedule.jsonl")
+        trial = Trial(profile, schedule.draw(seed, profile))
+        broken = _play(seed, trial).broken
+        reductions: Sequence[str] = ()
+        if broken is None:
+            say("no violations")
+        else:
+            say(f"{broken.judge}: {broken.text}")
+            shrunk = shrink(trial, broken, partial(_play, seed), say)
+            trial, reductions = shrunk.trial, (*shrunk.log, f"tried {shrunk.runs} runs")
+        recording = Recording()
+        outcome = _play(seed, trial, (recording,))
+        schedule.write(schedule_file, trial.schedule)
+        sections: dict[str, Sequence[str]] = {
+            "Verdict": _verdict(outcome.broken, recording),
+            "Reproduce": _commands(seed, profile, trial, schedule_file.name),
+            "Schedule": [f"{step.at:11.6f}  {step.fault}" for step in trial.steps] or ["no faults"],
+            "Shrinking": reductions,
+            "Overview": recording.overview,
+            "Trace": recording.trace,
+        }
+        _write(out, f"Seed {seed}, profile {profile.name}", sections)
+    say(f"wrote the report to {out} and the schedule to {schedule_file}")
+    return int(broken is not None)
 
 
 @contextmanager
-def _place(out: Path) -> Iterator[None]:
-    """Refuse a page that cannot be written before the long search, and leave none without words."""
-    made = not out.exists()
+def _reserved(out: Path) -> Iterator[None]:
+    """Fail before the long search if `out` is not writable, and leave no empty file on error."""
+    created = not out.exists()
     with out.open("ab"):
         pass
     try:
         yield
     except BaseException:
-        if made:
+        if created:
             out.unlink(missing_ok=True)
         raise
 
 
-def _tell(seed: int, profile: Profile, out: Path, say: Say) -> int:
-    play = partial(_play, seed)
-    outcome = play(Trial(profile, schedule.draw(seed, profile)))
-    trial, shrunk = Trial(profile, outcome.steps), None
-    if outcome.broken is not None:
-        say(f"{outcome.broken.judge}: {outcome.broken.text}")
-        shrunk = shrink(trial, outcome.broken, play, say)
-        trial = shrunk.trial
-    recording = Recording()
-    told = play(trial, (recording,))
-    beside = out.with_suffix(".schedule.jsonl")
-    schedule.write(beside, trial.schedule)
-    story = Story(
-        f"Seed {seed}, profile {profile.name}",
-        told.broken,
-        trial.steps,
-        () if shrunk is None else (*shrunk.log, f"{shrunk.runs} runs were played for it"),
-        _commands(seed, profile, trial, beside.name),
-    )
-    out.write_text(page(story, recording, focus(recording, told.broken)), encoding="utf-8")
-    if outcome.broken is None:
-        say("no rule was broken")
-    say(f"the story is in {out}, the schedule in {beside}")
-    return int(outcome.broken is not None)
+def _verdict(broken: Broken | None, recording: Recording) -> list[str]:
+    """Describe the violation. For a history checker's, name the operations that show it."""
+    if broken is None:
+        return ["no violations"]
+    lines = [
+        f"{broken.judge}: {broken.text}",
+        f"detected at {broken.at:.6f} s (times in the message count from "
+        f"{recording.world.began:g} s)",
+    ]
+    found = judge(recording.world.history()).violations.get(broken.judge)
+    if found:
+        lines.append("operations: " + " ".join(item.id for item in found[0].operations))
+    return lines
+
+
+def _write(out: Path, title: str, sections: dict[str, Sequence[str]]) -> None:
+    parts = [
+        "\n".join((name, "-" * len(name), *lines)) for name, lines in sections.items() if lines
+    ]
+    text = "\n\n".join((title, *parts)) + "\n"
+    if out.suffix.lower() in (".html", ".htm"):
+        head = f'<!doctype html>\n<meta charset="utf-8">\n<title>{html.escape(title)}</title>'
+        text = f"{head}\n<pre>{html.escape(text, quote=False)}</pre>\n"
+    out.write_text(text, encoding="utf-8")
 
 
 def _play(seed: int, trial: Trial, observers: tuple[Observer, ...] = ()) -> Outcome:
@@ -82,7 +107,7 @@ def _play(seed: int, trial: Trial, observers: tuple[Observer, ...] = ()) -> Outc
 
 
 def _commands(seed: int, profile: Profile, trial: Trial, file: str) -> list[str]:
-    """What plays the run that is shown again, and what tells its story anew."""
+    """Return the commands that replay the trial and that regenerate the report."""
     play = f"python3 -m chaos simulate --profile {profile.name}"
     usual = PROFILES.get(profile.name, profile)
     seconds = "" if profile.seconds == usual.seconds else f" --seconds {profile.seconds:g}"

@@ -1,8 +1,7 @@
-"""The story of a seed, told by a product that is broken on purpose, and by the one that is not."""
+"""Reports of `--explain`, for correct code and for an injected bug."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from chaos.simulation.outcome import Broken
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.consensus.raft.reads import ReadRounds
-from tests.chaos.test_report_page import Outline
 
 CUTS = replace(
     PROFILES["three"], seconds=5.0, pause=0.5, clients=4, faults={"isolate_leader": 1, "reset": 1}
@@ -25,7 +23,7 @@ LARGEST = 5_000_000
 
 @pytest.fixture
 def reads_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader answers reads without asking whether it still leads."""
+    """Make leaders serve reads without confirming their leadership."""
     serve = ReadRounds.serve
 
     def careless(self: ReadRounds, echoed: Any, has_quorum: Any, me: str) -> Any:
@@ -34,7 +32,7 @@ def reads_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ReadRounds, "serve", careless)
 
 
-def test_a_page_that_cannot_be_written_is_refused_before_anything_is_played(tmp_path: Path) -> None:
+def test_a_page_that_cannot_be_written_is_refused_before_anything_is_replay(tmp_path: Path) -> None:
     said: list[str] = []
     with pytest.raises(FileNotFoundError):
         explain(1, replace(PROFILES["three"], seconds=1e9), tmp_path / "no" / "x.html", said.append)
@@ -49,72 +47,76 @@ def test_a_story_that_is_interrupted_leaves_no_empty_page(
 
     monkeypatch.setattr("chaos.explain.report.simulate", interrupted)
     new, there = tmp_path / "new.html", tmp_path / "there.html"
-    there.write_text("an earlier story")
+    there.write_text("an earlier report")
     for out in (new, there):
         with pytest.raises(KeyboardInterrupt):
             explain(1, PROFILES["three"], out, lambda line: None)
     assert not new.exists()
-    assert there.read_text() == "an earlier story"
+    assert there.read_text() == "an earlier report"
 
 
 def first_broken(profile: Profile) -> tuple[int, Broken]:
-    """The first seed that breaks a rule."""
+    """Return the first failing seed and its violation."""
     for seed in SEEDS:
         broken = simulate(seed, profile).broken
         if broken is not None:
             return seed, broken
-    raise AssertionError("no seed breaks a rule")
-
-
-def told(seed: int, profile: Profile, folder: Path) -> tuple[int, str, list[str]]:
-    """Exit code, page, and what was said."""
-    folder.mkdir()
-    said: list[str] = []
-    code = explain(seed, profile, folder / "story.html", said.append)
-    return code, (folder / "story.html").read_text(encoding="utf-8"), said
+    raise AssertionError("no seed fails")
 
 
 @pytest.mark.usefixtures("reads_without_a_quorum")
 def test_a_seed_that_breaks_a_rule_is_told_as_short_as_can_be(tmp_path: Path) -> None:
     seed, broken = first_broken(CUTS)
-    code, page, said = told(seed, CUTS, tmp_path / "a")
+    code, page, said = report(seed, CUTS, tmp_path / "a")
     assert code == 1
     assert len(page) < LARGEST
 
     steps = [
         step
-        for step in schedule.read(tmp_path / "a" / "story.schedule.jsonl")
+        for step in schedule.read(tmp_path / "a" / "report.schedule.jsonl")
         if step.at < CUTS.seconds
     ]
     assert 1 <= len(steps) <= 2
     assert len(steps) < len(schedule.draw(seed, CUTS))
     assert "isolate_leader" in {step.fault for step in steps}
 
-    shown = Outline(page)
-    assert shown.all("h1") == [broken.judge]
-    assert any("A read sees everything" in text for text in shown.all("p"))
-    assert [t for t in shown.all("text") if t in ("n1", "n2", "n3")][:3] == ["n1", "n2", "n3"]
-    assert any(text.startswith("here the rule is broken") for text in shown.all("text"))
-    assert {"leader", "follower"} <= set(classes(page, "role"))
-    assert {"vote", "append", "heartbeat"} <= set(classes(page, "messages"))
-    assert {"disk", "apply", "told"} <= set(classes(page, "marks"))
-    (commands,) = shown.all("code")
-    assert "--schedule story.schedule.jsonl" in commands
+    assert section(page, "Verdict").startswith(f"{broken.judge}: ")
+    assert "nemesis  isolate_leader: " in section(page, "Overview")
+    assert "applies entry" not in section(page, "Overview")
+    for event in (
+        "is leader",
+        "disk sync",
+        "appends entry",
+        "applies entry",
+        "read barrier",
+        "invokes",
+    ):
+        assert event in section(page, "Trace")
+    commands = section(page, "Reproduce")
+    assert "--schedule report.schedule.jsonl" in commands
     assert said[1].startswith(f"{broken.judge}: ")
 
-    # What the command plays breaks the same rule, and the page is the same at each telling.
-    assert played(seed, commands, tmp_path / "a").judge == broken.judge
-    assert told(seed, CUTS, tmp_path / "b")[1] == page
+    # The printed command reproduces the violation, and the report is deterministic.
+    assert replay(seed, commands, tmp_path / "a").judge == broken.judge
+    assert report(seed, CUTS, tmp_path / "b")[1] == page
 
 
-def classes(page: str, first: str) -> Iterator[str]:
-    """The second class of the elements whose first is this."""
-    for part in page.split(f'class="{first} ')[1:]:
-        yield part.partition('"')[0].partition(" ")[0]
+def report(
+    seed: int, profile: Profile, folder: Path, suffix: str = "txt"
+) -> tuple[int, str, list[str]]:
+    """Return the exit status, the report and the progress lines."""
+    folder.mkdir()
+    said: list[str] = []
+    out = folder / f"report.{suffix}"
+    return explain(seed, profile, out, said.append), out.read_text(encoding="utf-8"), said
 
 
-def played(seed: int, commands: str, folder: Path) -> Broken:
-    """The violation of the first command of a story."""
+def section(page: str, name: str) -> str:
+    return page.split(f"\n{name}\n{'-' * len(name)}\n")[1].split("\n\n")[0]
+
+
+def replay(seed: int, commands: str, folder: Path) -> Broken:
+    """Replay a report's first command and return the violation."""
     words = commands.splitlines()[0].split()
     given = {word: words[at + 1] for at, word in enumerate(words) if word.startswith("--")}
     assert given["--seeds"] == str(seed)
@@ -130,14 +132,12 @@ def played(seed: int, commands: str, folder: Path) -> Broken:
     return broken
 
 
-@pytest.mark.parametrize(("name", "seed"), [("three", 20), ("five", 3)])
-def test_a_seed_that_breaks_nothing_has_a_story_too(tmp_path: Path, name: str, seed: int) -> None:
-    profile = replace(PROFILES[name], seconds=3.0)
-    code, page, said = told(seed, profile, tmp_path / "a")
+def test_valid_seed_gets_an_escaped_html_report(tmp_path: Path) -> None:
+    profile = replace(CUTS, seconds=3.0, pause=0.3, faults={"one_way": 1})
+    code, page, said = report(20, profile, tmp_path / "a", "html")
     assert code == 0
-    assert "no rule was broken" in said
-    shown = Outline(page)
-    assert shown.all("h1") == ["No rule broken"]
-    assert schedule.read(tmp_path / "a" / "story.schedule.jsonl") == schedule.draw(seed, profile)
-    assert "leader" in set(classes(page, "role"))
-    assert len(page) < LARGEST
+    assert "no violations" in said
+    assert page.startswith("<!doctype html>")
+    assert section(page, "Verdict") == "no violations"
+    assert " &gt; " in section(page, "Overview")
+    assert schedule.read(tmp_path / "a" / "report.schedule.jsonl") == schedule.draw(20, profile)
