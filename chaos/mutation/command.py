@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -67,8 +68,6 @@ def _refuse(sentence: str) -> int:
 
 
 def _hunt(hunt: Hunt, page: Path | None) -> int:
-    from chaos.mutation import table
-
     told: list[Finding] = []
 
     def tell(finding: Finding) -> None:
@@ -83,14 +82,32 @@ def _hunt(hunt: Hunt, page: Path | None) -> int:
         _say(f"interrupted: {caught} mutations were caught, {len(told) - caught} were not, so far")
         return INTERRUPTED if caught == len(told) else 1
     missed = [finding for finding in findings if finding.seed is None]
+    table = format_table(findings)
+    _say(f"\n{table}")
     for attempt, broken in wrong:
         name, seed = attempt.name, attempt.seed
         _say(f"NOT MUTATED, and yet: {broken.judge}: {broken.text} (seed {seed}, as for {name})")
     _sum(findings, missed, bool(wrong))
     if page is not None and not missed:
-        page.write_text(table.page([table.row_of(finding) for finding in findings]))
+        page.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
         _say(f"the table is in {page}")
     return int(bool(missed or wrong))
+
+
+def format_table(findings: Sequence[Finding]) -> str:
+    """Return a Markdown table of the findings, followed by the number of catches per judge.
+
+    The judge "crash" means that an assertion in raftcoord failed before any judge reported.
+    """
+    lines = ["| mutation | area | bug | caught by | seed |", "|---|---|---|---|---|"]
+    for finding in findings:
+        mutation = finding.mutation
+        judge = "NOT CAUGHT" if finding.broken is None else finding.broken.judge
+        cells = (mutation.name, mutation.room, mutation.breaks, judge, str(finding.seed or "-"))
+        lines.append(f"| {' | '.join(cells)} |")
+    judges = Counter(finding.broken.judge for finding in findings if finding.broken is not None)
+    counts = ", ".join(f"{judge} {count}" for judge, count in judges.most_common())
+    return "\n".join((*lines, "", f"Caught by: {counts or 'none'}.", ""))
 
 
 def _tell(finding: Finding) -> None:

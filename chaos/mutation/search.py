@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from msgspec import Struct
 
@@ -71,16 +71,10 @@ class Finding:
     """
 
     mutation: Mutation
-    first: int
     most: int
     tried: int = 0
     seed: int | None = None
     broken: Broken | None = None
-
-    @property
-    def needed(self) -> int | None:
-        """How many seeds it took; None where nobody caught it."""
-        return None if self.seed is None else self.seed - self.first + 1
 
     def heard(self, seed: int, broken: Broken | None) -> None:
         """Record a finished run."""
@@ -100,16 +94,13 @@ class Hunt:
 
     mutations: Iterable[Mutation]
     processes: int
-    firsts: Mapping[str, int] = field(default_factory=dict)
     most: int | None = None
     play: Play = play
 
     def go(self, told: Callable[[Finding], None] = lambda finding: None) -> list[Finding]:
         """Run the search, calling `on_result` once a mutation is caught or out of seeds."""
         findings = {
-            mutation.name: Finding(
-                mutation, self.firsts.get(mutation.name, 1), self.most or mutation.within
-            )
+            mutation.name: Finding(mutation, self.most or mutation.within)
             for mutation in self.mutations
         }
         for attempt, ended in self._ended(_attempts(findings)):
@@ -154,4 +145,4 @@ def _attempts(findings: Mapping[str, Finding]) -> Iterator[Try]:
         finding, given = waiting.popleft()
         if finding.seed is None and given < finding.most:
             waiting.append((finding, given + 1))
-            yield Try(finding.mutation.name, finding.first + given)
+            yield Try(finding.mutation.name, given + 1)

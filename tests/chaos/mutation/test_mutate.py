@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.history import Unreadable
-from chaos.mutation import command, table
+from chaos.mutation import command
 from chaos.mutation.catalogue import MUTATIONS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import CannotPatch, Edit, Value, patched
@@ -122,7 +121,7 @@ def test_there_are_enough_of_them_and_of_each_room() -> None:
 
 def mutation(name: str, within: int = 5) -> Mutation:
     """Return a mutation that changes nothing."""
-    return Mutation(name, "room", "Nothing.", (), within)
+    return Mutation(name, "locks", "Nothing.", (), within)
 
 
 CATCHERS = {"first": 1, "third": 3, "never": 0}
@@ -145,18 +144,12 @@ def test_a_hunt_ends_with_the_lowest_seed_that_catches_or_with_none() -> None:
     findings = {
         item.mutation.name: item for item in hunt.go(lambda f: told.append(f.mutation.name))
     }
-    assert (findings["first"].seed, findings["first"].needed) == (1, 1)
-    assert (findings["third"].seed, findings["third"].needed) == (3, 3)
+    assert findings["first"].seed == 1
+    assert findings["third"].seed == 3
     assert (findings["never"].seed, findings["never"].tried) == (None, 5)
     assert findings["never"].broken is None
     assert sorted(told) == ["first", "never", "third"]
     assert hunt.control(findings.values()) == []
-
-
-def test_a_hunt_begins_where_it_is_told_to() -> None:
-    hunt = Hunt([mutation("third")], 1, {"third": 3}, play=pretend)
-    (finding,) = hunt.go()
-    assert (finding.first, finding.seed, finding.needed) == (3, 3, 1)
 
 
 def test_an_assertion_of_the_product_counts_as_a_crash() -> None:
@@ -179,26 +172,20 @@ def test_code_that_breaks_a_rule_as_it_is_is_told() -> None:
 
 
 def caught(name: str, judge: str, seed: int) -> Finding:
-    found = Finding(mutation(name), 1, 5)
+    found = Finding(mutation(name), 5)
     found.heard(seed, Broken(judge, "text", 1.0))
     return found
 
 
-def test_the_table_is_read_as_it_was_written(tmp_path: Path) -> None:
-    rows = [table.row_of(caught("a", "tokens", 2)), table.row_of(caught("b", "crash", 1))]
-    file = tmp_path / "mutations.md"
-    file.write_text(table.page(rows))
-    assert table.read(file) == rows
-    assert "2 mutations, all caught: 1 by judges (tokens 1), 1 by assertions" in file.read_text()
-
-
-def test_a_damaged_table_is_refused_with_its_line(tmp_path: Path) -> None:
-    rows = [table.row_of(caught("a", "tokens", 2))]
-    file = tmp_path / "mutations.md"
-    file.write_text(table.page(rows) + "| b | room | what | judge | many | 3 |\n")
-    with pytest.raises(Unreadable) as refusal:
-        table.read(file)
-    assert refusal.value.line == file.read_text().count("\n")
+def test_table_shows_judge_and_seed_of_each_mutation() -> None:
+    findings = [caught("a", "tokens", 2), caught("b", "crash", 1), Finding(mutation("c"), 5)]
+    assert command.format_table(findings).splitlines()[2:] == [
+        "| a | locks | Nothing. | tokens | 2 |",
+        "| b | locks | Nothing. | crash | 1 |",
+        "| c | locks | Nothing. | NOT CAUGHT | - |",
+        "",
+        "Caught by: tokens 1, crash 1.",
+    ]
 
 
 # The command.
@@ -248,7 +235,9 @@ def test_a_mutation_that_nobody_catches_ends_with_1(
     assert not page.exists()
     del chosen["never"]
     assert run("--jobs", "1", "--write", str(page)) == 0
-    assert [row.name for row in table.read(page)] == ["first"]
+    row = "| first | locks | Nothing. | tokens | 1 |"
+    assert row in page.read_text()
+    assert row in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
