@@ -91,7 +91,7 @@ class Recording(Observer):
     def restored(self, time: float, member: str, machine: Machine) -> None:
         self._add(time, member, f"restores a snapshot of entry {machine.applied}", major=True)
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         self._add(time, member, f"proposal {kind}" + (f", entry {index}" if index else ""))
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
@@ -102,7 +102,7 @@ class Recording(Observer):
         text = f"{line.id} invokes {line.kind} at {line.node}: {_format(line.arguments)}"
         self._add(time, "client", text)
 
-    def answered(self, time: float, line: Result) -> None:
+    def completed(self, time: float, line: Result) -> None:
         detail = line.slug or line.why or _format(line.answer)
         self._add(time, "client", f"{line.id} {line.outcome}: {detail}")
 

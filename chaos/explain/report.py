@@ -10,21 +10,21 @@ from pathlib import Path
 
 from chaos.checkers import judge
 from chaos.explain.recording import Recording
-from chaos.explain.shrinking import Say, Trial, shrink
+from chaos.explain.shrinking import Echo, Trial, shrink
 from chaos.simulation import schedule
 from chaos.simulation.observer import Observer
-from chaos.simulation.outcome import Broken, Outcome
+from chaos.simulation.outcome import Failure, Outcome
 from chaos.simulation.profiles import PROFILES, Profile
 from chaos.simulation.simulate import simulate
 
 
-def explain(seed: int, profile: Profile, out: Path, say: Say) -> int:
+def explain(seed: int, profile: Profile, out: Path, echo: Echo) -> int:
     """Run a seed, shrink it if it fails, and write a report.
 
     Args:
         out: the report file; an HTML page if its suffix is .html or .htm, else plain text. The
             schedule is written next to it, with the suffix .schedule.jsonl.
-        say: prints a line of progress.
+        echo: prints a line of progress.
 
     Returns:
         1 if the seed violates an invariant, else 0.
@@ -32,17 +32,17 @@ def explain(seed: int, profile: Profile, out: Path, say: Say) -> int:
     Raises:
         OSError: a file cannot be written.
     """
-    say(f"running seed {seed} ({profile.name})")
+    echo(f"running seed {seed} ({profile.name})")
     with _reserved(out):
         schedule_file = out.with_suffix(".schedule.jsonl")
         trial = Trial(profile, schedule.draw(seed, profile))
         broken = _play(seed, trial).broken
         reductions: Sequence[str] = ()
         if broken is None:
-            say("no violations")
+            echo("no violations")
         else:
-            say(f"{broken.judge}: {broken.text}")
-            shrunk = shrink(trial, broken, partial(_play, seed), say)
+            echo(f"{broken.judge}: {broken.text}")
+            shrunk = shrink(trial, broken, partial(_play, seed), echo)
             trial, reductions = shrunk.trial, (*shrunk.log, f"tried {shrunk.runs} runs")
         recording = Recording()
         outcome = _play(seed, trial, (recording,))
@@ -56,7 +56,7 @@ def explain(seed: int, profile: Profile, out: Path, say: Say) -> int:
             "Trace": recording.trace,
         }
         _write(out, f"Seed {seed}, profile {profile.name}", sections)
-    say(f"wrote the report to {out} and the schedule to {schedule_file}")
+    echo(f"wrote the report to {out} and the schedule to {schedule_file}")
     return int(broken is not None)
 
 
@@ -74,14 +74,14 @@ def _reserved(out: Path) -> Iterator[None]:
         raise
 
 
-def _verdict(broken: Broken | None, recording: Recording) -> list[str]:
+def _verdict(broken: Failure | None, recording: Recording) -> list[str]:
     """Describe the violation. For a history checker's, name the operations that show it."""
     if broken is None:
         return ["no violations"]
+    origin = recording.world.began
     lines = [
         f"{broken.judge}: {broken.text}",
-        f"detected at {broken.at:.6f} s (times in the message count from "
-        f"{recording.world.began:g} s)",
+        f"detected at {broken.at:.6f} s (times in the message count from {origin:g} s)",
     ]
     found = judge(recording.world.history()).violations.get(broken.judge)
     if found:

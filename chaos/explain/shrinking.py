@@ -14,10 +14,10 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from chaos.simulation.outcome import Broken, Outcome, Step
+from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.profiles import Profile
 from chaos.simulation.profiles import replace as with_values
-from chaos.simulation.schedule import LONGEST
+from chaos.simulation.schedule import MAX_STEP_TIME
 from chaos.workloads import WORKLOADS
 
 RUNS = 160
@@ -25,11 +25,11 @@ SECONDS = 150.0
 """Search budget, in runs and in real seconds."""
 SLACK = 3.0
 """Virtual seconds by which a candidate's violation may come later."""
-EXACT = 0.1
+RESOLUTION = 0.1
 """Resolution in virtual seconds of the search for the shortest failing prefix."""
-PARKED = Step(LONGEST, "kill", 0)
+PARKED = Step(MAX_STEP_TIME, "kill", 0)
 """A step that never fires."""
-Say = Callable[[str], None]
+Echo = Callable[[str], None]
 
 
 @dataclass(frozen=True)
@@ -68,16 +68,16 @@ class Shrunk:
     """
 
     trial: Trial
-    broken: Broken
+    broken: Failure
     runs: int
     log: tuple[str, ...]
 
 
 def shrink(
     trial: Trial,
-    broken: Broken,
+    broken: Failure,
     play: Play,
-    say: Say,
+    echo: Echo,
     *,
     runs: int = RUNS,
     limit: float = SECONDS,
@@ -90,7 +90,7 @@ def shrink(
         runs: maximum number of candidates.
         limit: maximum real seconds.
     """
-    return _Shrinking(trial, broken, play, say, runs, clock() + limit, clock).go()
+    return _Shrinking(trial, broken, play, echo, runs, clock() + limit, clock).run()
 
 
 class _Shrinking:
@@ -99,9 +99,9 @@ class _Shrinking:
     def __init__(
         self,
         trial: Trial,
-        broken: Broken,
+        broken: Failure,
         play: Play,
-        say: Say,
+        echo: Echo,
         runs: int,
         deadline: float,
         clock: Callable[[], float],
@@ -109,37 +109,37 @@ class _Shrinking:
         self._best = trial
         self._broken = broken
         self._play = play
-        self._say = say
+        self._echo = echo
         self._left = self._runs = runs
         self._deadline = deadline
         self._clock = clock
         self._log: list[str] = []
 
-    def go(self) -> Shrunk:
+    def run(self) -> Shrunk:
         self._note(
             f"{len(self._best.steps)} faults; {self._broken.judge} at {self._broken.at:.4f} s"
         )
-        self._cut_the_tail()
+        self._truncate()
         self._fewer_faults()
         self._fewer_clients()
-        self._fewer_loads()
+        self._fewer_workloads()
         self._fewer_faults()
-        self._cut_the_tail()
-        self._take_away_the_parked()
-        if not self._may_go_on():
+        self._truncate()
+        self._drop_parked()
+        if not self._has_budget():
             self._note("the search has reached its bound; there may be a shorter one")
         return Shrunk(self._best, self._broken, self._runs - self._left, tuple(self._log))
 
     def _note(self, sentence: str) -> None:
         self._log.append(sentence)
-        self._say(sentence)
+        self._echo(sentence)
 
-    def _may_go_on(self) -> bool:
+    def _has_budget(self) -> bool:
         return self._left > 0 and self._clock() < self._deadline
 
-    def _breaks(self, trial: Trial) -> bool:
+    def _fails(self, trial: Trial) -> bool:
         """Run a candidate, and keep it if the same judge reports a violation."""
-        if not self._may_go_on():
+        if not self._has_budget():
             return False
         self._left -= 1
         broken = self._play(trial).broken
@@ -150,17 +150,17 @@ class _Shrinking:
 
     # Time.
 
-    def _cut_the_tail(self) -> None:
+    def _truncate(self) -> None:
         """Drop everything after the violation, or bisect if it was found only at the end."""
         best, at, whole = self._best, self._broken.at, self._best.profile.seconds
         end = whole if best.until is None else best.until
         if at >= end:
-            if best.until is not None or self._breaks(replace(best, until=end)):
+            if best.until is not None or self._fails(replace(best, until=end)):
                 self._earlier(end)
             return
         before = tuple(step for step in best.steps if step.at <= at)
         until = min(end, at + SLACK)
-        if (before, until) != (best.steps, best.until) and self._breaks(
+        if (before, until) != (best.steps, best.until) and self._fails(
             replace(self._only(before), until=until)
         ):
             self._note(f"cut off behind the violation, at {until:.2f} s: {_faults(before)}")
@@ -168,10 +168,10 @@ class _Shrinking:
     def _earlier(self, end: float) -> None:
         """Find the shortest prefix of the run in which a history checker finds the violation."""
         low, high = 0.0, end
-        while high - low > max(EXACT, end / 32) and self._may_go_on():
+        while high - low > max(RESOLUTION, end / 32) and self._has_budget():
             middle = (low + high) / 2
             steps = tuple(step for step in self._best.steps if step.at <= middle)
-            if self._breaks(replace(self._only(steps), until=middle)):
+            if self._fails(replace(self._only(steps), until=middle)):
                 high = middle
             else:
                 low = middle
@@ -183,11 +183,11 @@ class _Shrinking:
         before = len(self._best.steps)
         if not before:
             return
-        if self._breaks(self._only(())):
+        if self._fails(self._only(())):
             self._note("no fault is needed")
             return
         parts = 2
-        while len(self._best.steps) > 1 and self._may_go_on():
+        while len(self._best.steps) > 1 and self._has_budget():
             size = -(-len(self._best.steps) // parts)
             if self._without_a_chunk(size):
                 parts = max(parts - 1, 2)
@@ -202,7 +202,7 @@ class _Shrinking:
         """Park the earliest chunk that is not needed. Return whether there was one."""
         steps = self._best.steps
         for start in range(0, len(steps), size):
-            if self._breaks(self._only(steps[:start] + steps[start + size :])):
+            if self._fails(self._only(steps[:start] + steps[start + size :])):
                 return True
         return False
 
@@ -211,8 +211,8 @@ class _Shrinking:
         parked = self._best.parked + len(self._best.steps) - len(steps)
         return replace(self._best, steps=steps, parked=parked)
 
-    def _take_away_the_parked(self) -> None:
-        if self._best.parked and not self._breaks(replace(self._best, parked=0)):
+    def _drop_parked(self) -> None:
+        if self._best.parked and not self._fails(replace(self._best, parked=0)):
             many = _faults((PARKED,) * self._best.parked)
             self._note(f"{many} stay in the schedule, never done: without them the dice fall anew")
 
@@ -225,7 +225,7 @@ class _Shrinking:
                 self._note(f"clients left out: {clients} of {before}")
                 return
 
-    def _fewer_loads(self) -> None:
+    def _fewer_workloads(self) -> None:
         before = self._best.profile.workloads or tuple(WORKLOADS)
         for name in before:
             if self._with(workloads=(name,)):
@@ -238,7 +238,7 @@ class _Shrinking:
                 self._note(f"load left out: {name}")
 
     def _with(self, **values: object) -> bool:
-        return self._breaks(replace(self._best, profile=with_values(self._best.profile, **values)))
+        return self._fails(replace(self._best, profile=with_values(self._best.profile, **values)))
 
 
 def _faults(steps: Sequence[Step]) -> str:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from chaos.simulation.runner.pool import cores
 
 if TYPE_CHECKING:
-    from chaos.mutation.search import Finding, Hunt, Play
+    from chaos.mutation.search import Finding, Play, Search
 
 USAGE = 64
 INTERRUPTED = 130
@@ -37,60 +37,62 @@ def register(
     parser.add_argument("--seeds", type=int, metavar="N", help="give each mutation so many seeds")
     parser.add_argument("--jobs", type=int, default=cores(), help="processes (default %(default)s)")
     parser.add_argument("--write", type=Path, metavar="FILE", help="write the table to this page")
-    parser.set_defaults(go=lambda options: _go(options, play))
+    parser.set_defaults(go=lambda options: _main(options, play))
 
 
-def _go(options: argparse.Namespace, play: Play | None) -> int:
+def _main(options: argparse.Namespace, play: Play | None) -> int:
     """Run the command. Raises OSError if the table cannot be written."""
     from chaos.mutation import search
     from chaos.mutation.catalogue import MUTATIONS
 
     unknown = [name for name in options.only or () if name not in MUTATIONS]
     if unknown:
-        return _refuse(f"there is no mutation {unknown[0]!r}; --list says which there are")
+        return _usage_error(f"there is no mutation {unknown[0]!r}; --list says which there are")
     for name, number in (("--jobs", options.jobs), ("--seeds", options.seeds)):
         if number is not None and number < 1:
-            return _refuse(f"{name} {number} is below 1")
+            return _usage_error(f"{name} {number} is below 1")
     if options.write is not None and options.only:
-        return _refuse("--write is for the table of all mutations; leave --only out")
+        return _usage_error("--write is for the table of all mutations; leave --only out")
     chosen = [MUTATIONS[name] for name in options.only or MUTATIONS]
     if options.list:
         for mutation in chosen:
-            _say(f"{mutation.name:42} {mutation.room:14} {mutation.breaks}")
+            _echo(f"{mutation.name:42} {mutation.room:14} {mutation.breaks}")
         return 0
-    game = search.Hunt(chosen, options.jobs, most=options.seeds, play=play or search.play)
-    return _hunt(game, options.write)
+    plan = search.Search(chosen, options.jobs, most=options.seeds, play=play or search.play)
+    return _run_search(plan, options.write)
 
 
-def _refuse(sentence: str) -> int:
+def _usage_error(sentence: str) -> int:
     print(f"chaos: {sentence}", file=sys.stderr)
     return USAGE
 
 
-def _hunt(hunt: Hunt, page: Path | None) -> int:
-    told: list[Finding] = []
+def _run_search(search: Search, page: Path | None) -> int:
+    finished: list[Finding] = []
 
-    def tell(finding: Finding) -> None:
-        told.append(finding)
-        _tell(finding)
+    def on_result(finding: Finding) -> None:
+        finished.append(finding)
+        _print_finding(finding)
 
     try:
-        findings = hunt.go(tell)
-        wrong = hunt.control(findings)
+        findings = search.run(on_result)
+        wrong = search.control(findings)
     except KeyboardInterrupt:
-        caught = sum(finding.seed is not None for finding in told)
-        _say(f"interrupted: {caught} mutations were caught, {len(told) - caught} were not, so far")
-        return INTERRUPTED if caught == len(told) else 1
+        caught = sum(finding.seed is not None for finding in finished)
+        _echo(
+            f"interrupted: {caught} mutations were caught, {len(finished) - caught} were not, so far"
+        )
+        return INTERRUPTED if caught == len(finished) else 1
     missed = [finding for finding in findings if finding.seed is None]
     table = format_table(findings)
-    _say(f"\n{table}")
+    _echo(f"\n{table}")
     for attempt, broken in wrong:
         name, seed = attempt.name, attempt.seed
-        _say(f"NOT MUTATED, and yet: {broken.judge}: {broken.text} (seed {seed}, as for {name})")
-    _sum(findings, missed, bool(wrong))
+        _echo(f"NOT MUTATED, and yet: {broken.judge}: {broken.text} (seed {seed}, as for {name})")
+    _print_summary(findings, missed, bool(wrong))
     if page is not None and not missed:
         page.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
-        _say(f"the table is in {page}")
+        _echo(f"the table is in {page}")
     return int(bool(missed or wrong))
 
 
@@ -110,20 +112,20 @@ def format_table(findings: Sequence[Finding]) -> str:
     return "\n".join((*lines, "", f"Caught by: {counts or 'none'}.", ""))
 
 
-def _tell(finding: Finding) -> None:
+def _print_finding(finding: Finding) -> None:
     name = finding.mutation.name
     if finding.broken is None:
-        _say(f"{name}: NOT CAUGHT by {finding.tried} seeds")
+        _echo(f"{name}: NOT CAUGHT by {finding.tried} seeds")
         return
     text = finding.broken.text.partition("\n")[0]
-    _say(f"{name}: {finding.broken.judge}, seed {finding.seed}: {text[:160]}")
+    _echo(f"{name}: {finding.broken.judge}, seed {finding.seed}: {text[:160]}")
 
 
-def _sum(findings: Sequence[Finding], missed: Sequence[Finding], wrong: bool) -> None:
+def _print_summary(findings: Sequence[Finding], missed: Sequence[Finding], wrong: bool) -> None:
     caught = len(findings) - len(missed)
     control = "breaks a rule without them, too" if wrong else "passes the same seeds as it is"
-    _say(f"{caught} of {len(findings)} mutations were caught; the code {control}")
+    _echo(f"{caught} of {len(findings)} mutations were caught; the code {control}")
 
 
-def _say(line: str) -> None:
+def _echo(line: str) -> None:
     print(line, flush=True)

@@ -12,16 +12,16 @@ from msgspec import Struct
 from chaos.mutation.catalogue import MUTATIONS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import CannotPatch, patched
-from chaos.simulation.outcome import Broken, Outcome
+from chaos.simulation.outcome import Failure, Outcome
 from chaos.simulation.runner.pool import Lost, Pool
 
-BOUND = 60.0
+CPU_LIMIT = 60.0
 """CPU seconds allowed per run."""
 CRASH = "crash"
 PRELOAD = ("chaos.simulation.simulate",)
 
 
-class Try(Struct, frozen=True):
+class Attempt(Struct, frozen=True):
     """One seed in a mutation's profile. A `control` run uses the unmodified code."""
 
     name: str
@@ -29,10 +29,10 @@ class Try(Struct, frozen=True):
     control: bool = False
 
 
-Play = Callable[[Try], Outcome]
+Play = Callable[[Attempt], Outcome]
 
 
-def play(attempt: Try) -> Outcome:
+def play(attempt: Attempt) -> Outcome:
     """Run one attempt in this process and undo the patch afterwards."""
     from chaos.simulation.simulate import simulate
 
@@ -43,7 +43,7 @@ def play(attempt: Try) -> Outcome:
         return simulate(attempt.seed, mutation.profile)
 
 
-def verdict(ended: Outcome | Lost) -> Broken | None:
+def verdict(ended: Outcome | Lost) -> Failure | None:
     """Return the violation of a run, if any.
 
     An exception counts as a failed assertion in raftcoord; a timeout does not count as a catch.
@@ -56,7 +56,7 @@ def verdict(ended: Outcome | Lost) -> Broken | None:
     lines = ended.why.strip().splitlines()
     if lines and CannotPatch.__name__ in lines[-1]:
         raise CannotPatch(lines[-1])
-    return Broken(CRASH, lines[-1] if lines else "it ended without a word", 0.0)
+    return Failure(CRASH, lines[-1] if lines else "it ended without a word", 0.0)
 
 
 @dataclass
@@ -74,9 +74,9 @@ class Finding:
     most: int
     tried: int = 0
     seed: int | None = None
-    broken: Broken | None = None
+    broken: Failure | None = None
 
-    def heard(self, seed: int, broken: Broken | None) -> None:
+    def record(self, seed: int, broken: Failure | None) -> None:
         """Record a finished run."""
         self.tried += 1
         if broken is not None and (self.seed is None or seed < self.seed):
@@ -84,7 +84,7 @@ class Finding:
 
 
 @dataclass
-class Hunt:
+class Search:
     """Search that runs each mutation from seed 1 until it is caught or out of seeds.
 
     Args:
@@ -97,7 +97,7 @@ class Hunt:
     most: int | None = None
     play: Play = play
 
-    def go(self, told: Callable[[Finding], None] = lambda finding: None) -> list[Finding]:
+    def run(self, on_result: Callable[[Finding], None] = lambda finding: None) -> list[Finding]:
         """Run the search, calling `on_result` once a mutation is caught or out of seeds."""
         findings = {
             mutation.name: Finding(mutation, self.most or mutation.within)
@@ -106,13 +106,13 @@ class Hunt:
         for attempt, ended in self._ended(_attempts(findings)):
             finding = findings[attempt.name]
             before = finding.seed
-            finding.heard(attempt.seed, verdict(ended))
+            finding.record(attempt.seed, verdict(ended))
             over = finding.seed is None and finding.tried == finding.most
             if over or (before is None and finding.seed is not None):
-                told(finding)
+                on_result(finding)
         return list(findings.values())
 
-    def control(self, findings: Iterable[Finding]) -> list[tuple[Try, Broken]]:
+    def control(self, findings: Iterable[Finding]) -> list[tuple[Attempt, Failure]]:
         """Run the catching seeds on unmodified code and return the violations; none is expected."""
         seen: list[tuple[object, int]] = []
         attempts = []
@@ -122,7 +122,7 @@ class Hunt:
             world = (finding.mutation.profile, finding.seed)
             if world not in seen:
                 seen.append(world)
-                attempts.append(Try(finding.mutation.name, finding.seed, True))
+                attempts.append(Attempt(finding.mutation.name, finding.seed, True))
         found = []
         for attempt, ended in self._ended(attempts):
             broken = verdict(ended)
@@ -130,19 +130,19 @@ class Hunt:
                 found.append((attempt, broken))
         return found
 
-    def _ended(self, attempts: Iterable[Try]) -> Iterator[tuple[Try, Outcome | Lost]]:
-        pool: Pool[Try, Outcome] = Pool(
-            self.play, jobs=self.processes, bound=BOUND, fresh=True, preload=PRELOAD
+    def _ended(self, attempts: Iterable[Attempt]) -> Iterator[tuple[Attempt, Outcome | Lost]]:
+        pool: Pool[Attempt, Outcome] = Pool(
+            self.play, jobs=self.processes, cpu_limit=CPU_LIMIT, fresh=True, preload=PRELOAD
         )
         with closing(pool.run(attempts)) as ended:
             yield from ended
 
 
-def _attempts(findings: Mapping[str, Finding]) -> Iterator[Try]:
+def _attempts(findings: Mapping[str, Finding]) -> Iterator[Attempt]:
     """Yield seeds round-robin and lazily, so that a caught mutation gets no further seeds."""
     waiting = deque((finding, 0) for finding in findings.values())
     while waiting:
         finding, given = waiting.popleft()
         if finding.seed is None and given < finding.most:
             waiting.append((finding, given + 1))
-            yield Try(finding.mutation.name, given + 1)
+            yield Attempt(finding.mutation.name, given + 1)

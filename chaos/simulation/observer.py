@@ -27,7 +27,7 @@ class Observer:
     def began(self, world: World) -> None:
         """Called once before any member starts."""
 
-    def looked(self, time: float, world: World) -> None:
+    def tick(self, time: float, world: World) -> None:
         """Called every half virtual second."""
 
     def ended(self, time: float, world: World) -> None:
@@ -79,13 +79,15 @@ class Observer:
     def restored(self, time: float, member: str, machine: Machine) -> None:
         """Called when a member restores a snapshot, at startup or from the leader."""
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         """Called when a proposal gets its outcome: "applied", "refused" or "unknown"."""
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
         """Called when a read barrier completes. `index` is None if it failed."""
 
-    def heard(self, time: float, member: str, message: dict[str, Any], status: int | None) -> None:
+    def notified(
+        self, time: float, member: str, message: dict[str, Any], status: int | None
+    ) -> None:
         """Called when a participant receives a decision (`status` None) and when it responds."""
 
     def fault(self, time: float, name: str, detail: str) -> None:
@@ -94,11 +96,11 @@ class Observer:
     def invoked(self, time: float, line: Invoke) -> None:
         """Called when a client starts an operation."""
 
-    def answered(self, time: float, line: Result) -> None:
+    def completed(self, time: float, line: Result) -> None:
         """Called when a client's operation completes, possibly with an unknown outcome."""
 
 
-OBSERVED = tuple(name for name, value in vars(Observer).items() if callable(value))
+EVENTS = tuple(name for name, value in vars(Observer).items() if callable(value))
 """Names of all event methods."""
 
 
@@ -106,24 +108,24 @@ class Observers(Observer):
     """Fan-out to several observers, which are called in order."""
 
     def __init__(self, observers: tuple[Observer, ...] = ()) -> None:
-        for name in OBSERVED:
-            heard = tuple(
+        for name in EVENTS:
+            handlers = tuple(
                 getattr(item, name)
                 for item in observers
                 if getattr(type(item), name) is not getattr(Observer, name)
             )
-            setattr(self, name, _all(heard))
+            setattr(self, name, _all(handlers))
 
 
 def _all(methods: tuple[Any, ...]) -> Any:
     if len(methods) == 1:
         return methods[0]
 
-    def tell(*arguments: Any, **named: Any) -> None:
+    def notify(*arguments: Any, **named: Any) -> None:
         for method in methods:
             method(*arguments, **named)
 
-    return tell
+    return notify
 
 
 _moment = struct.Struct("<d").pack
@@ -131,7 +133,7 @@ _numbers = struct.Struct("<dQQQQ").pack
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Trace(Observer):
+class TraceHash(Observer):
     """Hash of all messages, disk operations, applied entries and client operations.
 
     Two runs with the same hash behaved identically.
@@ -169,5 +171,5 @@ class Trace(Observer):
     def invoked(self, time: float, line: Invoke) -> None:
         self._add(_encode(line))
 
-    def answered(self, time: float, line: Result) -> None:
+    def completed(self, time: float, line: Result) -> None:
         self._add(_encode(line))

@@ -20,7 +20,7 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True):
     seed: int
 
 
-class Broken(Struct, frozen=True):
+class Failure(Struct, frozen=True):
     """The violation that ended a run, `at` virtual seconds after its start."""
 
     judge: str
@@ -46,11 +46,11 @@ class Outcome(Struct, frozen=True):
     seed: int
     profile: str
     trace: str
-    broken: Broken | None
+    broken: Failure | None
     steps: tuple[Step, ...]
     done: dict[str, int]
     counts: dict[str, int]
     seconds: float
     took: float
-    way: str = "desk"
+    way: str = "direct"
     undecided: dict[str, int] = {}

@@ -10,7 +10,7 @@ from msgspec import Struct
 from chaos.workloads import WORKLOADS
 
 SLOWEST_SYNC = 0.001
-Way = Literal["desk", "http", "stream"]
+ClientMode = Literal["direct", "http", "stream"]
 """The clients' protocol: direct (bypassing HTTP), HTTP, or the client library's stream."""
 
 
@@ -46,12 +46,12 @@ class Profile(Struct, frozen=True):
     sync: tuple[float, float] = (0.0001, SLOWEST_SYNC)
     faults: dict[str, int] = {}
     http_every: int = 20
-    way: Way | None = None
+    way: ClientMode | None = None
     workloads: tuple[str, ...] = ()
     sizes: dict[str, int] = {}
-    further: dict[str, int] = {}
+    extra_faults: dict[str, int] = {}
     old: bool = False
-    asks: bool = False
+    auth: bool = False
 
 
 PROFILES = {
@@ -61,13 +61,13 @@ PROFILES = {
         "upgrade",
         spares=1,
         workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades"),
-        further={"upgrade": 20, "downgrade": 6, "move": 6, "move_all": 2},
+        extra_faults={"upgrade": 20, "downgrade": 6, "move": 6, "move_all": 2},
         old=True,
     ),
     "access": Profile(
         "access",
         workloads=("locks", "sessions", "transactions", "chaos.workloads.rights:Rights"),
-        asks=True,
+        auth=True,
     ),
 }
 

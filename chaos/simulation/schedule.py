@@ -18,22 +18,22 @@ import msgspec
 
 from chaos.history import read_checked
 from chaos.simulation.faults import FAULTS
-from chaos.simulation.faults.context import Act
+from chaos.simulation.faults.context import FaultContext
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import Profile
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.world import World
 
-BEGIN = 1.5
+WARMUP = 1.5
 """Virtual seconds without faults at the start, to elect a leader and append some entries."""
-LONGEST = 86_400.0
-_MOODS = (0, 0, 1, 1, 1, 3)
+MAX_STEP_TIME = 86_400.0
+_SWARM_FACTORS = (0, 0, 1, 1, 1, 3)
 """Factors by which a seed scales each fault's weight (Groce et al., "Swarm Testing", ISSTA 2012). A
 fault that is left out cannot mask a bug that another would expose.
 """
-_RARE = (0, 0, 0, 0, 0, 0, 0, 1)
-_HURRY = (0.4, 0.7, 1.0, 1.0, 2.0)
+_RARE_FACTORS = (0, 0, 0, 0, 0, 0, 0, 1)
+_PAUSE_FACTORS = (0.4, 0.7, 1.0, 1.0, 2.0)
 
 
 def weights(rng: Random, profile: Profile) -> dict[str, int]:
@@ -41,18 +41,18 @@ def weights(rng: Random, profile: Profile) -> dict[str, int]:
 
     Raises ValueError if the profile names an unknown fault.
     """
-    unknown = [name for name in {**profile.faults, **profile.further} if name not in FAULTS]
+    unknown = [name for name in {**profile.faults, **profile.extra_faults} if name not in FAULTS]
     if unknown:
         raise ValueError(f"there is no fault {unknown[0]!r}; there are {', '.join(sorted(FAULTS))}")
     if profile.faults:
         return {name: weight for name, weight in profile.faults.items() if weight > 0}
     drawn = {
-        name: fault.weight * rng.choice(_RARE if fault.rare else _MOODS)
+        name: fault.weight * rng.choice(_RARE_FACTORS if fault.rare else _SWARM_FACTORS)
         for name, fault in FAULTS.items()
         if fault.weight
     }
     kept = {name: weight for name, weight in drawn.items() if weight > 0}
-    return {**(kept or {"kill": 1}), **profile.further}
+    return {**(kept or {"kill": 1}), **profile.extra_faults}
 
 
 def draw(seed: int, profile: Profile) -> tuple[Step, ...]:
@@ -64,10 +64,10 @@ def draw(seed: int, profile: Profile) -> tuple[Step, ...]:
     weighed = weights(rng, profile)
     if not weighed:
         return ()
-    pause = profile.pause * (1.0 if profile.faults else rng.choice(_HURRY))
+    pause = profile.pause * (1.0 if profile.faults else rng.choice(_PAUSE_FACTORS))
     names, shares = list(weighed), list(weighed.values())
     steps = []
-    at = BEGIN
+    at = WARMUP
     while (at := at + rng.expovariate(1 / pause)) < profile.seconds:
         fault = rng.choices(names, shares)[0]
         steps.append(Step(round(at, 4), fault, rng.randrange(1 << 31)))
@@ -87,8 +87,8 @@ def read(file: Path) -> tuple[Step, ...]:
 
 def _reason(step: Step, before: list[Step]) -> str | None:
     """Return why a step is invalid, or None."""
-    if not 0 <= step.at <= LONGEST:
-        return f"`at` is seconds, 0 to {LONGEST:g}"
+    if not 0 <= step.at <= MAX_STEP_TIME:
+        return f"`at` is seconds, 0 to {MAX_STEP_TIME:g}"
     if before and step.at < before[-1].at:
         return f"`at` {step.at:g} is before the step above, at {before[-1].at:g}"
     if step.fault not in FAULTS:
@@ -98,7 +98,7 @@ def _reason(step: Step, before: list[Step]) -> str | None:
     return None
 
 
-class Trouble:
+class Nemesis:
     """Injector of a schedule's faults. Step times count from its creation.
 
     Args:
@@ -114,60 +114,60 @@ class Trouble:
         self,
         world: World,
         steps: Sequence[Step],
-        said: Callable[[str, str], None] | None = None,
+        report: Callable[[str, str], None] | None = None,
     ) -> None:
         self.done = Counter[str]()
         self.cuts = Counter[tuple[str, str]]()
         self._world = world
-        self._said = world.note_fault if said is None else said
-        self._over = False
+        self._report = world.note_fault if report is None else report
+        self._stopped = False
         self._number = 0
-        self._undone: dict[int, Callable[[], object]] = {}
+        self._pending_undos: dict[int, Callable[[], object]] = {}
         began = world.loop.time()
         for step in steps:
             world.loop.later(began + step.at, self._do, step)
 
     def _do(self, step: Step) -> None:
-        if self._over:
+        if self._stopped:
             return
-        act = Act(self, self._world, Random(step.seed), step.fault)
-        if FAULTS[step.fault].do(act):
+        ctx = FaultContext(self, self._world, Random(step.seed), step.fault)
+        if FAULTS[step.fault].do(ctx):
             self.done[step.fault] += 1
 
     def end(self) -> None:
         """Stop injecting faults and undo the active ones, oldest first."""
-        self._over = True
-        while self._undone:
-            self._undone.pop(next(iter(self._undone)))()
+        self._stopped = True
+        while self._pending_undos:
+            self._pending_undos.pop(next(iter(self._pending_undos)))()
 
     # The FaultScheduler interface.
 
     def later(
-        self, seconds: float, what: Callable[..., object], *args: object, at_end: bool
+        self, seconds: float, callback: Callable[..., object], *args: object, at_end: bool
     ) -> None:
         """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
-        if self._over:
+        if self._stopped:
             if at_end:
-                what(*args)
+                callback(*args)
             return
         loop = self._world.loop
         self._number += 1
         number = self._number
         if at_end:
-            self._undone[number] = lambda: what(*args)
+            self._pending_undos[number] = lambda: callback(*args)
             loop.later(loop.time() + seconds, self._undo, number)
         else:
-            loop.later(loop.time() + seconds, self._go_on, what, args)
+            loop.later(loop.time() + seconds, self._follow_up, callback, args)
 
     def _undo(self, number: int) -> None:
-        undo = self._undone.pop(number, None)
+        undo = self._pending_undos.pop(number, None)
         if undo is not None:
             undo()
 
-    def _go_on(self, what: Callable[..., object], args: tuple[object, ...]) -> None:
-        if not self._over:
-            what(*args)
+    def _follow_up(self, callback: Callable[..., object], args: tuple[object, ...]) -> None:
+        if not self._stopped:
+            callback(*args)
 
     def note(self, name: str, detail: str) -> None:
         """Report a fault to the observers."""
-        self._said(name, detail)
+        self._report(name, detail)

@@ -9,14 +9,14 @@ from chaos.checkers import judge
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
-from chaos.simulation.observer import Observer, Trace
-from chaos.simulation.outcome import Broken, Outcome, Step
-from chaos.simulation.profiles import Profile, Way
-from chaos.simulation.runtime.determinism import no_collections, stillness
-from chaos.simulation.schedule import Trouble, draw
+from chaos.simulation.observer import Observer, TraceHash
+from chaos.simulation.outcome import Failure, Outcome, Step
+from chaos.simulation.profiles import ClientMode, Profile
+from chaos.simulation.runtime.determinism import deterministic, gc_paused
+from chaos.simulation.schedule import Nemesis, draw
 from chaos.simulation.violation import Violation
 
-NOT_OF_A_PART = frozenset(("coverage",))
+WHOLE_RUN_CHECKERS = frozenset(("coverage",))
 """History checkers that do not apply to a run that was cut short."""
 
 
@@ -39,7 +39,7 @@ def simulate(
         The outcome, including any violation. An exception indicates a bug in the simulation.
     """
     schedule = tuple(draw(seed, profile) if steps is None else steps)
-    with no_collections():
+    with gc_paused():
         return _simulate(seed, profile, schedule, observers, until)
 
 
@@ -50,14 +50,14 @@ def _simulate(
     observers: Sequence[Observer],
     until: float | None,
 ) -> Outcome:
-    way = way_of(seed, profile)
-    trace, started = Trace(), time.monotonic()
+    way = client_mode(seed, profile)
+    trace, started = TraceHash(), time.monotonic()
     world = World(seed, profile=profile, observers=(trace, *observers, *all_judges()), way=way)
-    with stillness(world.loop.time, seed), world.sizes.in_force():
+    with deterministic(world.loop.time, seed), world.sizes.in_force():
         world.begin()
-        trouble = Trouble(world, schedule)
+        nemesis = Nemesis(world, schedule)
         undecided: dict[str, int] = {}
-        broken = _play(world, trouble, until, undecided)
+        broken = _play(world, nemesis, until, undecided)
         world.loop.close()
     return Outcome(
         seed=seed,
@@ -65,7 +65,7 @@ def _simulate(
         trace=trace.hex,
         broken=broken,
         steps=schedule,
-        done=dict(trouble.done),
+        done=dict(nemesis.done),
         counts=dict(world.clients.counts),
         seconds=world.loop.time() - world.began,
         took=time.monotonic() - started,
@@ -74,40 +74,40 @@ def _simulate(
     )
 
 
-def way_of(seed: int, profile: Profile) -> Way:
+def client_mode(seed: int, profile: Profile) -> ClientMode:
     """Return the clients' protocol for a seed.
 
     HTTP and the stream each get even and odd seeds, because campaigns pick profiles by seed number.
     """
-    if profile.asks and profile.way is None:
+    if profile.auth and profile.way is None:
         return "stream" if seed % 3 == 0 else "http"
     every = profile.http_every
     if profile.way is not None or every <= 0:
-        return profile.way or "desk"
-    ways: dict[int, Way] = {
+        return profile.way or "direct"
+    ways: dict[int, ClientMode] = {
         0: "http",
         every + 1: "stream",
         2 * every: "stream",
         3 * every + 1: "http",
     }
-    return ways.get(seed % (4 * every), "desk")
+    return ways.get(seed % (4 * every), "direct")
 
 
 def _play(
-    world: World, trouble: Trouble, until: float | None, undecided: dict[str, int]
-) -> Broken | None:
+    world: World, nemesis: Nemesis, until: float | None, undecided: dict[str, int]
+) -> Failure | None:
     try:
         if until is not None and until <= world.profile.seconds:
             world.run(until)
         else:
             world.run(world.profile.seconds)
-            trouble.end()
+            nemesis.end()
             settle(world)
         verdict = judge(world.history())
-        undecided.update({name: len(said) for name, said in verdict.undecided.items()})
+        undecided.update({name: len(objects) for name, objects in verdict.undecided.items()})
         for name, found in verdict.violations.items():
-            if found and (until is None or name not in NOT_OF_A_PART):
+            if found and (until is None or name not in WHOLE_RUN_CHECKERS):
                 raise Violation(name, f"{found[0].rule}: {found[0].text}")
     except Violation as violation:
-        return Broken(violation.judge, violation.text, world.loop.time() - world.began)
+        return Failure(violation.judge, violation.text, world.loop.time() - world.began)
     return None

@@ -15,38 +15,38 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from chaos.history import Invoke, Result
-from chaos.simulation.clients.connections import DeskLine, HttpLine, Line
-from chaos.simulation.clients.library import Native
+from chaos.simulation.clients.connections import Connection, DirectConnection, HttpConnection
+from chaos.simulation.clients.library import LibraryClient
 from chaos.simulation.clients.streams import Streams
-from chaos.simulation.profiles import Way
+from chaos.simulation.profiles import ClientMode
 from chaos.workloads import WORKLOADS, workload
 from chaos.workloads.caller import Caller, Grasp
 from chaos.workloads.heard import Heard
 from chaos.workloads.locks import Locks, OwnLock
-from chaos.workloads.native import Native as OfTheLibrary
+from chaos.workloads.native import Native as LibraryWorkload
 from chaos.workloads.requests import Request
 from chaos.workloads.workload import Workload
 
 if TYPE_CHECKING:
     from chaos.simulation.runtime.loop import VirtualLoop
 
-BREATHLESS = 0.5
+BACK_TO_BACK = 0.5
 """Share of operations that start right after the previous one; later pauses compensate."""
 STEP = 0.05
 BEAT = 10 * STEP
 """Time grids, in virtual seconds, on which the lockstep host sends requests: `STEP` for
 back-to-back requests, `BEAT` for all others.
 """
-SHARE = 4
+LOCKSTEP_LOAD = 4
 """Load of the lockstep host, as a multiple of any other host's load."""
-USUAL = ("locks", "sessions", "keyed", "simple")
+LOCKSTEP_WORKLOADS = ("locks", "sessions", "keyed", "simple")
 """Workloads of the lockstep host. A run with none of them has no lockstep host."""
 UNCONTENDED = 4
 """Extra lockstep agents with one private lock each, which nodes respond to in groups."""
 IMPATIENT = 0.01
 """Share of requests for which the client disconnects early."""
 
-OF_THE_LIBRARY = OfTheLibrary.name
+LIBRARY_WORKLOAD = LibraryWorkload.name
 """The workload that uses the client library; it runs only in stream mode."""
 
 Write = Callable[[Invoke | Result], None]
@@ -60,7 +60,7 @@ class SimAgent(Caller):
         write: appends a line to the history.
         pause: minimum mean interval between the starts of two operations, in seconds.
         streams: connections shared with other agents; if None, the agent opens its own.
-        native: the host's instance of the client library.
+        library: the host's instance of the client library.
         impatient: share of requests for which the agent disconnects early.
         credential: sent with requests that have no credential of their own.
         lockstep: send at the same instants and to the same node as the host's other agents, so that
@@ -76,12 +76,12 @@ class SimAgent(Caller):
         write: Write,
         *,
         pause: float = 0.0,
-        way: Way = "desk",
+        way: ClientMode = "direct",
         streams: Streams | None = None,
-        native: Native | None = None,
+        library: LibraryClient | None = None,
         impatient: float = 0.0,
         credential: str | None = None,
-        in_step: bool = False,
+        lockstep: bool = False,
     ) -> None:
         super().__init__(name, ports, random)
         self.stopping = False
@@ -89,40 +89,40 @@ class SimAgent(Caller):
         self._ports = ports
         self._put = write
         self._interval = pause
-        self._kind: type[Line] = HttpLine if way == "http" else DeskLine
+        self._kind: type[Connection] = HttpConnection if way == "http" else DirectConnection
         self._streams = streams
-        self._native = native
+        self._library = library
         self._limit: asyncio.Timeout | None = None
         self._impatient = impatient
         self._credential = credential
-        self._in_step = in_step
-        self._lines: dict[str, Line] = {}
-        self._resting: asyncio.Future[None] | None = None
+        self._lockstep = lockstep
+        self._connections: dict[str, Connection] = {}
+        self._sleeping: asyncio.Future[None] | None = None
         self._next = loop.time() + pause * random.random()
         if streams is not None:
             streams.join()
-        if native is not None:
-            native.join()
+        if library is not None:
+            library.join()
 
     async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
-        assert self._native is not None, "the client library comes by the stream"
-        return await self._native.grasp(name, self.name, ttl=ttl, wait=wait)
+        assert self._library is not None, "the client library comes by the stream"
+        return await self._library.grasp(name, self.name, ttl=ttl, wait=wait)
 
     def stop(self) -> None:
         """Let the current step finish, skipping its pauses."""
         self.stopping = True
-        if self._resting is not None and not self._resting.done():
-            self._resting.set_result(None)
+        if self._sleeping is not None and not self._sleeping.done():
+            self._sleeping.set_result(None)
 
     async def pause(self, seconds: float) -> None:
-        await self._rest(self._loop.time() + seconds)
+        await self._sleep_until(self._loop.time() + seconds)
 
-    async def _rest(self, until: float) -> None:
+    async def _sleep_until(self, until: float) -> None:
         if self.stopping:
             return
-        resting = self._resting = self._loop.create_future()
-        timer = self._loop.call_at(until, _wake, resting)
-        await resting
+        sleeping = self._sleeping = self._loop.create_future()
+        timer = self._loop.call_at(until, _wake, sleeping)
+        await sleeping
         timer.cancel()
 
     def close(self) -> None:
@@ -132,11 +132,11 @@ class SimAgent(Caller):
                 self._limit.reschedule(self._loop.time())
         if self._streams is not None:
             self._streams.leave()
-        if self._native is not None:
-            self._native.leave()
-        for line in self._lines.values():
-            line.close()
-        self._lines.clear()
+        if self._library is not None:
+            self._library.leave()
+        for connection in self._connections.values():
+            connection.close()
+        self._connections.clear()
 
     def _limited(self, limit: asyncio.Timeout) -> None:
         self._limit = limit
@@ -149,16 +149,16 @@ class SimAgent(Caller):
 
     async def _keep_pace(self) -> None:
         now = self._loop.time()
-        waits = now < self._next and not self.chance(BREATHLESS)
-        if self._in_step:
+        waits = now < self._next and not self.chance(BACK_TO_BACK)
+        if self._lockstep:
             grid = BEAT if waits else STEP
-            await self._rest(grid * math.ceil((self._next if waits else now) / grid + 0.01))
+            await self._sleep_until(grid * math.ceil((self._next if waits else now) / grid + 0.01))
         elif waits:
-            await self._rest(self._next)
+            await self._sleep_until(self._next)
         self._next = max(now, self._next) + self._interval
 
     def _choose(self) -> str:
-        if self._in_step:
+        if self._lockstep:
             return self.nodes[round(self._loop.time() / STEP) % len(self.nodes)]
         return super()._choose()
 
@@ -169,23 +169,23 @@ class SimAgent(Caller):
             request = replace(request, credential=self._credential)
         if self._streams is not None:
             return await self._streams.ask(node, request, patience, self._limited)
-        line = self._lines.get(node)
-        if line is None or not line.open:
+        connection = self._connections.get(node)
+        if connection is None or not connection.open:
             port = self._ports[node]
             try:
                 async with asyncio.timeout(patience):
-                    _, line = await self._loop.create_connection(
+                    _, connection = await self._loop.create_connection(
                         lambda: self._kind(port), port=port
                     )
             except OSError as error:
                 return Heard("never-sent", why=f"no connection: {error}")
-            self._lines[node] = line
-        return await line.ask(request, patience)
+            self._connections[node] = connection
+        return await connection.send(request, patience)
 
 
-def _wake(resting: asyncio.Future[None]) -> None:
-    if not resting.done():
-        resting.set_result(None)
+def _wake(sleeping: asyncio.Future[None]) -> None:
+    if not sleeping.done():
+        sleeping.set_result(None)
 
 
 class Clients:
@@ -212,11 +212,11 @@ class Clients:
         ports: Mapping[str, int],
         write: Write,
         *,
-        doors: Mapping[str, int] | None = None,
+        http_ports: Mapping[str, int] | None = None,
         count: int,
         load: float,
         loads: tuple[str, ...] = (),
-        way: Way = "desk",
+        way: ClientMode = "direct",
         credential: str | None = None,
     ) -> None:
         self.counts = Counter[str]()
@@ -224,34 +224,34 @@ class Clients:
         self._loop = loop
         self._seed = seed
         self._ports = ports
-        self._doors = doors or ports
+        self._http_ports = http_ports or ports
         self._put = write
         self._way = way
         self._credential = credential
         self._streams: dict[str, Streams] = {}
-        self._natives: dict[str, Native] = {}
-        names = [name for name in loads or WORKLOADS if way == "stream" or name != OF_THE_LIBRARY]
+        self._libraries: dict[str, LibraryClient] = {}
+        names = [name for name in loads or WORKLOADS if way == "stream" or name != LIBRARY_WORKLOAD]
         self._kinds: list[type[Workload]] = [workload(name) for name in names]
         self._count = count
-        self._usual = [kind for kind in self._kinds if kind.name in USUAL]
-        self._in_step = f"c{count}" if self._usual else None
-        hosts = count - 1 + SHARE if self._usual else count
+        self._usual = [kind for kind in self._kinds if kind.name in LOCKSTEP_WORKLOADS]
+        self._lockstep = f"c{count}" if self._usual else None
+        hosts = count - 1 + LOCKSTEP_LOAD if self._usual else count
         self._pause = hosts * len(self._kinds) / load
         self._agents: list[SimAgent] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     def begin(self) -> None:
         """Start all agents."""
-        if self._in_step is not None:
-            self._loop.net.in_step.add(self._in_step)
+        if self._lockstep is not None:
+            self._loop.net.lockstep.add(self._lockstep)
         for number in range(1, self._count + 1):
             host = f"c{number}"
             with self._loop.host(host):
                 for place, kind in enumerate(self._kinds_of(host)):
                     name = f"{host}.{kind.name}"
                     pause = self._pause
-                    if host == self._in_step:
-                        name, pause = f"{name}-{place}", pause / SHARE
+                    if host == self._lockstep:
+                        name, pause = f"{name}-{place}", pause / LOCKSTEP_LOAD
                     if kind is OwnLock:
                         pause = BEAT
                     agent = self.agent(name, pause=pause, impatient=IMPATIENT)
@@ -260,7 +260,7 @@ class Clients:
 
     def _kinds_of(self, host: str) -> list[type[Workload]]:
         """Return a host's workloads. The lockstep host runs only the most common ones."""
-        if host != self._in_step:
+        if host != self._lockstep:
             return self._kinds
         usual = [self._usual[place % len(self._usual)] for place in range(len(self._kinds))]
         return usual + [OwnLock] * (UNCONTENDED if Locks in usual else 0)
@@ -274,14 +274,14 @@ class Clients:
         impatient: float = 0.0,
     ) -> SimAgent:
         """Create an agent that connects to `nodes`, by default to all nodes."""
-        streams, native, host = None, None, name.partition(".")[0]
-        in_step, way, known = host == self._in_step, self._way, self._ports
-        if in_step and way == "desk":
-            way, known = "http", self._doors
+        streams, library, host = None, None, name.partition(".")[0]
+        lockstep, way, known = host == self._lockstep, self._way, self._ports
+        if lockstep and way == "direct":
+            way, known = "http", self._http_ports
         ports = {node: known[node] for node in nodes or known}
         if self._way == "stream":
             streams = self._streams.setdefault(host, Streams(self._ports, self._credential))
-            native = self._natives.setdefault(host, Native(host, self._ports))
+            library = self._libraries.setdefault(host, LibraryClient(host, self._ports))
         random = Random(f"{self._seed}/{name}")
         return SimAgent(
             name,
@@ -292,10 +292,10 @@ class Clients:
             pause=pause,
             way=way,
             streams=streams,
-            native=native,
+            library=library,
             impatient=impatient,
             credential=self._credential,
-            in_step=in_step,
+            lockstep=lockstep,
         )
 
     def stop(self) -> None:

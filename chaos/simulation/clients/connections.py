@@ -9,14 +9,14 @@ import asyncio
 from abc import abstractmethod
 from typing import cast
 
-from chaos.simulation.clients.direct import answer_of, frame
+from chaos.simulation.clients.direct import frame, parse_response
 from chaos.workloads.heard import Heard, hear
 from chaos.workloads.requests import Request
 
 _END = b"\r\n\r\n"
 
 
-class Line(asyncio.Protocol):
+class Connection(asyncio.Protocol):
     """A client connection. `open` is true while it can be reused."""
 
     def __init__(self, port: int) -> None:
@@ -26,14 +26,14 @@ class Line(asyncio.Protocol):
         self._waiting: asyncio.Future[Heard] | None = None
         self._transport: asyncio.Transport | None = None
 
-    async def ask(self, request: Request, patience: float) -> Heard:
+    async def send(self, request: Request, timeout: float) -> Heard:
         """Send a request and return the response; disconnect if none arrives in time."""
         loop = asyncio.get_running_loop()
         waiting: asyncio.Future[Heard] = loop.create_future()
         self._waiting = waiting
-        timer = loop.call_later(patience, self._give_up, patience)
+        timer = loop.call_later(timeout, self._time_out, timeout)
         assert self._transport is not None
-        self._transport.write(self._bytes(request))
+        self._transport.write(self._encode(request))
         try:
             return await waiting
         finally:
@@ -45,57 +45,57 @@ class Line(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
-        heard = self._whole(self._buffer)
-        if heard is not None:
+        response = self._parse(self._buffer)
+        if response is not None:
             self._buffer = b""
-            self._tell(heard)
+            self._complete(response)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
         why = "the connection was closed" if exc is None else f"{type(exc).__name__}: {exc}"
-        self._tell(Heard("unknown", why=why))
+        self._complete(Heard("unknown", why=why))
 
     def close(self) -> None:
         self.open = False
         if self._transport is not None:
             self._transport.close()
 
-    def _give_up(self, patience: float) -> None:
+    def _time_out(self, timeout: float) -> None:
         self.close()
-        self._tell(Heard("unknown", why=f"no answer within {patience:.3f} s"))
+        self._complete(Heard("unknown", why=f"no answer within {timeout:.3f} s"))
 
-    def _tell(self, heard: Heard) -> None:
+    def _complete(self, response: Heard) -> None:
         if self._waiting is not None and not self._waiting.done():
-            self._waiting.set_result(heard)
+            self._waiting.set_result(response)
 
     @abstractmethod
-    def _bytes(self, request: Request) -> bytes:
+    def _encode(self, request: Request) -> bytes:
         """Encode a request."""
 
     @abstractmethod
-    def _whole(self, buffer: bytes) -> Heard | None:
+    def _parse(self, buffer: bytes) -> Heard | None:
         """Parse the response, or return None if it is incomplete."""
 
 
-class DeskLine(Line):
+class DirectConnection(Connection):
     """A connection that uses the direct protocol of `chaos.simulation.clients.direct`."""
 
-    def _bytes(self, request: Request) -> bytes:
+    def _encode(self, request: Request) -> bytes:
         key = () if request.key is None else (request.key,)
         return frame((request.method, request.path, request.body, *key))
 
-    def _whole(self, buffer: bytes) -> Heard | None:
-        answer = answer_of(buffer)
+    def _parse(self, buffer: bytes) -> Heard | None:
+        answer = parse_response(buffer)
         if answer is None:
             return None
         status, revision, body = answer
         return hear(status, str(revision), body)
 
 
-class HttpLine(Line):
+class HttpConnection(Connection):
     """A keep-alive HTTP/1.1 connection (RFC 9112)."""
 
-    def _bytes(self, request: Request) -> bytes:
+    def _encode(self, request: Request) -> bytes:
         content = "".join(f"{name}: {text}\r\n" for name, text in request.headers.items())
         head = (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: 127.0.0.1:{self._port}\r\n"
@@ -103,7 +103,7 @@ class HttpLine(Line):
         )
         return head.encode() + request.body
 
-    def _whole(self, buffer: bytes) -> Heard | None:
+    def _parse(self, buffer: bytes) -> Heard | None:
         end = buffer.find(_END)
         if end < 0:
             return None

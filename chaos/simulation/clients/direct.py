@@ -20,7 +20,7 @@ from raftcoord.server.api.response import Response
 from raftcoord.server.http.server import HttpApp
 
 LISTEN = 0.5
-OF_MANY = -1
+MANY_REVISIONS = -1
 """Placeholder revision for a watch response, which covers many revisions."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode_answer = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
@@ -28,14 +28,14 @@ _to_json = msgspec.json.Encoder().encode
 _NO_BODY = frozenset((204, 304))
 
 
-class _Asked(msgspec.Struct, array_like=True):
+class _RequestFrame(msgspec.Struct, array_like=True):
     method: str
     target: str
     body: bytes
     key: str | None = None
 
 
-_decode = msgspec.msgpack.Decoder(_Asked).decode
+_decode = msgspec.msgpack.Decoder(_RequestFrame).decode
 
 
 def frame(value: Any) -> bytes:
@@ -50,7 +50,7 @@ def unframe(buffer: bytes) -> bytes | None:
     return buffer[4:end] if len(buffer) >= max(end, 4) else None
 
 
-def answer_of(buffer: bytes) -> tuple[int, int, bytes] | None:
+def parse_response(buffer: bytes) -> tuple[int, int, bytes] | None:
     """Return (status, revision, body), or None if the response is incomplete."""
     data = unframe(buffer)
     return None if data is None else _decode_answer(data)
@@ -61,14 +61,14 @@ class _Request:
 
     __slots__ = ("_body", "headers", "method")
 
-    def __init__(self, asked: _Asked) -> None:
-        self.method = asked.method
+    def __init__(self, incoming: _RequestFrame) -> None:
+        self.method = incoming.method
         self.headers = CIMultiDict[str]()
-        if asked.body:
+        if incoming.body:
             self.headers["Content-Type"] = "application/json"
-        if asked.key is not None:
-            self.headers["Idempotency-Key"] = asked.key
-        self._body = asked.body
+        if incoming.key is not None:
+            self.headers["Idempotency-Key"] = incoming.key
+        self._body = incoming.body
 
     @property
     def content(self) -> _Request:
@@ -86,11 +86,11 @@ class _Request:
         return self._body
 
 
-class Desk(asyncio.Protocol):
+class DirectServer(asyncio.Protocol):
     """Server side of a direct connection."""
 
-    def __init__(self, door: HttpApp) -> None:
-        self._door = door
+    def __init__(self, app: HttpApp) -> None:
+        self._app = app
         self._buffer = b""
         self._task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport | None = None
@@ -110,51 +110,51 @@ class Desk(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
 
-    async def _serve(self, asked: _Asked) -> None:
-        door = self._door
-        door.begun()
+    async def _serve(self, incoming: _RequestFrame) -> None:
+        app = self._app
+        app.begun()
         try:
-            answer = await _answer(door, asked)
-            if answer.messages is not None:
-                answer = await _listen(answer)
+            response = await _handle(app, incoming)
+            if response.messages is not None:
+                response = await _listen(response)
         finally:
-            door.ended()
+            app.ended()
             self._task = None
-        data = b"" if answer.status in _NO_BODY else _to_json(answer.value)
+        data = b"" if response.status in _NO_BODY else _to_json(response.value)
         if self._transport is not None:
-            revision = answer.revision or door.revision()
-            self._transport.write(frame((answer.status, revision, data)))
+            revision = response.revision or app.revision()
+            self._transport.write(frame((response.status, revision, data)))
 
 
-async def _listen(answer: Response) -> Response:
+async def _listen(response: Response) -> Response:
     """Collect the events of a watch for `LISTEN` seconds into one response.
 
     The response covers the revisions after `since`, up to and including `seen`.
     """
-    since = seen = answer.revision
-    told: list[Any] = []
+    since = seen = response.revision
+    events: list[Any] = []
     try:
         async with asyncio.timeout(LISTEN):
             while True:
-                for kind, place, value in await answer.messages.next():
+                for kind, place, value in await response.messages.next():
                     seen = int(place.rpartition(":")[2])
                     if kind == "resync":
-                        since, told = seen, []
+                        since, events = seen, []
                     elif value is not None:
-                        told.append(value)
+                        events.append(value)
     except (TimeoutError, RaftcoordError):
         pass  # return the events received so far
     finally:
-        answer.messages.close()
-    return Response({"since": since, "seen": seen, "told": told}, OF_MANY)
+        response.messages.close()
+    return Response({"since": since, "seen": seen, "told": events}, MANY_REVISIONS)
 
 
-async def _answer(door: HttpApp, asked: _Asked) -> Response:
+async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
     """Route and handle a request as `HttpApp` does."""
     try:
-        path, _, query = asked.target.partition("?")
-        handler, names = door._router.resolve(asked.method, path)
-        request = cast(BaseRequest, _Request(asked))
-        return await handler(door.front, Request(request, names, query))
+        path, _, query = incoming.target.partition("?")
+        handler, names = app._router.resolve(incoming.method, path)
+        request = cast(BaseRequest, _Request(incoming))
+        return await handler(app.front, Request(request, names, query))
     except Exception as error:  # noqa: BLE001 - a bug is an answer, as in the door
-        return door.failed(error, asked.method, asked.target)
+        return app.failed(error, incoming.method, incoming.target)

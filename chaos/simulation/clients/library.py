@@ -30,7 +30,7 @@ class _Loop:
         return cast("Future[T]", asyncio.get_running_loop().create_task(coroutine))
 
 
-class Native:
+class LibraryClient:
     """One instance of the client library. `ports` maps each node to its HTTP port."""
 
     def __init__(self, name: str, ports: Mapping[str, int]) -> None:
@@ -63,10 +63,10 @@ class Native:
             held = await fast_path.acquire(self._locker, Terms((name,), ttl), owner, wait)
         except RaftcoordError:
             return None
-        return _Grasp(self._locker, held)
+        return _HeldLock(self._locker, held)
 
 
-class _Grasp:
+class _HeldLock:
     def __init__(self, locker: Locker, held: Held) -> None:
         self._locker = locker
         self._held = held

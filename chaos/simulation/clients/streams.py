@@ -13,7 +13,7 @@ import aiohttp
 import msgspec
 from aiohttp.client_proto import ResponseHandler
 
-from chaos.simulation.clients.direct import LISTEN, OF_MANY
+from chaos.simulation.clients.direct import LISTEN, MANY_REVISIONS
 from chaos.workloads.heard import Heard, hear
 from chaos.workloads.requests import Request
 from raftcoord.client.stream import Answer, ConnectionOver, Stream
@@ -68,18 +68,18 @@ class Streams:
         self,
         node: str,
         request: Request,
-        patience: float,
+        timeout: float,
         limited: Callable[[asyncio.Timeout], None],
     ) -> Heard:
         """Send a request to a node.
 
         Args:
-            patience: seconds allowed for connecting, and again for the response.
+            timeout: seconds allowed for connecting, and again for the response.
             limited: receives the response's timeout, so that the caller can cancel the wait.
         """
         try:
-            async with asyncio.timeout(patience):
-                stream = await self._to(node)
+            async with asyncio.timeout(timeout):
+                stream = await self._connect(node)
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             return Heard("never-sent", why=f"no connection: {error}")
         body = _from_json(request.body) if request.body else None
@@ -91,16 +91,16 @@ class Streams:
         try:
             if request.path.startswith("/v1/watch"):
                 return await _listen(stream, request)
-            async with asyncio.timeout(patience) as limit:
+            async with asyncio.timeout(timeout) as limit:
                 limited(limit)
                 answer = await stream.ask(request.method, request.path, body, headers)
         except TimeoutError:
-            return Heard("unknown", why=f"no answer within {patience:.3f} s")
+            return Heard("unknown", why=f"no answer within {timeout:.3f} s")
         except ConnectionOver as over:
             return Heard("unknown" if over.sent else "never-sent", why=str(over))
         return hear(answer.status, str(answer.revision), _to_json(answer.value))
 
-    async def _to(self, node: str) -> Stream:
+    async def _connect(self, node: str) -> Stream:
         async with self._connecting[node]:
             stream = self._open.get(node)
             if stream is None or not stream.is_open:
@@ -116,27 +116,27 @@ class Streams:
 async def _listen(stream: Stream, request: Request) -> Heard:
     """Collect the events of a watch for `LISTEN` seconds, as the direct protocol does."""
     since = seen = 0
-    told: list[Any] = []
+    events: list[Any] = []
 
-    def take(answer: Answer) -> None:
+    def on_event(answer: Answer) -> None:
         nonlocal since, seen
         place, data = answer.value["id"], answer.value["data"]
         seen = int(place.rpartition(":")[2])
         if answer.value["event"] == "resync":
-            since, told[:] = seen, []
+            since, events[:] = seen, []
         elif data is not None:
-            told.append(data)
+            events.append(data)
         else:
             since = since or seen
 
     try:
         async with asyncio.timeout(LISTEN):
-            answer = await stream.ask(request.method, request.path, more=take)
+            answer = await stream.ask(request.method, request.path, more=on_event)
     except TimeoutError:
         if not seen:
             return Heard("unknown", why=f"no answer within {LISTEN} s")
     else:
         if not seen:
             return hear(answer.status, str(answer.revision), _to_json(answer.value))
-    value = {"since": since, "seen": seen, "told": told}
-    return hear(200, str(OF_MANY), _to_json(value))
+    value = {"since": since, "seen": seen, "told": events}
+    return hear(200, str(MANY_REVISIONS), _to_json(value))

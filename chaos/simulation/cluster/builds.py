@@ -24,7 +24,7 @@ ADVANCED = OpenSession(5_000, {"host": "a"})
 """A command that only the new build supports."""
 
 
-def without_news(gateway: Gateway) -> None:
+def reject_new_commands(gateway: Gateway) -> None:
     """Make a gateway reject commands that the old build does not support.
 
     A real old build would respond with `malformed`, which the checkers treat as a workload bug.

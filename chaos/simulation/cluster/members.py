@@ -7,12 +7,12 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Literal, cast
 
-from chaos.simulation.clients.direct import Desk
-from chaos.simulation.cluster.builds import OLD, without_news
-from chaos.simulation.cluster.participants import SECRET, URL, Outside
+from chaos.simulation.clients.direct import DirectServer
+from chaos.simulation.cluster.builds import OLD, reject_new_commands
+from chaos.simulation.cluster.participants import SECRET, URL, SimSender
 from chaos.simulation.cluster.sizes import Sizes
 from chaos.simulation.runtime.disk import SimDisk
-from chaos.simulation.runtime.environment import SimEdges
+from chaos.simulation.runtime.environment import SimEnvironment
 from raftcoord.commands import LEVELS
 from raftcoord.server.config.config import (
     CallbacksConfig,
@@ -26,14 +26,14 @@ from raftcoord.server.process import Process
 if TYPE_CHECKING:
     import socket
 
-    from chaos.simulation.cluster.probe import Watch
+    from chaos.simulation.cluster.probe import Probe
     from chaos.simulation.runtime.loop import VirtualLoop
     from raftcoord.consensus.node import Node
     from raftcoord.machine.machine import Machine
     from raftcoord.server.gateway.gateway import Gateway
 
 ADDRESS = "127.0.0.1"
-PEER_PORT, HTTP_PORT, DESK_PORT = 7000, 8000, 9000
+PEER_PORT, HTTP_PORT, DIRECT_PORT = 7000, 8000, 9000
 """Base ports, to which the host's number is added."""
 MOVE, MOVES = 20, 40
 """Peer port increment per move, and the number of moves after which the ports repeat."""
@@ -47,7 +47,7 @@ HEARTBEAT = 0.1
 elections.
 """
 
-KNOWN = b"known to all members"
+CLUSTER_SECRET = b"known to all members"
 
 Start = Literal["normal", "init", "join"]
 
@@ -88,7 +88,7 @@ class Member:
         self.number = number
         self.rng = Random(f"{seed}/{name}")
         self.disk = SimDisk()
-        self.edges: SimEdges | None = None
+        self.env: SimEnvironment | None = None
         self.life = 0
         self.process: Process | None = None
         self.paused = False
@@ -126,7 +126,9 @@ class Member:
             f"{ADDRESS}:{HTTP_PORT + self.number}",
         )
 
-    def make(self, edges: SimEdges, known: dict[str, tuple[str, str]], outside: Outside) -> Process:
+    def make(
+        self, env: SimEnvironment, known: dict[str, tuple[str, str]], sender: SimSender
+    ) -> Process:
         """Build a server process. `known` maps each member to its addresses."""
         config = Config(
             id=self.name,
@@ -134,7 +136,7 @@ class Member:
             cluster=self.cluster,
             members=known,
             http=HttpConfig(ADDRESS, HTTP_PORT + self.number),
-            peers=PeersConfig(ADDRESS, self.peer_port, KNOWN),
+            peers=PeersConfig(ADDRESS, self.peer_port, CLUSTER_SECRET),
             raft=RaftConfig(
                 heartbeat=HEARTBEAT,
                 segment_bytes=self.sizes.segment,
@@ -144,9 +146,9 @@ class Member:
             callbacks=CallbacksConfig((URL,), SECRET),
         )
         self.runs = self.levels
-        process = Process(config, self.start_as, edges, outside, self.levels)
+        process = Process(config, self.start_as, env, sender, self.levels)
         if self.levels is OLD:
-            without_news(process.gateway)
+            reject_new_commands(process.gateway)
         settings = process.node.settings
         core = dataclasses.replace(settings.core, promote_within=PROMOTE_WITHIN)
         process.node.settings = dataclasses.replace(settings, core=core)
@@ -154,19 +156,21 @@ class Member:
         process.gateway._max_waiting = self.sizes.waiting
         return process
 
-    async def open(self, process: Process, loop: VirtualLoop, watch: Watch) -> None:
+    async def open(self, process: Process, loop: VirtualLoop, probe: Probe) -> None:
         """Open the data and start serving. Propagates the errors of `Process.start`."""
         await process.start(cast("socket.socket", Listener(HTTP_PORT + self.number)))
         process.node.raft._queue._limit = self.sizes.queue
-        watch.opened()
+        probe.opened()
         self.process = process
-        await loop.create_server(lambda: Desk(process.door), ADDRESS, DESK_PORT + self.number)
+        await loop.create_server(
+            lambda: DirectServer(process.door), ADDRESS, DIRECT_PORT + self.number
+        )
 
-    def edges_for(
+    def create_environment(
         self, loop: VirtualLoop, sync: tuple[float, float], stopped: Callable[[str], None]
-    ) -> SimEdges:
+    ) -> SimEnvironment:
         """Create the next process's environment. `stopped` receives its exit reason."""
-        self.edges = SimEdges(
+        self.env = SimEnvironment(
             loop, self.disk, self.rng, rate=self.rng.choice(RATES), sync=sync, stopped=stopped
         )
-        return self.edges
+        return self.env

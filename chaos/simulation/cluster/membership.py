@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
     from raftcoord.machine.machine import Applied, Machine
 
-FIRST = 1
+INITIAL_INDEX = 1
 """Log index of a new cluster's initial configuration, which counts as committed."""
 
 
-class Roll(Observer):
+class MembershipTracker(Observer):
     """The newest configuration that any member has applied.
 
     No single member is a reliable source: the most current one may be down, and a paused leader may
@@ -36,7 +36,11 @@ class Roll(Observer):
         self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
     ) -> None:
         for index, _, command in log:
-            if index == FIRST and self._index < FIRST and command[:1] == CONFIGURATION:
+            if (
+                index == INITIAL_INDEX
+                and self._index < INITIAL_INDEX
+                and command[:1] == CONFIGURATION
+            ):
                 self._index, self._newest = index, decode_configuration(command[HEADER:])
         self._ends.pop(member, None)
         for index, term, command in log:

@@ -16,7 +16,7 @@ URL = "http://receiver.example/"
 SECRET = b"known to the receivers"
 
 
-class Receivers:
+class Participants:
     """Shared state of all participants. While `calm` is set, they always succeed."""
 
     def __init__(self, loop: VirtualLoop, seed: int) -> None:
@@ -25,37 +25,37 @@ class Receivers:
         self.random = Random(f"{seed}/receivers")
 
 
-class Outside:
+class SimSender:
     """One member's callback sender."""
 
-    def __init__(self, receivers: Receivers, member: str, tell: Observer) -> None:
-        self._receivers = receivers
+    def __init__(self, participants: Participants, member: str, observers: Observer) -> None:
+        self._participants = participants
         self._member = member
-        self._tell = tell
+        self._observers = observers
 
     def time(self) -> float:
         """Return the virtual time, which is never compared with another clock."""
-        return self._receivers.loop.time()
+        return self._participants.loop.time()
 
     async def post(self, url: str, headers: dict[str, str], body: bytes) -> int:
         """Deliver a callback and return the HTTP status, or raise NotDelivered."""
-        receivers, message = self._receivers, msgspec.json.decode(body)
-        random = receivers.random
-        self._heard(message, None)
+        participants, message = self._participants, msgspec.json.decode(body)
+        random = participants.random
+        self._report(message, None)
         await asyncio.sleep(random.uniform(0.001, 0.05))
-        draw = 1.0 if receivers.calm else random.random()
+        draw = 1.0 if participants.calm else random.random()
         if draw < 0.1:
             await asyncio.sleep(random.uniform(0.1, 3.0))
         if draw < 0.2:
             raise NotDelivered("nobody answered")
         status = 500 if draw < 0.35 else 200
-        self._heard(message, status)
+        self._report(message, status)
         if 0.35 < draw < 0.45:
             raise NotDelivered("the answer was lost")
         return status
 
-    def _heard(self, message: dict[str, Any], status: int | None) -> None:
-        self._tell.heard(self._receivers.loop.time(), self._member, message, status)
+    def _report(self, message: dict[str, Any], status: int | None) -> None:
+        self._observers.notified(self._participants.loop.time(), self._member, message, status)
 
     async def close(self) -> None:
         """Do nothing; there are no connections to close."""

@@ -24,66 +24,66 @@ def wrap(target: Any, name: str, replacement: Callable[..., Any]) -> None:
     setattr(target, name, replacement)
 
 
-class Watch:
+class Probe:
     """Instrumentation of one process. `life` numbers the member's processes from 1."""
 
     def __init__(
         self, loop: VirtualLoop, observers: Observer, member: str, life: int, process: Process
     ) -> None:
         self._loop = loop
-        self._tell = observers
+        self._observers = observers
         self._member = member
         self._life = life
         self._process = process
         self._seen: tuple[int, int, object] = (-1, -1, None)
-        self._told: tuple[str, int] = ("", -1)
-        self._machine()
-        self._node()
+        self._reported: tuple[str, int] = ("", -1)
+        self._wrap_machine()
+        self._wrap_node()
 
     def opened(self) -> None:
         """Report the recovered log and start reporting changes to it."""
         raft = self._process.node.raft
         entries = [(index, term, command) for command, index, term in raft.log[:]]
-        self._tell.opened(self._loop.time(), self._member, self._life, entries)
-        self._journal()
-        self._look()
+        self._observers.opened(self._loop.time(), self._member, self._life, entries)
+        self._wrap_journal()
+        self._report_role()
 
-    def _look(self) -> None:
+    def _report_role(self) -> None:
         """Report a change of role or term."""
         raft = self._process.node.raft
         seen = self._seen
         if raft.term == seen[0] and raft.role == seen[1] and raft.history.current is seen[2]:
             return
         self._seen = (raft.term, raft.role, raft.history.current)
-        told = (self._process.node._role(), raft.term)
-        if told != self._told:
-            self._told = told
-            self._tell.role(self._loop.time(), self._member, *told)
+        current = (self._process.node._role(), raft.term)
+        if current != self._reported:
+            self._reported = current
+            self._observers.role(self._loop.time(), self._member, *current)
 
-    def _machine(self) -> None:
-        machine, tell, time, member = (
+    def _wrap_machine(self) -> None:
+        machine, report, time, member = (
             self._process.machine,
-            self._tell.applied,
+            self._observers.applied,
             self._loop.time,
             self._member,
         )
         apply, become = machine.apply, machine.become
 
-        def apply_told(index: int, term: int, stamp: int, payload: bytes) -> Applied:
+        def probed_apply(index: int, term: int, stamp: int, payload: bytes) -> Applied:
             applied = apply(index, term, stamp, payload)
-            tell(time(), member, index, term, stamp, payload, applied, machine)
+            report(time(), member, index, term, stamp, payload, applied, machine)
             return applied
 
-        def become_told(prepared: Machine) -> Iterator[None]:
+        def probed_become(prepared: Machine) -> Iterator[None]:
             former = become(prepared)
             # The machine has taken over another's attributes, but our wrappers remain in place.
-            self._tell.restored(time(), member, machine)
+            self._observers.restored(time(), member, machine)
             return former
 
-        wrap(machine, "apply", apply_told)
-        wrap(machine, "become", become_told)
+        wrap(machine, "apply", probed_apply)
+        wrap(machine, "become", probed_become)
 
-    def _node(self) -> None:
+    def _wrap_node(self) -> None:
         node, time, member = self._process.node, self._loop.time, self._member
         propose, read_barrier, on_leader, turn = (
             node.propose,
@@ -92,7 +92,7 @@ class Watch:
             node._turn,
         )
 
-        def propose_told(
+        def probed_propose(
             payload: bytes,
             done: Done,
             *,
@@ -100,57 +100,57 @@ class Watch:
             gather: bool = False,
             mark: str = "",
         ) -> None:
-            def told(outcome: Outcome) -> None:
-                self._tell.told(time(), member, payload, outcome.kind, outcome.index)
+            def on_done(outcome: Outcome) -> None:
+                self._observers.resolved(time(), member, payload, outcome.kind, outcome.index)
                 done(outcome)
 
-            propose(payload, told, priority=priority, gather=gather, mark=mark)
+            propose(payload, on_done, priority=priority, gather=gather, mark=mark)
 
-        def read_told(done: ReadDone) -> None:
+        def probed_read(done: ReadDone) -> None:
             asked = time()
 
-            def told(index: int | None) -> None:
-                self._tell.barrier(time(), member, asked, index)
+            def on_done(index: int | None) -> None:
+                self._observers.barrier(time(), member, asked, index)
                 done(index)
 
-            read_barrier(told)
+            read_barrier(on_done)
 
-        def leader_told() -> None:
-            self._look()
+        def probed_leader() -> None:
+            self._report_role()
             if on_leader is not None:
                 on_leader()
 
-        def turn_told() -> None:
+        def probed_turn() -> None:
             turn()
-            self._look()
+            self._report_role()
 
-        wrap(node, "propose", propose_told)
-        wrap(node, "read_barrier", read_told)
-        wrap(node, "on_leader", leader_told)
-        wrap(node, "_turn", turn_told)
+        wrap(node, "propose", probed_propose)
+        wrap(node, "read_barrier", probed_read)
+        wrap(node, "on_leader", probed_leader)
+        wrap(node, "_turn", probed_turn)
 
-    def _journal(self) -> None:
+    def _wrap_journal(self) -> None:
         journal, time, member = self._process.node.raft.log, self._loop.time, self._member
-        tell = self._tell
+        report = self._observers
         add, cut, reset = journal.add, journal.deleteEntriesFrom, journal.reset
 
-        def add_told(command: bytes, idx: int, term: int) -> None:
+        def probed_add(command: bytes, idx: int, term: int) -> None:
             add(command, idx, term)
-            self._look()
-            tell.appended(time(), member, idx, term, command)
+            self._report_role()
+            report.appended(time(), member, idx, term, command)
 
-        def cut_told(entryFrom: int) -> None:
-            self._look()
+        def probed_cut(entryFrom: int) -> None:
+            self._report_role()
             if entryFrom < len(journal):
-                tell.cut(time(), member, journal[entryFrom][1])
+                report.cut(time(), member, journal[entryFrom][1])
             cut(entryFrom)
 
-        def reset_told(index: int, term: int, keep_suffix: bool) -> None:
-            self._look()
+        def probed_reset(index: int, term: int, keep_suffix: bool) -> None:
+            self._report_role()
             reset(index, term, keep_suffix)
             kept = journal[-1][1] > index
-            tell.reset(time(), member, index, term, kept)
+            report.reset(time(), member, index, term, kept)
 
-        wrap(journal, "add", add_told)
-        wrap(journal, "deleteEntriesFrom", cut_told)
-        wrap(journal, "reset", reset_told)
+        wrap(journal, "add", probed_add)
+        wrap(journal, "deleteEntriesFrom", probed_cut)
+        wrap(journal, "reset", probed_reset)

@@ -10,10 +10,10 @@ from typing import Any
 from chaos.history import SECOND, Fault, Line
 from chaos.simulation.cluster.builds import NEW, OLD
 from chaos.simulation.cluster.members import Member
-from chaos.simulation.cluster.membership import Roll
-from chaos.simulation.cluster.participants import Outside, Receivers
-from chaos.simulation.cluster.probe import Watch
-from chaos.simulation.observer import OBSERVED, Observer
+from chaos.simulation.cluster.membership import MembershipTracker
+from chaos.simulation.cluster.participants import Participants, SimSender
+from chaos.simulation.cluster.probe import Probe
+from chaos.simulation.observer import EVENTS, Observer
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.loop import CallbackError, VirtualLoop
 from chaos.simulation.violation import Violation
@@ -21,14 +21,14 @@ from raftcoord.consensus.raft.core import LEADER
 from raftcoord.errors import DataDamaged, NodeTooOld
 from raftcoord.server.process import Process
 
-AGAIN = 1.0
+RESTART_DELAY = 1.0
 """Virtual seconds before a failed start is retried."""
 FOREVER = float("inf")
-STOPPED = 8
+SHUTDOWN_TIMEOUT = 8
 """Seconds allowed for a graceful shutdown, not counting pauses and disk stalls."""
 
 
-class Guard(Observer):
+class GuardedObservers(Observer):
     """Fan-out to several observers that intercepts their exceptions.
 
     Observers are called from inside server code, which must never see or handle their exceptions.
@@ -44,14 +44,14 @@ class Guard(Observer):
         fail: Callable[[Violation], None],
         bug: Callable[[BaseException], None],
     ) -> None:
-        for name in OBSERVED:
-            heard = tuple(
+        for name in EVENTS:
+            handlers = tuple(
                 getattr(item, name)
                 for item in observers
                 if getattr(type(item), name) is not getattr(Observer, name)
             )
-            if heard:
-                setattr(self, name, _guarded(heard, fail, bug))
+            if handlers:
+                setattr(self, name, _guarded(handlers, fail, bug))
 
 
 def _guarded(
@@ -60,9 +60,9 @@ def _guarded(
     bug: Callable[[BaseException], None],
 ) -> Callable[..., None]:
     def guarded(*arguments: Any) -> None:
-        for tell in methods:
+        for notify in methods:
             try:
-                tell(*arguments)
+                notify(*arguments)
             except Violation as violation:
                 fail(violation)
             except Exception as error:  # noqa: BLE001 - it is raised where the run ends
@@ -71,7 +71,7 @@ def _guarded(
     return guarded
 
 
-class Lives:
+class Processes:
     """All hosts and their processes.
 
     Args:
@@ -108,9 +108,11 @@ class Lives:
         self.violation: Violation | None = None
         self.hosts = {f"n{n}": Member(f"n{n}", n, seed) for n in range(1, members + spares + 1)}
         self.members = {m.name: m for m in self.hosts.values() if m.number <= members}
-        self.receivers = Receivers(self.loop, seed)
-        self._roll = Roll(self.hosts)
-        self.observers: Observer = Guard((self._roll, *observers), self.fail, self._bug)
+        self.participants = Participants(self.loop, seed)
+        self._membership = MembershipTracker(self.hosts)
+        self.observers: Observer = GuardedObservers(
+            (self._membership, *observers), self.fail, self._bug
+        )
         self._expected: list[tuple[str, str, float]] = []
         self._bugs: list[BaseException] = []
         self.loop.on_error = self._raised
@@ -132,17 +134,17 @@ class Lives:
         self.observers.started(self.loop.time(), name, member.life)
         known = {other.name: other.addresses for other in self.members.values()}
         with self.loop.host(name):
-            edges = member.edges_for(
+            env = member.create_environment(
                 self.loop, self.sync, lambda reason: self._stopped(name, reason)
             )
-            outside = Outside(self.receivers, name, self.observers)
-            process = member.make(edges, known, outside)
-            watch = Watch(self.loop, self.observers, name, member.life, process)
-            self.loop.create_task(self._open(member, process, watch))
+            sender = SimSender(self.participants, name, self.observers)
+            process = member.make(env, known, sender)
+            probe = Probe(self.loop, self.observers, name, member.life, process)
+            self.loop.create_task(self._open(member, process, probe))
 
-    async def _open(self, member: Member, process: Process, watch: Watch) -> None:
+    async def _open(self, member: Member, process: Process, probe: Probe) -> None:
         try:
-            await member.open(process, self.loop, watch)
+            await member.open(process, self.loop, probe)
         except DataDamaged as refusal:
             if not member.damaged:
                 text = f"{member.name} finds damage that nobody did: {refusal}"
@@ -157,7 +159,7 @@ class Lives:
         except OSError as failure:
             # The disk is full or failing: the process exits and the supervisor restarts it.
             self._end(member, f"{failure.strerror} at the start", kill=True)
-            self.loop.later(self.loop.time() + AGAIN, self.start_again, member.name)
+            self.loop.later(self.loop.time() + RESTART_DELAY, self.start_again, member.name)
             return
         if member.start_as == "init":
             member.start_as = "normal"
@@ -190,10 +192,10 @@ class Lives:
 
         async def watch() -> None:
             # Count single seconds, so that a pause does not use up the allowance.
-            left = STOPPED
+            left = SHUTDOWN_TIMEOUT
             while left:
                 await asyncio.sleep(1.0)
-                left -= member.edges is None or not member.edges.is_stalled
+                left -= member.env is None or not member.env.is_stalled
             self.fail(Violation("liveness", f"{name} was told to stop, and runs yet"))
 
         with self.loop.host(name):
@@ -239,7 +241,7 @@ class Lives:
         self._end(self.hosts[name], reason, kill=True)
         now = self.loop.time()
         expected = any(
-            who == name and part in reason and now <= until for who, part, until in self._expected
+            host == name and part in reason and now <= until for host, part, until in self._expected
         )
         if not expected and not self._upgrade(self.hosts[name], reason):
             self.fail(Violation("crash", f"{name} ended itself: {reason}"))
@@ -249,7 +251,7 @@ class Lives:
         if "upgrade this node" not in reason or member.runs is not OLD:
             return False
         member.levels = NEW
-        self.loop.later(self.loop.time() + AGAIN, self.start_again, member.name)
+        self.loop.later(self.loop.time() + RESTART_DELAY, self.start_again, member.name)
         return True
 
     def alive(self) -> list[str]:
@@ -300,9 +302,9 @@ class Lives:
         self.observers.delivered(self.loop.now, source, target, sent, data)
 
     def _watch_disk(self, member: Member) -> None:
-        tell, time, name = self.observers.wrote, self.loop.time, member.name
+        notify, time, name = self.observers.wrote, self.loop.time, member.name
 
         def wrote(operation: str, path: str, size: int) -> None:
-            tell(time(), name, operation, path, size)
+            notify(time(), name, operation, path, size)
 
         member.disk.watch = wrote

@@ -35,7 +35,7 @@ FINAL = "final"
 
 def settle(world: World) -> None:
     """Heal all faults and check that the cluster recovers. Raises the first violation."""
-    _calm(world)
+    _heal(world)
     world.until(lambda: _all_vote(world), RECOVERY * 2, "all members vote again")
     down = world.rng.choice(sorted(world.members))
     power = world.rng.random() < 0.5
@@ -47,23 +47,23 @@ def settle(world: World) -> None:
     _must_write(world, "the whole cluster accepts a write")
     world.until(lambda: world.clients.done, PATIENCE + RECOVERY, "every caller is answered")
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state")
-    rest = _Rest(world)
+    rest = _Quiescence(world)
     world.until(rest.reached, LONGEST_LEASE, "the cluster comes to rest")
-    _look_at_everything(world)
+    _final_reads(world)
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")
     world.observers.ended(world.loop.time(), world)
     world.raise_violation()
 
 
-def _calm(world: World) -> None:
-    world.receivers.calm = True
+def _heal(world: World) -> None:
+    world.participants.calm = True
     world.loop.net.heal_all()
     for member in world.members.values():
         disk = member.disk
         disk.hook, disk.capacity, disk.fail_next_sync, disk.failing_reads = None, None, False, 0
-        if member.edges is not None:
-            member.edges.sync = world.sync
+        if member.env is not None:
+            member.env.sync = world.sync
         world.resume(member.name)
     _start_missing(world)
 
@@ -127,7 +127,7 @@ def _agree(world: World) -> bool:
     return len(members) == len(world.members) and len(seen) == 1
 
 
-class _Rest:
+class _Quiescence:
     """Detector for a cluster that appends nothing and has no lease left to expire."""
 
     def __init__(self, world: World) -> None:
@@ -157,8 +157,8 @@ def _due_soon(member: Member) -> bool:
     )
 
 
-def _look_at_everything(world: World) -> None:
-    async def look() -> None:
+def _final_reads(world: World) -> None:
+    async def read() -> None:
         agent = world.clients.agent(FINAL, nodes=tuple(world.members))
         for _ in range(3):
             if await read_everything(agent):
@@ -166,5 +166,5 @@ def _look_at_everything(world: World) -> None:
         agent.close()
 
     with world.loop.host(FINAL):
-        task = world.loop.create_task(look())
+        task = world.loop.create_task(read())
     world.until(task.done, RECOVERY, "everything can be read through every node")

@@ -61,17 +61,17 @@ class Sizes(Struct, frozen=True):
         """Patch the server's constants for the duration of the block."""
         stored = bounds.STORED_ANSWERS - pending_commands.WINDOW + self.window
         with (
-            _being(proposals, "CHECKPOINT", self.checkpoint),
-            _being(snapshot_transfer, "CHUNK", self.chunk),
-            _being(bounds, "STORED_ANSWERS", stored),
-            _being(pending_commands, "WINDOW", self.window),
-            _being(bounds, "RETENTION", self.retention),
+            _patched(proposals, "CHECKPOINT", self.checkpoint),
+            _patched(snapshot_transfer, "CHUNK", self.chunk),
+            _patched(bounds, "STORED_ANSWERS", stored),
+            _patched(pending_commands, "WINDOW", self.window),
+            _patched(bounds, "RETENTION", self.retention),
         ):
             yield
 
 
 @contextmanager
-def _being(module: Any, name: str, value: int) -> Iterator[None]:
+def _patched(module: Any, name: str, value: int) -> Iterator[None]:
     real = getattr(module, name)
     setattr(module, name, value)
     try:

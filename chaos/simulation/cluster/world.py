@@ -16,11 +16,11 @@ from chaos.checkers.facts import FORGETFUL
 from chaos.history import FORMAT, Header, History, Invoke, Result, paired
 from chaos.simulation.clients.agents import Clients
 from chaos.simulation.cluster.builds import OLD
-from chaos.simulation.cluster.members import DESK_PORT, HTTP_PORT, KNOWN, Member
-from chaos.simulation.cluster.processes import Lives
+from chaos.simulation.cluster.members import CLUSTER_SECRET, DIRECT_PORT, HTTP_PORT, Member
+from chaos.simulation.cluster.processes import Processes
 from chaos.simulation.cluster.sizes import sizes_of
 from chaos.simulation.observer import Observer
-from chaos.simulation.profiles import Profile, Way
+from chaos.simulation.profiles import ClientMode, Profile
 from chaos.simulation.violation import Violation
 from chaos.workloads.rights import ADMIN
 from raftcoord.consensus.node import Node
@@ -29,19 +29,19 @@ from raftcoord.consensus.rules.membership import Configuration
 from raftcoord.errors import AccessBegun
 from raftcoord.server.api.auth import operators
 
-GLANCE = 0.01
+POLL = 0.01
 """Polling interval of `World.until`, in virtual seconds."""
-LOOK = 0.5
+TICK = 0.5
 """Virtual seconds between calls of `Observer.tick`."""
-FIRST = "first"
+SETUP_HOST = "first"
 """Name of the host and agent that enable access control."""
-BEGINNING = 15.0
+SETUP_TIMEOUT = 15.0
 """Virtual seconds allowed for enabling access control."""
-AGAIN = 1.0
+RETRY_DELAY = 1.0
 """Virtual seconds between attempts to remove a member."""
 
 
-class World(Lives):
+class World(Processes):
     """A cluster, its clients, and the operator's membership actions.
 
     Args:
@@ -55,7 +55,7 @@ class World(Lives):
         *,
         profile: Profile,
         observers: Sequence[Observer] = (),
-        way: Way = "desk",
+        way: ClientMode = "direct",
     ) -> None:
         super().__init__(
             seed,
@@ -71,18 +71,18 @@ class World(Lives):
             host.sizes = self.sizes
             host.levels = OLD if profile.old else host.levels
         self._leaving: set[str] = set()
-        base = DESK_PORT if way == "desk" else HTTP_PORT
+        base = DIRECT_PORT if way == "direct" else HTTP_PORT
         self.clients = Clients(
             self.loop,
             seed,
             {host.name: base + host.number for host in self.hosts.values()},
-            self._note,
-            doors={host.name: HTTP_PORT + host.number for host in self.hosts.values()},
+            self._record,
+            http_ports={host.name: HTTP_PORT + host.number for host in self.hosts.values()},
             count=profile.clients,
             load=profile.load,
             loads=profile.workloads,
             way=way,
-            credential=operators(KNOWN) if profile.asks else None,
+            credential=operators(CLUSTER_SECRET) if profile.auth else None,
         )
         self.observers.began(self)
 
@@ -104,7 +104,7 @@ class World(Lives):
 
     def promote(self, name: str) -> bool:
         """Request a learner's promotion. Return False if there is no running leader."""
-        return self._ask_leader(lambda leader: leader.promote(name, lambda _: None))
+        return self._on_leader(lambda leader: leader.promote(name, lambda _: None))
 
     def remove(self, name: str, may: Callable[[], bool] = lambda: True) -> bool:
         """Remove a member through the leader, then stop its process and delete its data.
@@ -131,8 +131,8 @@ class World(Lives):
                 self.loop.later(self.loop.time(), self._left, name)
 
         if may():
-            self._ask_leader(lambda leader: leader.remove(name, done))
-        self.loop.later(self.loop.time() + AGAIN, self._remove, name, may)
+            self._on_leader(lambda leader: leader.remove(name, done))
+        self.loop.later(self.loop.time() + RETRY_DELAY, self._remove, name, may)
 
     def _left(self, name: str) -> None:
         if name in self._leaving:
@@ -140,7 +140,7 @@ class World(Lives):
             del self.members[name]
             self.wipe(name)
 
-    def _remove_again(self) -> None:
+    def _remove_orphans(self) -> None:
         """Remove learners that have no process, as an operator would.
 
         A wiped node can send a join request between its removal and the end of its process.
@@ -148,20 +148,20 @@ class World(Lives):
         known = self.configuration()
         for name, member in known.members.items() if known is not None else ():
             if name not in self.members and not member.voter:
-                self._ask_leader(partial(Node.remove, name=name, done=lambda _: None))
+                self._on_leader(partial(Node.remove, name=name, done=lambda _: None))
 
-    def _ask_leader(self, ask: Callable[[Node], None]) -> bool:
+    def _on_leader(self, action: Callable[[Node], None]) -> bool:
         leader = self.leader()
         node = None if leader is None else self.members[leader].node
         if leader is None or node is None or self.members[leader].paused:
             return False
         with self.loop.host(leader):
-            ask(node)
+            action(node)
         return True
 
     def configuration(self) -> Configuration | None:
         """Return the committed configuration, or None while a change is in progress."""
-        return self._roll.committed()
+        return self._membership.committed()
 
     def _is_out(self, name: str) -> bool:
         known = self.configuration()
@@ -173,18 +173,18 @@ class World(Lives):
         """Start all members and the clients."""
         for name in self.members:
             self.start(name)
-        if self.profile.asks:
-            with self.loop.host(FIRST):
-                task = self.loop.create_task(self._ask_for_credentials())
-            self.until(task.done, BEGINNING, "access begins")
+        if self.profile.auth:
+            with self.loop.host(SETUP_HOST):
+                task = self.loop.create_task(self._enable_access())
+            self.until(task.done, SETUP_TIMEOUT, "access begins")
         self.clients.begin()
-        self.loop.later(self.loop.time() + LOOK, self._look)
+        self.loop.later(self.loop.time() + TICK, self._tick)
 
-    async def _ask_for_credentials(self) -> None:
+    async def _enable_access(self) -> None:
         """Enable access control first: resources acquired earlier would have no owning identity."""
-        agent = self.clients.agent(FIRST)
-        while not (asked := await agent.ask("rights.begin", identity=ADMIN)).ok:
-            if asked.slug == AccessBegun.slug:
+        agent = self.clients.agent(SETUP_HOST)
+        while not (result := await agent.ask("rights.begin", identity=ADMIN)).ok:
+            if result.slug == AccessBegun.slug:
                 break
             await agent.pause(0.05)
         agent.close()
@@ -198,9 +198,9 @@ class World(Lives):
         """Run until the condition holds. Raises a liveness violation after `limit` seconds."""
         end = self.loop.time() + limit
         while not condition() and self.loop.time() < end:
-            self.run(min(GLANCE, end - self.loop.time()))
+            self.run(min(POLL, end - self.loop.time()))
         if not condition():
-            text = f"{what}: not within {limit:g} virtual seconds; {self.picture()}"
+            text = f"{what}: not within {limit:g} virtual seconds; {self.describe()}"
             raise Violation("liveness", text)
 
     def history(self) -> History:
@@ -218,17 +218,17 @@ class World(Lives):
         """Report the start or end of a fault to the observers."""
         self.observers.fault(self.loop.time(), name, detail)
 
-    def picture(self) -> str:
+    def describe(self) -> str:
         """Describe the state of every member."""
-        return "; ".join(_stand(member) for member in self.members.values())
+        return "; ".join(_describe(member) for member in self.members.values())
 
-    def _look(self) -> None:
-        self._trust_again()
-        self._remove_again()
-        self.observers.looked(self.loop.time(), self)
-        self.loop.later(self.loop.time() + LOOK, self._look)
+    def _tick(self) -> None:
+        self._reset_start_modes()
+        self._remove_orphans()
+        self.observers.tick(self.loop.time(), self)
+        self.loop.later(self.loop.time() + TICK, self._tick)
 
-    def _trust_again(self) -> None:
+    def _reset_start_modes(self) -> None:
         """Return wiped members to the normal start mode once they are voters again."""
         known = self.configuration()
         for name, member in self.members.items():
@@ -238,15 +238,15 @@ class World(Lives):
                 if taken is not None and same and taken.voter:
                     member.start_as = "normal"
 
-    def _note(self, line: Invoke | Result) -> None:
+    def _record(self, line: Invoke | Result) -> None:
         self.lines.append(line)
         if isinstance(line, Invoke):
             self.observers.invoked(self.loop.time(), line)
         else:
-            self.observers.answered(self.loop.time(), line)
+            self.observers.completed(self.loop.time(), line)
 
 
-def _stand(member: Member) -> str:
+def _describe(member: Member) -> str:
     node = member.node
     if node is None:
         return f"{member.name} down ({member.stopped_for})"

@@ -16,7 +16,7 @@ from chaos.simulation.faults import (
     operations,
     processes,
 )
-from chaos.simulation.faults.context import Act, Catalogue, Fault
+from chaos.simulation.faults.context import Fault, FaultContext, FaultRegistry
 
 FAULTS: dict[str, Fault] = {
     **processes.FAULTS,
@@ -32,4 +32,4 @@ FAULTS: dict[str, Fault] = {
 }
 """All faults. Reordering them changes the schedule of every seed."""
 
-__all__ = ["FAULTS", "Act", "Catalogue", "Fault"]
+__all__ = ["FAULTS", "Fault", "FaultContext", "FaultRegistry"]

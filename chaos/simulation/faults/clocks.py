@@ -2,72 +2,72 @@
 
 from __future__ import annotations
 
-from chaos.simulation.faults.context import Act, Catalogue
-from chaos.simulation.runtime.environment import SimEdges
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
+from chaos.simulation.runtime.environment import SimEnvironment
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
-HONEST = 0.01
+TOLERATED_DRIFT = 0.01
 """Maximum clock rate error under which the timing guarantees hold."""
 
 
-@FAULTS.of(3)
-def drift(act: Act) -> bool:
+@FAULTS.register(3)
+def drift(ctx: FaultContext) -> bool:
     """Change one member's clock rate, within the tolerated error."""
-    return _run_at(act, 1.0 + act.rng.uniform(-HONEST, HONEST)) is not None
+    return _run_at(ctx, 1.0 + ctx.rng.uniform(-TOLERATED_DRIFT, TOLERATED_DRIFT)) is not None
 
 
-@FAULTS.rare(3)
-def wild_clock(act: Act) -> bool:
+@FAULTS.register_rare(3)
+def wild_clock(ctx: FaultContext) -> bool:
     """Temporarily run one member's clock at half to twice the normal rate."""
-    edges = _run_at(act, act.rng.choice((0.5, 0.8, 1.25, 2.0)) * act.rng.uniform(0.95, 1.05))
-    if edges is None:
+    env = _run_at(ctx, ctx.rng.choice((0.5, 0.8, 1.25, 2.0)) * ctx.rng.uniform(0.95, 1.05))
+    if env is None:
         return False
-    act.world.clocks_honest = False
-    act.until(act.rng.uniform(0.5, 8.0), edges.run_clock_at, 1.0)
+    ctx.world.clocks_honest = False
+    ctx.until(ctx.rng.uniform(0.5, 8.0), env.run_clock_at, 1.0)
     return True
 
 
-@FAULTS.rare(3)
-def leap(act: Act) -> bool:
+@FAULTS.register_rare(3)
+def leap(ctx: FaultContext) -> bool:
     """Move one member's clock forward, as after a pause of its virtual machine."""
-    name = act.member()
-    edges = act.world.hosts[name].edges
-    if edges is None:
+    name = ctx.member()
+    env = ctx.world.hosts[name].env
+    if env is None:
         return False
-    act.world.clocks_honest = False
-    seconds = act.rng.choice((0.1, 1.0, 10.0, 3600.0)) * act.rng.uniform(0.5, 1.5)
-    edges.jump_clock(seconds)
-    act.note(f"{name} by {seconds:.2f} s")
+    ctx.world.clocks_honest = False
+    seconds = ctx.rng.choice((0.1, 1.0, 10.0, 3600.0)) * ctx.rng.uniform(0.5, 1.5)
+    env.jump_clock(seconds)
+    ctx.note(f"{name} by {seconds:.2f} s")
     return True
 
 
-@FAULTS.rare(2)
-def suspend(act: Act) -> bool:
+@FAULTS.register_rare(2)
+def suspend(ctx: FaultContext) -> bool:
     """Suspend one host together with its clock, so that it cannot detect the gap."""
-    world, name = act.world, act.running()
-    edges = None if name is None else world.hosts[name].edges
-    if name is None or edges is None:
+    world, name = ctx.world, ctx.running()
+    env = None if name is None else world.hosts[name].env
+    if name is None or env is None:
         return False
     world.clocks_honest = False
-    life, rate, seconds = world.hosts[name].life, edges.rate, act.rng.uniform(0.2, 8.0)
+    life, rate, seconds = world.hosts[name].life, env.rate, ctx.rng.uniform(0.2, 8.0)
     world.pause(name)
-    edges.run_clock_at(0.0)
-    act.note(f"{name} for {seconds:.2f} s")
+    env.run_clock_at(0.0)
+    ctx.note(f"{name} for {seconds:.2f} s")
 
-    def go_on() -> None:
-        edges.run_clock_at(rate)
+    def resume() -> None:
+        env.run_clock_at(rate)
         if world.hosts[name].life == life:
             world.resume(name)
 
-    act.until(seconds, go_on)
+    ctx.until(seconds, resume)
     return True
 
 
-def _run_at(act: Act, rate: float) -> SimEdges | None:
-    name = act.member()
-    edges = act.world.hosts[name].edges
-    if edges is not None:
-        edges.run_clock_at(rate)
-        act.note(f"{name} at {rate:.4f}")
-    return edges
+def _run_at(ctx: FaultContext, rate: float) -> SimEnvironment | None:
+    name = ctx.member()
+    env = ctx.world.hosts[name].env
+    if env is not None:
+        env.run_clock_at(rate)
+        ctx.note(f"{name} at {rate:.4f}")
+    return env

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from chaos.simulation.cluster.world import World
 
 
-class Stage(Protocol):
+class FaultScheduler(Protocol):
     """The part of the nemesis that faults use.
 
     Attributes:
@@ -22,7 +22,7 @@ class Stage(Protocol):
     cuts: Counter[tuple[str, str]]
 
     def later(
-        self, seconds: float, what: Callable[..., object], *args: object, at_end: bool
+        self, seconds: float, callback: Callable[..., object], *args: object, at_end: bool
     ) -> None:
         """Schedule a call. If the nemesis stops first, run it then (`at_end`) or drop it."""
 
@@ -30,7 +30,7 @@ class Stage(Protocol):
         """Report a fault to the observers."""
 
 
-class Act:
+class FaultContext:
     """Context of one step of a schedule.
 
     Args:
@@ -38,15 +38,15 @@ class Act:
         name: name of the fault.
     """
 
-    def __init__(self, stage: Stage, world: World, rng: Random, name: str) -> None:
-        self.stage = stage
+    def __init__(self, nemesis: FaultScheduler, world: World, rng: Random, name: str) -> None:
+        self.nemesis = nemesis
         self.world = world
         self.rng = rng
         self.name = name
 
-    def after(self, seconds: float, what: Callable[..., object], *args: object) -> None:
+    def after(self, seconds: float, callback: Callable[..., object], *args: object) -> None:
         """Schedule a follow-up action, which is dropped if the nemesis stops first."""
-        self.stage.later(seconds, what, *args, at_end=False)
+        self.nemesis.later(seconds, callback, *args, at_end=False)
 
     def until(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
         """Call `undo` after `seconds` or when the nemesis stops, whichever comes first."""
@@ -55,11 +55,11 @@ class Act:
             undo(*args)
             self.note("over")
 
-        self.stage.later(seconds, over, at_end=True)
+        self.nemesis.later(seconds, over, at_end=True)
 
     def note(self, detail: str) -> None:
         """Report the fault's victims and duration to the observers."""
-        self.stage.note(self.name, detail)
+        self.nemesis.note(self.name, detail)
 
     # Choosing victims.
 
@@ -78,7 +78,7 @@ class Act:
         return a, b
 
 
-Do = Callable[[Act], bool]
+Inject = Callable[[FaultContext], bool]
 
 
 @dataclass(frozen=True)
@@ -92,24 +92,24 @@ class Fault:
     """
 
     name: str
-    do: Do
+    do: Inject
     weight: int
     rare: bool = False
 
 
-class Catalogue(dict[str, Fault]):
+class FaultRegistry(dict[str, Fault]):
     """Registry of faults, keyed by function name."""
 
-    def of(self, weight: int) -> Callable[[Do], Do]:
+    def register(self, weight: int) -> Callable[[Inject], Inject]:
         """Return a decorator that registers a fault with this weight."""
         return self._adding(weight, rare=False)
 
-    def rare(self, weight: int) -> Callable[[Do], Do]:
+    def register_rare(self, weight: int) -> Callable[[Inject], Inject]:
         """Return a decorator that registers a rare fault with this weight."""
         return self._adding(weight, rare=True)
 
-    def _adding(self, weight: int, *, rare: bool) -> Callable[[Do], Do]:
-        def add(do: Do) -> Do:
+    def _adding(self, weight: int, *, rare: bool) -> Callable[[Inject], Inject]:
+        def add(do: Inject) -> Inject:
             name = do.__name__
             self[name] = Fault(name, do, weight, rare)
             return do

@@ -4,71 +4,71 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_lose, restart_damaged
-from chaos.simulation.faults.processes import come_back
+from chaos.simulation.faults.processes import restart_after
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.records import Kind
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
-Spot = tuple[str, int, int]
+ByteRange = tuple[str, int, int]
 """Byte range in a file: path, start, end."""
 
 JOURNAL, SNAPSHOTS = "data/journal", "data/snapshots"
 
 
-@FAULTS.of(2)
-def wipe(act: Act) -> bool:
+@FAULTS.register(2)
+def wipe(ctx: FaultContext) -> bool:
     """Delete one member's data directory; the member rejoins as a learner."""
-    name, world = act.member(), act.world
+    name, world = ctx.member(), ctx.world
     if not may_lose(world, name):
         return False
     world.wipe(name)
-    act.note(name)
-    come_back(act, name, act.rng.uniform(0.05, 1.5))
+    ctx.note(name)
+    restart_after(ctx, name, ctx.rng.uniform(0.05, 1.5))
     return True
 
 
-@FAULTS.of(2)
-def flip_entry(act: Act) -> bool:
+@FAULTS.register(2)
+def flip_entry(ctx: FaultContext) -> bool:
     """Flip a bit of a log entry in one member's journal."""
-    return _flip(act, lambda disk: record_spots(disk, Kind.ENTRY))
+    return _flip(ctx, lambda disk: record_ranges(disk, Kind.ENTRY))
 
 
-@FAULTS.of(2)
-def flip_vote(act: Act) -> bool:
+@FAULTS.register(2)
+def flip_vote(ctx: FaultContext) -> bool:
     """Flip a bit of a term-and-vote record, or of a segment header, which repeats both."""
-    return _flip(act, lambda disk: record_spots(disk, Kind.VOTE, Kind.HEADER))
+    return _flip(ctx, lambda disk: record_ranges(disk, Kind.VOTE, Kind.HEADER))
 
 
-@FAULTS.of(1)
-def flip_journal(act: Act) -> bool:
+@FAULTS.register(1)
+def flip_journal(ctx: FaultContext) -> bool:
     """Flip a bit anywhere in one member's journal, including unused space."""
-    return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, JOURNAL)])
+    return _flip(ctx, lambda disk: [(path, 0, end) for path, end in _files(disk, JOURNAL)])
 
 
-@FAULTS.of(2)
-def flip_snapshot(act: Act) -> bool:
+@FAULTS.register(2)
+def flip_snapshot(ctx: FaultContext) -> bool:
     """Flip a bit in one of a member's snapshots."""
-    return _flip(act, lambda disk: [(path, 0, end) for path, end in _files(disk, SNAPSHOTS)])
+    return _flip(ctx, lambda disk: [(path, 0, end) for path, end in _files(disk, SNAPSHOTS)])
 
 
-def _flip(act: Act, spots_of: Callable[[SimDisk], list[Spot]]) -> bool:
-    world, rng, name = act.world, act.rng, act.member()
+def _flip(ctx: FaultContext, ranges_of: Callable[[SimDisk], list[ByteRange]]) -> bool:
+    world, rng, name = ctx.world, ctx.rng, ctx.member()
     member = world.hosts[name]
-    spots = spots_of(member.disk)
-    if not spots or member.damaged or not may_lose(world, name):
+    ranges = ranges_of(member.disk)
+    if not ranges or member.damaged or not may_lose(world, name):
         return False
-    path, begin, end = rng.choice(spots)
+    path, begin, end = rng.choice(ranges)
     offset, bit = rng.randrange(begin, end), rng.randrange(8)
     seconds = rng.choice((0.0, rng.uniform(0.0, 4.0)))
     # Report first, so that observers can still read the intact data.
-    act.note(f"{name}, bit {bit} of byte {offset} of {path}, seen in {seconds:.2f} s")
+    ctx.note(f"{name}, bit {bit} of byte {offset} of {path}, seen in {seconds:.2f} s")
     member.damaged = True
     member.disk.flip(path, offset, bit)
-    restart_damaged(act, name, seconds)
+    restart_damaged(ctx, name, seconds)
     return True
 
 
@@ -80,9 +80,9 @@ def _files(disk: SimDisk, folder: str) -> list[tuple[str, int]]:
     return [(path, size) for path in paths if (size := len(disk.content(path))) > 0]
 
 
-def record_spots(disk: SimDisk, *kinds: Kind) -> list[Spot]:
+def record_ranges(disk: SimDisk, *kinds: Kind) -> list[ByteRange]:
     """Return the byte ranges of the valid journal records of these kinds."""
-    spots: list[Spot] = []
+    ranges: list[ByteRange] = []
     for path, _ in _files(disk, JOURNAL):
         number = segments.number_of(path.rpartition("/")[2])
         data = disk.content(path)
@@ -91,11 +91,11 @@ def record_spots(disk: SimDisk, *kinds: Kind) -> list[Spot]:
             continue
         header, offset = found
         if Kind.HEADER in kinds:
-            spots.append((path, 0, offset))
+            ranges.append((path, 0, offset))
         start = records.seed(header.cluster, header.node, number)
         while (record := records.decode(data, offset, start)) is not None:
             end = offset + records.OVERHEAD + len(record[1])
             if record[0] in kinds:
-                spots.append((path, offset, end))
+                ranges.append((path, offset, end))
             offset = end
-    return spots
+    return ranges

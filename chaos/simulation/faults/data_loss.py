@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from chaos.simulation.faults.context import Act
-from chaos.simulation.faults.processes import come_back
+from chaos.simulation.faults.context import FaultContext
+from chaos.simulation.faults.processes import restart_after
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.members import Member
@@ -26,11 +26,11 @@ def may_lose(world: World, victim: str) -> bool:
     known = world.configuration()
     if known is None:
         return False
-    whole = [name for name in known.voters if name != victim and _is_whole(world.hosts[name])]
+    whole = [name for name in known.voters if name != victim and _is_intact(world.hosts[name])]
     return len(whole) * 2 > len(known.voters | set(world.members))
 
 
-def _is_whole(member: Member) -> bool:
+def _is_intact(member: Member) -> bool:
     node = member.node
     if node is None:
         # If it was wiped, we cannot tell whether it has become a voter again.
@@ -55,16 +55,16 @@ def may_leave(world: World, victim: str) -> bool:
         return False
     rest = [name for name in known.voters if name != victim]
     alive = world.alive()
-    going_on = [name for name in rest if name in alive and _is_whole(world.hosts[name])]
-    return len(going_on) * 2 > len(rest)
+    healthy = [name for name in rest if name in alive and _is_intact(world.hosts[name])]
+    return len(healthy) * 2 > len(rest)
 
 
-def restart_damaged(act: Act, name: str, seconds: float) -> None:
+def restart_damaged(ctx: FaultContext, name: str, seconds: float) -> None:
     """Restart a corrupted member after `seconds`, following the documented procedure.
 
     If the member refuses to start, wipe it and let it rejoin as a learner.
     """
-    world = act.world
+    world = ctx.world
     member = world.hosts[name]
     disk = member.disk
 
@@ -72,17 +72,17 @@ def restart_damaged(act: Act, name: str, seconds: float) -> None:
         if member.disk is disk and name in world.members:
             world.kill(name)
             world.start(name)
-            act.after(act.rng.uniform(0.3, 1.5), look)
+            ctx.after(ctx.rng.uniform(0.3, 1.5), poll)
 
-    def look() -> None:
+    def poll() -> None:
         if member.disk is not disk or name not in world.members:
             return
         if member.node is not None and _has_healed(member.node.raft.log):
             member.damaged = False
         elif member.stopped_for is not None and not world.loop.is_alive(name):
             world.wipe(name)
-            come_back(act, name, act.rng.uniform(0.05, 1.0))
+            restart_after(ctx, name, ctx.rng.uniform(0.05, 1.0))
         else:
-            act.after(0.5, look)
+            ctx.after(0.5, poll)
 
-    act.until(seconds, restart)
+    ctx.until(seconds, restart)

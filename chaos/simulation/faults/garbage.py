@@ -8,10 +8,10 @@ import zlib
 from collections.abc import Callable, Iterator
 from random import Random
 
-from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from raftcoord.consensus.transport.handshake import Hello, Identity
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
 HOST = "stranger"
 """Name of the host that sends garbage."""
@@ -19,7 +19,7 @@ HOST = "stranger"
 _Pieces = Iterator[bytes]
 
 
-class Stranger(asyncio.Protocol):
+class GarbageSender(asyncio.Protocol):
     """A connection that writes its pieces one at a time and ignores all input.
 
     Args:
@@ -54,7 +54,7 @@ class Stranger(asyncio.Protocol):
             self._transport.close()
 
 
-def _cut(rng: Random, data: bytes) -> _Pieces:
+def _split(rng: Random, data: bytes) -> _Pieces:
     """Yield the data, possibly truncated, in pieces of random size."""
     if rng.random() < 0.3:
         data = data[: rng.randrange(len(data) + 1)]
@@ -64,42 +64,42 @@ def _cut(rng: Random, data: bytes) -> _Pieces:
         data = data[size:]
 
 
-def _noise(act: Act, target: str, port: int) -> bytes:
-    return act.rng.randbytes(act.rng.choice((1, 30, 300, 3000)))
+def _noise(ctx: FaultContext, target: str, port: int) -> bytes:
+    return ctx.rng.randbytes(ctx.rng.choice((1, 30, 300, 3000)))
 
 
-def _hello(act: Act, target: str, port: int) -> bytes:
+def _hello(ctx: FaultContext, target: str, port: int) -> bytes:
     """Return a plausible hello followed by a random proof and random frames."""
-    node = act.world.hosts[target].node
-    cluster = "another" if node is None or act.rng.random() < 0.2 else node.settings.cluster
-    name = act.rng.choice((*sorted(act.world.hosts), HOST))
-    me = Identity(cluster, name, act.rng.randrange(3), act.rng.randrange(9))
-    hello = bytearray(Hello.of(me, target, act.rng.randbytes(16)).pack())
-    if act.rng.random() < 0.3:
-        hello[act.rng.randrange(len(hello))] ^= 1 << act.rng.randrange(8)
-    return bytes(hello) + act.rng.randbytes(32) + _frames(act, target, port)
+    node = ctx.world.hosts[target].node
+    cluster = "another" if node is None or ctx.rng.random() < 0.2 else node.settings.cluster
+    name = ctx.rng.choice((*sorted(ctx.world.hosts), HOST))
+    me = Identity(cluster, name, ctx.rng.randrange(3), ctx.rng.randrange(9))
+    hello = bytearray(Hello.of(me, target, ctx.rng.randbytes(16)).pack())
+    if ctx.rng.random() < 0.3:
+        hello[ctx.rng.randrange(len(hello))] ^= 1 << ctx.rng.randrange(8)
+    return bytes(hello) + ctx.rng.randbytes(32) + _frames(ctx, target, port)
 
 
-def _frames(act: Act, target: str, port: int) -> bytes:
+def _frames(ctx: FaultContext, target: str, port: int) -> bytes:
     """Return frames with plausible headers and random bodies."""
     data = b""
-    for _ in range(act.rng.randint(1, 4)):
-        body = act.rng.randbytes(act.rng.randint(1, 200))
-        length = act.rng.choice((len(body), len(body), len(body) + 7, 0, 1 << 22, 0xFFFFFFFF))
+    for _ in range(ctx.rng.randint(1, 4)):
+        body = ctx.rng.randbytes(ctx.rng.randint(1, 200))
+        length = ctx.rng.choice((len(body), len(body), len(body) + 7, 0, 1 << 22, 0xFFFFFFFF))
         data += struct.pack("!II", length, zlib.crc32(body)) + body
     return data
 
 
-def _replay(act: Act, target: str, port: int) -> bytes:
+def _replay(ctx: FaultContext, target: str, port: int) -> bytes:
     """Return the recorded start of an earlier connection to this port, with its handshake."""
-    return act.world.loop.net.recordings.get(port, b"") or _noise(act, target, port)
+    return ctx.world.loop.net.recordings.get(port, b"") or _noise(ctx, target, port)
 
 
-def _silence(act: Act, target: str, port: int) -> bytes:
+def _silence(ctx: FaultContext, target: str, port: int) -> bytes:
     return b""
 
 
-_KINDS: dict[str, Callable[[Act, str, int], bytes]] = {
+_KINDS: dict[str, Callable[[FaultContext, str, int], bytes]] = {
     "noise": _noise,
     "a hello": _hello,
     "frames": _frames,
@@ -108,84 +108,84 @@ _KINDS: dict[str, Callable[[Act, str, int], bytes]] = {
 }
 
 
-@FAULTS.of(3)
-def garbage(act: Act) -> bool:
+@FAULTS.register(3)
+def garbage(ctx: FaultContext) -> bool:
     """Open one or many connections to a member and send invalid data."""
-    world, rng, target = act.world, act.rng, act.member()
+    world, rng, target = ctx.world, ctx.rng, ctx.member()
     peer, http = world.hosts[target].addresses
     port = int((http if rng.random() < 0.15 else peer).rpartition(":")[2])
     kind = rng.choice(sorted(_KINDS))
     calls, seconds = rng.choice((1, 1, 5, 100)), rng.uniform(0.5, 5.0)
     with world.loop.host(HOST):
         for _ in range(calls):
-            data = _KINDS[kind](act, target, port)
-            pieces = _cut(Random(rng.random()), data)
+            data = _KINDS[kind](ctx, target, port)
+            pieces = _split(Random(rng.random()), data)
             stays, pause = rng.random() < 0.5, rng.choice((0.0, 0.01, 0.5))
-            stranger = Stranger(Random(rng.random()), pieces, pause=pause, stays=stays)
-            world.loop.create_task(_call(stranger, port))
-    act.note(f"{target}, port {port}, {calls} times {kind}, for {seconds:.2f} s")
-    act.until(seconds, world.loop.kill, HOST)
+            stranger = GarbageSender(Random(rng.random()), pieces, pause=pause, stays=stays)
+            world.loop.create_task(_connect(stranger, port))
+    ctx.note(f"{target}, port {port}, {calls} times {kind}, for {seconds:.2f} s")
+    ctx.until(seconds, world.loop.kill, HOST)
     return True
 
 
-async def _call(stranger: Stranger, port: int) -> None:
+async def _connect(stranger: GarbageSender, port: int) -> None:
     try:
         await asyncio.get_running_loop().create_connection(lambda: stranger, "127.0.0.1", port)
     except OSError:
         return  # the target is down
 
 
-@FAULTS.of(2)
-def damaged_segment(act: Act) -> bool:
+@FAULTS.register(2)
+def damaged_segment(ctx: FaultContext) -> bool:
     """Flip a bit between two members, as if TCP's weak checksum had missed it."""
-    a, b = act.two()
-    net, leader = act.world.loop.net, act.world.leader()
-    if leader is not None and leader not in (a, b) and act.rng.random() < 0.8:
+    a, b = ctx.two()
+    net, leader = ctx.world.loop.net, ctx.world.leader()
+    if leader is not None and leader not in (a, b) and ctx.rng.random() < 0.8:
         b = leader  # followers exchange little traffic
     if not net.connections(a, b):
         return False
-    net.damage(a, b, Random(act.rng.random()))
-    act.note(f"{a} > {b}")
-    act.until(3.0, net.spare, a, b)
+    net.damage(a, b, Random(ctx.rng.random()))
+    ctx.note(f"{a} > {b}")
+    ctx.until(3.0, net.cancel_damage, a, b)
     return True
 
 
-@FAULTS.of(4)
-def late_bytes(act: Act) -> bool:
+@FAULTS.register(4)
+def late_bytes(ctx: FaultContext) -> bool:
     """Deliver bytes of an abandoned connection after a newer one is established.
 
     The sender has closed the connection or died, but the receiver's end is still open.
     """
-    world, rng = act.world, act.rng
-    a, b = act.two()
+    world, rng = ctx.world, ctx.rng
+    a, b = ctx.two()
     net = world.loop.net
     ends = net.hold_back(a, b)
     if not ends:
         return False
     gathering, late = rng.uniform(0.01, 0.6), rng.uniform(0.0, 1.5)
-    dies, stands_still = rng.random() < 0.3, rng.random() < 0.3
-    act.note(f"{a} > {b}, {late:.2f} s late" + (", from a former life" if dies else ""))
+    dies, paused = rng.random() < 0.3, rng.random() < 0.3
+    ctx.note(f"{a} > {b}, {late:.2f} s late" + (", from a former life" if dies else ""))
 
     def give_up() -> None:
         if dies:
             world.kill(a)
-            act.until(rng.uniform(0.01, 0.2), world.start_again, a)
+            ctx.until(rng.uniform(0.01, 0.2), world.start_again, a)
         for end in ends:
-            net.forsake(end)
-        if stands_still and b in world.alive():
+            net.abandon(end)
+        if paused and b in world.alive():
             # When the receiver resumes, both old and new bytes are waiting.
             life = world.hosts[b].life
             world.pause(b)
-            act.until(late + 0.1, go_on, life)
+            ctx.until(late + 0.1, resume, life)
 
-    def go_on(life: int) -> None:
+    def resume(life: int) -> None:
         if world.hosts[b].life == life:
             world.resume(b)
 
     def arrive() -> None:
         for end in ends:
-            net.let_go(end)
+            net.deliver_held(end)
 
-    act.after(gathering, give_up)
-    act.until(gathering + late, arrive)
+    ctx.after(gathering, give_up)
+    ctx.until(gathering + late, arrive)
     return True

@@ -7,16 +7,16 @@ import hmac
 from random import Random
 from typing import Any
 
-from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.garbage import HOST
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import REGULAR
 from raftcoord.consensus.transport.frames import FrameWriter
 from raftcoord.consensus.transport.handshake import Hello, Identity
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
-_LEAPS = (0, 1, 1_000_000)
+_TERMS_AHEAD = (0, 1, 1_000_000)
 """Number of terms by which an intruder claims to be ahead."""
 _CHALLENGE = 24
 """Size in bytes of the acceptor's challenge."""
@@ -34,7 +34,7 @@ class Intruder(asyncio.Protocol):
         self._rng = rng
         self._hello = hello
         self._then = then
-        self._heard = b""
+        self._received = b""
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -43,58 +43,58 @@ class Intruder(asyncio.Protocol):
         transport.write(self._hello)
 
     def data_received(self, data: bytes) -> None:
-        waits = len(self._heard) < _CHALLENGE
-        self._heard += data
-        if self._transport is None or not waits or len(self._heard) < _CHALLENGE:
+        waits = len(self._received) < _CHALLENGE
+        self._received += data
+        if self._transport is None or not waits or len(self._received) < _CHALLENGE:
             return
-        said = self._hello + self._heard[:_CHALLENGE]
-        self._transport.write(self._proof(said))
-        asyncio.get_running_loop().call_later(self._rng.choice((0.0, 0.01)), self._go_on)
+        transcript = self._hello + self._received[:_CHALLENGE]
+        self._transport.write(self._proof(transcript))
+        asyncio.get_running_loop().call_later(self._rng.choice((0.0, 0.01)), self._follow_up)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
 
-    def _go_on(self) -> None:
+    def _follow_up(self) -> None:
         if self._transport is not None:
             self._transport.write(self._then)
 
-    def _proof(self, said: bytes) -> bytes:
+    def _proof(self, transcript: bytes) -> bytes:
         """Return random bytes, zeros, or either role's proof under a guessed secret."""
         guess = self._rng.choice((b"", b"secret", b"known to all"))
         return self._rng.choice(
             (
                 self._rng.randbytes(32),
                 bytes(32),
-                hmac.digest(guess, b"dialer" + said, "sha256"),
-                hmac.digest(guess, b"acceptor" + said, "sha256"),
+                hmac.digest(guess, b"dialer" + transcript, "sha256"),
+                hmac.digest(guess, b"acceptor" + transcript, "sha256"),
             )
         )
 
 
-@FAULTS.of(2)
-def intruder(act: Act) -> bool:
+@FAULTS.register(2)
+def intruder(ctx: FaultContext) -> bool:
     """Impersonate a member and send messages that would change the leader or the log."""
-    world, rng = act.world, act.rng
-    name, target = act.two()
+    world, rng = ctx.world, ctx.rng
+    name, target = ctx.two()
     known, node = world.hosts[name].node, world.hosts[target].node
     if node is None:
         return False
     port = int(world.hosts[target].addresses[0].rpartition(":")[2])
     incarnation, boot = (0, 1) if known is None else (known.incarnation, known.raft.log.boot)
     me = Identity(node.settings.cluster, name, incarnation, boot + rng.randrange(2))
-    term = node.raft.term + rng.choice(_LEAPS)
+    term = node.raft.term + rng.choice(_TERMS_AHEAD)
     calls, seconds = rng.choice((1, 3, 10)), rng.uniform(0.5, 3.0)
     with world.loop.host(HOST):
         for _ in range(calls):
             hello = Hello.of(me, target, rng.randbytes(16)).pack()
             caller = Intruder(Random(rng.random()), hello, _frames(rng, term, node.raft))
-            world.loop.create_task(_call(caller, port))
-    act.note(f"{target}, {calls} times as {name}, of term {term}, for {seconds:.2f} s")
-    act.until(seconds, world.loop.kill, HOST)
+            world.loop.create_task(_connect(caller, port))
+    ctx.note(f"{target}, {calls} times as {name}, of term {term}, for {seconds:.2f} s")
+    ctx.until(seconds, world.loop.kill, HOST)
     return True
 
 
-async def _call(caller: Intruder, port: int) -> None:
+async def _connect(caller: Intruder, port: int) -> None:
     try:
         await asyncio.get_running_loop().create_connection(lambda: caller, "127.0.0.1", port)
     except OSError:

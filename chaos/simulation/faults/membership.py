@@ -10,10 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
 from chaos.simulation.faults.links import cut
-from chaos.simulation.faults.processes import strike
+from chaos.simulation.faults.processes import crash
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.consensus.rules.membership import Member
 
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from raftcoord.consensus.raft.pending import Outcome
     from raftcoord.consensus.rules.membership import Configuration
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
-_FEWEST = 3
+_MIN_VOTERS = 3
 """Minimum number of voters that must remain."""
-_PATIENCE = 2.0
+_ELECTION_WAIT = 2.0
 """Seconds to wait for a new leader."""
-_LOOK, _GLANCE = 0.003, 0.0003
+_SLOW_POLL, _FAST_POLL = 0.003, 0.0003
 """Polling intervals in seconds, before and during an election."""
 
 
@@ -39,18 +39,18 @@ class _Changes:
     counts as a change), and includes some invalid requests.
     """
 
-    def __init__(self, act: Act) -> None:
-        self._act = act
-        world, rng = act.world, act.rng
+    def __init__(self, ctx: FaultContext) -> None:
+        self._ctx = ctx
+        world, rng = ctx.world, ctx.rng
         going = [name for name in sorted(world.members) if may_leave(world, name)]
         rng.shuffle(going)
         self._leaving = going[: rng.choice((0, 1, 1, 2))]
 
-    def ask(self) -> bool:
+    def request(self) -> bool:
         """Send the changes to every running node. Return whether any considers itself leader."""
-        world = self._act.world
+        world = self._ctx.world
         running = sorted(world.alive())
-        self._act.rng.shuffle(running)
+        self._ctx.rng.shuffle(running)
         leaders = []
         for name in running:
             node = world.hosts[name].node
@@ -59,40 +59,40 @@ class _Changes:
             if node.raft.role == LEADER:
                 leaders.append(name)
             with world.loop.host(name):
-                self._ask(node)
+                self._request_at(node)
         for name in self._leaving:
             # The simulated operator retries the removal and wipes the host afterwards.
             world.remove(name, partial(may_leave, world, name))
         if leaders:
             gone = " and ".join(self._leaving)
-            self._act.note(" ".join(leaders) + (f", to be without {gone}" if gone else ""))
+            self._ctx.note(" ".join(leaders) + (f", to be without {gone}" if gone else ""))
         return bool(leaders)
 
-    def _ask(self, node: Node) -> None:
+    def _request_at(self, node: Node) -> None:
         known = node.raft.history.current
-        voters = self._act.rng.sample(sorted(known.voters), len(known.voters))
+        voters = self._ctx.rng.sample(sorted(known.voters), len(known.voters))
         changes: list[Callable[[], None]] = [
-            *(partial(node.promote, name, _heard) for name in voters[:1]),
+            *(partial(node.promote, name, _ignore) for name in voters[:1]),
             *(
-                partial(node.remove, name, _heard)
+                partial(node.remove, name, _ignore)
                 for name in self._leaving
-                if self._may(known, name)
+                if self._may_remove(known, name)
             ),
-            partial(node.remove, "nobody", _heard),
-            partial(node.add_learner, "nobody", Member("nowhere", "nowhere"), _heard),
+            partial(node.remove, "nobody", _ignore),
+            partial(node.add_learner, "nobody", Member("nowhere", "nowhere"), _ignore),
         ]
         if len(voters) > 2:
             two_less = known.without(voters[0]).without(voters[1])
-            changes.append(partial(node.raft.change_configuration, two_less, _heard))
-        self._act.rng.shuffle(changes)
+            changes.append(partial(node.raft.change_configuration, two_less, _ignore))
+        self._ctx.rng.shuffle(changes)
         for change in changes:
             change()
 
-    def _may(self, known: Configuration, name: str) -> bool:
+    def _may_remove(self, known: Configuration, name: str) -> bool:
         """Return whether a healthy majority would remain without this member."""
-        hosts, alive = self._act.world.hosts, self._act.world.alive()
+        hosts, alive = self._ctx.world.hosts, self._ctx.world.alive()
         left = known.without(name).voters
-        going_on = [
+        healthy = [
             host
             for host in (hosts[voter] for voter in left if voter in alive)
             if host.node is not None
@@ -100,58 +100,60 @@ class _Changes:
             and host.node.raft.is_voter()
             and not host.node.raft.log.tail_cut
         ]
-        return len(left) >= _FEWEST and len(going_on) * 2 > len(left)
+        return len(left) >= _MIN_VOTERS and len(healthy) * 2 > len(left)
 
 
-def _heard(outcome: Outcome) -> None:
+def _ignore(outcome: Outcome) -> None:
     """Ignore the outcome; the simulated operator retries."""
 
 
-@FAULTS.of(2)
-def changes_at_once(act: Act) -> bool:
+@FAULTS.register(2)
+def changes_at_once(ctx: FaultContext) -> bool:
     """Request several membership changes at once, sometimes while a spare joins."""
-    world = act.world
-    if not _Changes(act).ask():
+    world = ctx.world
+    if not _Changes(ctx).request():
         return False
     spares = sorted(world.spares)
-    if spares and act.rng.random() < 0.5:
-        world.add(act.rng.choice(spares))
+    if spares and ctx.rng.random() < 0.5:
+        world.add(ctx.rng.choice(spares))
     return True
 
 
-@FAULTS.of(3)
-def changes_at_first(act: Act) -> bool:
+@FAULTS.register(3)
+def changes_at_first(ctx: FaultContext) -> bool:
     """Force an election and request changes before the new leader has committed anything.
 
     The old leader, which may not know that it is deposed, receives the requests too.
     """
-    world, rng = act.world, act.rng
+    world, rng = ctx.world, ctx.rng
     leader = world.leader()
     node = None if leader is None else world.hosts[leader].node
     others = [name for name in sorted(world.members) if name != leader]
     if leader is None or node is None or leader not in world.alive() or not others:
         return False
-    changes, term = _Changes(act), node.raft.term
+    changes, term = _Changes(ctx), node.raft.term
     how = rng.choice(("transfer", "kill", "cut", "cut"))
     if how == "transfer":
         with world.loop.host(leader):
             world.loop.call_soon(node.transfer, rng.choice(others), lambda _: None)
     elif how == "kill":
-        strike(act, leader, power=False, down=rng.uniform(0.05, 1.5))
+        crash(ctx, leader, power=False, down=rng.uniform(0.05, 1.5))
     else:
-        ways = [way for other in others for way in ((leader, other), (other, leader))]
-        cut(act, ways, rng.uniform(0.5, 3.0))
-        changes.ask()
-    end = world.loop.time() + _PATIENCE
+        directions = [
+            direction for other in others for direction in ((leader, other), (other, leader))
+        ]
+        cut(ctx, directions, rng.uniform(0.5, 3.0))
+        changes.request()
+    end = world.loop.time() + _ELECTION_WAIT
 
-    def look() -> None:
+    def poll() -> None:
         known = [host.node.raft for host in world.hosts.values() if host.node is not None]
         newer = [raft for raft in known if raft.term > term]
         if any(raft.role == LEADER for raft in newer):
-            changes.ask()
-            act.after(rng.uniform(0.0, 0.1), changes.ask)
+            changes.request()
+            ctx.after(rng.uniform(0.0, 0.1), changes.request)
         elif world.loop.time() < end:
-            act.after(_GLANCE if newer else _LOOK, look)
+            ctx.after(_FAST_POLL if newer else _SLOW_POLL, poll)
 
-    look()
+    poll()
     return True

@@ -4,46 +4,48 @@ from __future__ import annotations
 
 from functools import partial
 
-from chaos.simulation.faults.context import Act, Catalogue
+from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.runtime.disk import Killed, Moment
 
-FAULTS = Catalogue()
+FAULTS = FaultRegistry()
 
-_AT_ONCE = 0.5
-_TOLD = 0.6
+_IMMEDIATE_SHARE = 0.5
+_GRACEFUL_SHARE = 0.6
 """Share of rolling restarts that use SIGTERM instead of SIGKILL."""
-_SOON = 20
+_MAX_OPERATIONS = 20
 """A delayed kill happens within this many disk operations."""
 
 
-def come_back(act: Act, name: str, seconds: float) -> None:
+def restart_after(ctx: FaultContext, name: str, seconds: float) -> None:
     """Restart the member after `seconds`, unless it is running by then."""
-    act.until(seconds, act.world.start_again, name)
+    ctx.until(seconds, ctx.world.start_again, name)
 
 
-def strike(act: Act, name: str, *, power: bool, down: float | None = None) -> bool:
+def crash(ctx: FaultContext, name: str, *, power: bool, down: float | None = None) -> bool:
     """Kill a process or cut its power, now or during one of its next disk operations.
 
     It restarts after `down` seconds, by default after a short random delay.
     """
-    world, rng = act.world, act.rng
+    world, rng = ctx.world, ctx.rng
     if not world.loop.is_alive(name):
         return False
     down = rng.uniform(0.05, 1.5) if down is None else down
-    if rng.random() < _AT_ONCE:
+    if rng.random() < _IMMEDIATE_SHARE:
         world.kill(name, power=power)
-        act.note(name)
-        come_back(act, name, down)
+        ctx.note(name)
+        restart_after(ctx, name, down)
         return True
-    arm(act, name, rng.randint(1, _SOON), power=power, down=down)
+    crash_during_io(ctx, name, rng.randint(1, _MAX_OPERATIONS), power=power, down=down)
     return True
 
 
-def arm(act: Act, name: str, operations: int, *, power: bool, down: float) -> None:
+def crash_during_io(
+    ctx: FaultContext, name: str, operations: int, *, power: bool, down: float
+) -> None:
     """Kill the process before, during or after its Nth disk operation from now."""
-    world = act.world
+    world = ctx.world
     disk = world.hosts[name].disk
-    moment: Moment = act.rng.choice(("before", "middle", "after"))
+    moment: Moment = ctx.rng.choice(("before", "middle", "after"))
     due, life = disk.operations + operations, disk.life
 
     def hook(number: int, operation: str, path: str, now: Moment) -> None:
@@ -51,9 +53,9 @@ def arm(act: Act, name: str, operations: int, *, power: bool, down: float) -> No
         wanted = "before" if moment == "middle" and operation != "write" else moment
         if number < due or now != wanted:
             return
-        act.note(f"{name}, {now} {operation} of {path}")
+        ctx.note(f"{name}, {now} {operation} of {path}")
         world.kill(name, power=power)
-        come_back(act, name, down)
+        restart_after(ctx, name, down)
         raise Killed(f"{now} {operation} of {path}")
 
     def disarm() -> None:
@@ -61,161 +63,161 @@ def arm(act: Act, name: str, operations: int, *, power: bool, down: float) -> No
             disk.hook = None
 
     disk.hook = hook
-    act.until(2.0, disarm)
+    ctx.until(2.0, disarm)
 
 
-@FAULTS.of(4)
-def kill(act: Act) -> bool:
+@FAULTS.register(4)
+def kill(ctx: FaultContext) -> bool:
     """Send SIGKILL to one member."""
-    return strike(act, act.member(), power=False)
+    return crash(ctx, ctx.member(), power=False)
 
 
-@FAULTS.of(3)
-def kill_leader(act: Act) -> bool:
+@FAULTS.register(3)
+def kill_leader(ctx: FaultContext) -> bool:
     """Send SIGKILL to the leader."""
-    leader = act.world.leader()
-    return leader is not None and strike(act, leader, power=False)
+    leader = ctx.world.leader()
+    return leader is not None and crash(ctx, leader, power=False)
 
 
-@FAULTS.of(1)
-def kill_all(act: Act) -> bool:
+@FAULTS.register(1)
+def kill_all(ctx: FaultContext) -> bool:
     """Send SIGKILL to all members."""
-    return _strike_many(act, len(act.world.members), power=False)
+    return _crash_many(ctx, len(ctx.world.members), power=False)
 
 
-@FAULTS.of(2)
-def kill_for_long(act: Act) -> bool:
+@FAULTS.register(2)
+def kill_for_long(ctx: FaultContext) -> bool:
     """Kill a member for so long that the others may compact the entries it needs."""
-    return strike(act, act.member(), power=False, down=act.rng.uniform(3.0, 10.0))
+    return crash(ctx, ctx.member(), power=False, down=ctx.rng.uniform(3.0, 10.0))
 
 
-@FAULTS.of(2)
-def kill_at_start(act: Act) -> bool:
+@FAULTS.register(2)
+def kill_at_start(ctx: FaultContext) -> bool:
     """Kill a member, then kill it one or more times during startup."""
-    world, name = act.world, act.member()
+    world, name = ctx.world, ctx.member()
     if not world.loop.is_alive(name):
         return False
-    power = act.rng.random() < 0.3
+    power = ctx.rng.random() < 0.3
     world.kill(name, power=power)
-    act.note(name)
+    ctx.note(name)
 
     def start(left: int) -> None:
         if world.loop.is_alive(name) or name not in world.members:
             return
         if left:
-            arm(act, name, act.rng.randint(1, 12), power=power, down=0.01)
-            act.after(act.rng.uniform(0.1, 0.5), start, left - 1)
+            crash_during_io(ctx, name, ctx.rng.randint(1, 12), power=power, down=0.01)
+            ctx.after(ctx.rng.uniform(0.1, 0.5), start, left - 1)
         world.start(name)
 
-    act.after(act.rng.uniform(0.01, 0.5), start, act.rng.randint(1, 3))
-    come_back(act, name, 2.0)
+    ctx.after(ctx.rng.uniform(0.01, 0.5), start, ctx.rng.randint(1, 3))
+    restart_after(ctx, name, 2.0)
     return True
 
 
-@FAULTS.of(4)
-def power_cut(act: Act) -> bool:
+@FAULTS.register(4)
+def power_cut(ctx: FaultContext) -> bool:
     """Cut one host's power, losing unsynced writes."""
-    return strike(act, act.member(), power=True)
+    return crash(ctx, ctx.member(), power=True)
 
 
-@FAULTS.of(2)
-def power_cut_of_majority(act: Act) -> bool:
+@FAULTS.register(2)
+def power_cut_of_majority(ctx: FaultContext) -> bool:
     """Cut the power of a majority at once."""
-    return _strike_many(act, len(act.world.members) // 2 + 1, power=True)
+    return _crash_many(ctx, len(ctx.world.members) // 2 + 1, power=True)
 
 
-@FAULTS.of(2)
-def power_cut_of_all(act: Act) -> bool:
+@FAULTS.register(2)
+def power_cut_of_all(ctx: FaultContext) -> bool:
     """Cut the power of all hosts at once."""
-    return _strike_many(act, len(act.world.members), power=True)
+    return _crash_many(ctx, len(ctx.world.members), power=True)
 
 
-def _strike_many(act: Act, count: int, *, power: bool) -> bool:
-    names = act.rng.sample(sorted(act.world.members), count)
-    struck = [name for name in names if act.world.loop.is_alive(name)]
+def _crash_many(ctx: FaultContext, count: int, *, power: bool) -> bool:
+    names = ctx.rng.sample(sorted(ctx.world.members), count)
+    struck = [name for name in names if ctx.world.loop.is_alive(name)]
     for name in struck:
-        act.world.kill(name, power=power)
-        come_back(act, name, act.rng.uniform(0.05, 1.5))
-    act.note(" ".join(struck))
+        ctx.world.kill(name, power=power)
+        restart_after(ctx, name, ctx.rng.uniform(0.05, 1.5))
+    ctx.note(" ".join(struck))
     return len(struck) > 1
 
 
-@FAULTS.of(3)
-def stop(act: Act) -> bool:
+@FAULTS.register(3)
+def stop(ctx: FaultContext) -> bool:
     """Send SIGTERM to one member and restart it after it exits."""
-    return _tell_to_stop(act, act.running())
+    return _terminate(ctx, ctx.running())
 
 
-@FAULTS.of(2)
-def stop_leader(act: Act) -> bool:
+@FAULTS.register(2)
+def stop_leader(ctx: FaultContext) -> bool:
     """Send SIGTERM to the leader and restart it after it exits."""
-    return _tell_to_stop(act, act.world.leader())
+    return _terminate(ctx, ctx.world.leader())
 
 
-def _tell_to_stop(act: Act, name: str | None) -> bool:
-    if name is None or name not in act.world.alive():
+def _terminate(ctx: FaultContext, name: str | None) -> bool:
+    if name is None or name not in ctx.world.alive():
         return False
-    down = act.rng.uniform(0.05, 1.0)
-    if not act.world.stop(name, partial(come_back, act, name, down)):
+    down = ctx.rng.uniform(0.05, 1.0)
+    if not ctx.world.stop(name, partial(restart_after, ctx, name, down)):
         return False
-    act.note(name)
+    ctx.note(name)
     return True
 
 
-@FAULTS.of(4)
-def pause(act: Act) -> bool:
+@FAULTS.register(4)
+def pause(ctx: FaultContext) -> bool:
     """Send SIGSTOP to one member, and SIGCONT later."""
-    return _pause(act, act.running(), act.rng.uniform(0.05, 3.0))
+    return _pause(ctx, ctx.running(), ctx.rng.uniform(0.05, 3.0))
 
 
-@FAULTS.of(3)
-def pause_leader(act: Act) -> bool:
+@FAULTS.register(3)
+def pause_leader(ctx: FaultContext) -> bool:
     """Pause the leader, which still considers itself leader when it resumes."""
-    return _pause(act, act.world.leader(), act.rng.uniform(0.3, 4.0))
+    return _pause(ctx, ctx.world.leader(), ctx.rng.uniform(0.3, 4.0))
 
 
-@FAULTS.of(1)
-def pause_for_long(act: Act) -> bool:
+@FAULTS.register(1)
+def pause_for_long(ctx: FaultContext) -> bool:
     """Pause a member for longer than leases, timeouts and most partitions."""
-    return _pause(act, act.running(), act.rng.uniform(5.0, 15.0))
+    return _pause(ctx, ctx.running(), ctx.rng.uniform(5.0, 15.0))
 
 
-def _pause(act: Act, name: str | None, seconds: float) -> bool:
-    world = act.world
+def _pause(ctx: FaultContext, name: str | None, seconds: float) -> bool:
+    world = ctx.world
     if name is None or name not in world.alive():
         return False
     life = world.hosts[name].life
     world.pause(name)
-    act.note(f"{name} for {seconds:.2f} s")
+    ctx.note(f"{name} for {seconds:.2f} s")
 
-    def go_on() -> None:
+    def resume() -> None:
         if world.hosts[name].life == life:
             world.resume(name)
 
-    act.until(seconds, go_on)
+    ctx.until(seconds, resume)
     return True
 
 
-@FAULTS.of(1)
-def rolling_restart(act: Act) -> bool:
+@FAULTS.register(1)
+def rolling_restart(ctx: FaultContext) -> bool:
     """Stop or kill all members in turn, each after the previous one is back."""
-    world = act.world
-    names = act.rng.sample(sorted(world.members), len(world.members))
-    pause = act.rng.uniform(0.3, 1.5)
-    told = act.rng.random() < _TOLD
-    act.note(" ".join(names))
+    world = ctx.world
+    names = ctx.rng.sample(sorted(world.members), len(world.members))
+    pause = ctx.rng.uniform(0.3, 1.5)
+    graceful = ctx.rng.random() < _GRACEFUL_SHARE
+    ctx.note(" ".join(names))
 
     def turn(left: list[str]) -> None:
         if len(world.alive()) < len(world.members):
-            act.after(0.1, turn, left)
+            ctx.after(0.1, turn, left)
             return
         if left[0] in world.members:
-            down = act.rng.uniform(0.01, 0.3)
-            if not told or not world.stop(left[0], partial(come_back, act, left[0], down)):
+            down = ctx.rng.uniform(0.01, 0.3)
+            if not graceful or not world.stop(left[0], partial(restart_after, ctx, left[0], down)):
                 world.kill(left[0])
-                come_back(act, left[0], down)
+                restart_after(ctx, left[0], down)
         if left[1:]:
-            act.after(pause, turn, left[1:])
+            ctx.after(pause, turn, left[1:])
 
     turn(names)
     return True

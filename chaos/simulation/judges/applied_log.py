@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 from zlib import crc32
 
-from chaos.simulation.judges.dedup import Once
-from chaos.simulation.judges.idempotency import Keys
+from chaos.simulation.judges.dedup import DedupModel
+from chaos.simulation.judges.idempotency import IdempotencyModel
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
@@ -44,9 +44,9 @@ from raftcoord.machine.machine import Applied, Machine
 SAFETY = "state machine safety"
 
 
-_IN_TIME = 1_000
+_PRIORITY_LAG = 1_000
 """Milliseconds by which one of the commands below may overtake an expiry."""
-_ENDS_LATE: frozenset[type] = frozenset(
+_PRIORITY_COMMANDS: frozenset[type] = frozenset(
     (
         KeepAlive,
         CloseSession,
@@ -106,28 +106,28 @@ class Reader(Protocol):
         """Check the next command and update the model. Raises Violation."""
 
 
-class _Seen(NamedTuple):
+class _Fingerprint(NamedTuple):
     term: int
     stamp: int
     payload: int
     digest: int
 
 
-class Chronicle(Observer):
+class AppliedLog(Observer):
     """The applied log, compared across members and passed to each reader once, in order.
 
     Attributes:
         terms: the term of each applied entry, by index; index 0 is a placeholder.
     """
 
-    def __init__(self, once: Once, readers: tuple[Reader, ...] = ()) -> None:
+    def __init__(self, once: DedupModel, readers: tuple[Reader, ...] = ()) -> None:
         self.terms = [0]
         self.clock = 0
         self.revision = 0
-        self.keys = Keys()
+        self.keys = IdempotencyModel()
         self._once = once
         self._readers = [*readers]
-        self._seen = [_Seen(0, 0, 0, 0)]
+        self._seen = [_Fingerprint(0, 0, 0, 0)]
         self._clocks = [0]
         self._due: int | None = None
         self._at: dict[str, int] = {}
@@ -164,7 +164,7 @@ class Chronicle(Observer):
             text = f"{member} applies entry {index} after entry {self._at.get(member, 0)}"
             raise Violation(SAFETY, text)
         self._at[member] = index
-        seen = _Seen(term, stamp, crc32(payload), machine.digest())
+        seen = _Fingerprint(term, stamp, crc32(payload), machine.digest())
         if index < len(self._seen):
             if seen != self._seen[index]:
                 raise Violation(SAFETY, self._difference(member, index, seen))
@@ -182,7 +182,7 @@ class Chronicle(Observer):
         time: float,
         member: str,
         index: int,
-        seen: _Seen,
+        seen: _Fingerprint,
         payload: bytes,
         applied: Applied,
         machine: Machine,
@@ -279,7 +279,7 @@ class Chronicle(Observer):
             raise Violation(SAFETY, text)
         self._at[member] = index
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         if kind != "applied":
             return
         known = self._seen[index] if index < len(self._seen) else None
@@ -289,7 +289,7 @@ class Chronicle(Observer):
             raise Violation(SAFETY, text)
         self._acknowledged = max(self._acknowledged, index)
 
-    def _holds(self, index: int, payload: bytes, known: _Seen) -> bool:
+    def _holds(self, index: int, payload: bytes, known: _Fingerprint) -> bool:
         """Return whether the entry holds this command, possibly merged with other keepalives."""
         if crc32(payload) == known.payload:
             return True
@@ -306,9 +306,11 @@ class Chronicle(Observer):
                 text = f"{member} ends at entry {index}, {self._acknowledged} was acknowledged"
                 raise Violation("durability", text)
 
-    def _difference(self, member: str, index: int, seen: _Seen) -> str:
+    def _difference(self, member: str, index: int, seen: _Fingerprint) -> str:
         first = self._seen[index]
-        names = [name for name in _Seen._fields if getattr(first, name) != getattr(seen, name)]
+        names = [
+            name for name in _Fingerprint._fields if getattr(first, name) != getattr(seen, name)
+        ]
         return (
             f"{member} applies entry {index} as {seen}, another did as {first}:"
             f" {' and '.join(names)} differ"
@@ -326,7 +328,7 @@ def _lag(envelope: Envelope | None, term: int, now: int) -> int:
     command = envelope.command
     if type(command) is AdvanceClock:
         return 0 if command.term == term else now
-    return _IN_TIME if type(command) in _ENDS_LATE else 0
+    return _PRIORITY_LAG if type(command) in _PRIORITY_COMMANDS else 0
 
 
-__all__ = ["Chronicle", "Entry", "Reader"]
+__all__ = ["AppliedLog", "Entry", "Reader"]

@@ -2,73 +2,73 @@
 
 from __future__ import annotations
 
-from chaos.simulation.judges.applied_log import Chronicle
-from chaos.simulation.judges.dedup import Once
-from chaos.simulation.judges.models.access import Access
-from chaos.simulation.judges.models.deadlines import Due
-from chaos.simulation.judges.models.locks import Locks
-from chaos.simulation.judges.models.retention import Forgetting
-from chaos.simulation.judges.models.rings import Rings
-from chaos.simulation.judges.models.sessions import Sessions
-from chaos.simulation.judges.models.transactions import Decisions
-from chaos.simulation.judges.raft.check_quorum import Reigns
-from chaos.simulation.judges.raft.cluster_time import Clocks
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.dedup import DedupModel
+from chaos.simulation.judges.models.access import AccessModel
+from chaos.simulation.judges.models.deadlines import DeadlineModel
+from chaos.simulation.judges.models.locks import LockModel
+from chaos.simulation.judges.models.retention import RetentionModel
+from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.sessions import SessionModel
+from chaos.simulation.judges.models.transactions import TransactionModel
+from chaos.simulation.judges.raft.check_quorum import CheckQuorum
+from chaos.simulation.judges.raft.cluster_time import ClusterTime
 from chaos.simulation.judges.raft.configurations import Configurations
 from chaos.simulation.judges.raft.durability import Durability
 from chaos.simulation.judges.raft.elections import ElectionSafety, Votes
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.judges.raft.membership import Membership
-from chaos.simulation.judges.raft.quorums import Platters
+from chaos.simulation.judges.raft.quorums import DurableJournals
 from chaos.simulation.judges.raft.reads import Reads
 from chaos.simulation.judges.service.bounds import Bounds
-from chaos.simulation.judges.service.callbacks import Telling
-from chaos.simulation.judges.service.disconnects import Waits
-from chaos.simulation.judges.service.full_disks import Room
-from chaos.simulation.judges.service.levels import Levels
+from chaos.simulation.judges.service.callbacks import Callbacks
+from chaos.simulation.judges.service.disconnects import Disconnects
+from chaos.simulation.judges.service.full_disks import FullDisks
+from chaos.simulation.judges.service.levels import FeatureLevels
 from chaos.simulation.judges.service.limits import Limits
-from chaos.simulation.judges.service.liveness import Calm
-from chaos.simulation.judges.service.peer_identity import Strangers
-from chaos.simulation.judges.service.responses import Answers
+from chaos.simulation.judges.service.liveness import Liveness
+from chaos.simulation.judges.service.peer_identity import PeerIdentity
+from chaos.simulation.judges.service.responses import Responses
 from chaos.simulation.observer import Observer
 
 
 def all_judges() -> tuple[Observer, ...]:
     """Create the judges for one run, in the order in which they must receive events."""
-    once, due = Once(), Due()
-    sessions = Sessions(due)
-    locks, rings = Locks(due, sessions), Rings(sessions)
-    decisions = Decisions(due, sessions, locks, rings)
-    telling = Telling(decisions)
-    access = Access()
-    readers = (access, sessions, locks, rings, decisions, telling, due)
-    chronicle = Chronicle(once, readers)
-    logs = Logs(chronicle)
-    platters = Platters(logs)
-    chronicle.add(Durability(logs, platters))
-    calm = Calm(chronicle, due)
-    chronicle.add(calm)
-    chronicle.add(Forgetting())
+    dedup, deadlines = DedupModel(), DeadlineModel()
+    sessions = SessionModel(deadlines)
+    locks, rings = LockModel(deadlines, sessions), RingModel(sessions)
+    transactions = TransactionModel(deadlines, sessions, locks, rings)
+    callbacks = Callbacks(transactions)
+    access = AccessModel()
+    readers = (access, sessions, locks, rings, transactions, callbacks, deadlines)
+    applied_log = AppliedLog(dedup, readers)
+    logs = Logs(applied_log)
+    disks = DurableJournals(logs)
+    applied_log.add(Durability(logs, disks))
+    liveness = Liveness(applied_log, deadlines)
+    applied_log.add(liveness)
+    applied_log.add(RetentionModel())
     return (
         ElectionSafety(),
         logs,
         Configurations(logs),
-        platters,
-        Votes(logs, platters),
-        chronicle,
-        once,
-        due,
-        Clocks(),
+        disks,
+        Votes(logs, disks),
+        applied_log,
+        dedup,
+        deadlines,
+        ClusterTime(),
         Reads(),
-        Answers(),
+        Responses(),
         Bounds(),
         Limits(),
-        Waits(),
-        calm,
-        Reigns(),
+        Disconnects(),
+        liveness,
+        CheckQuorum(),
         Membership(logs),
-        Strangers(),
-        telling,
-        Room(),
-        Levels(),
+        PeerIdentity(),
+        callbacks,
+        FullDisks(),
+        FeatureLevels(),
         access,
     )

@@ -22,7 +22,7 @@ Key = tuple[str, int, int]
 ONCE = "applied once"
 ANSWERS = "answers"
 
-_OF_COMMANDS = {
+_COMMAND_REASONS = {
     "session.opened": ("opened",),
     "session.ended": ("closed",),
     "lock.released": ("released", "cancelled"),
@@ -30,22 +30,22 @@ _OF_COMMANDS = {
     "transaction.decided": (None, "vote", "rollback"),
 }
 """Event kind → reasons that only a command can cause, never a deadline."""
-_OF_COMMANDS_ONLY = ("transaction.finished", "ring.deleted")
+_COMMAND_EVENTS = ("transaction.finished", "ring.deleted")
 
 
 class _Proposed:
     """Counts of one request's log entries and reported outcomes."""
 
-    __slots__ = ("answered", "applied", "told", "unknown")
+    __slots__ = ("answered", "applied", "reported", "unknown")
 
     def __init__(self) -> None:
         self.applied = 0
-        self.told = 0
+        self.reported = 0
         self.unknown = 0
         self.answered = False
 
 
-class Once(Observer):
+class DedupModel(Observer):
     """Model of request deduplication.
 
     `AppliedLog` calls `begin` for each entry and `execute` for each command, before any reader.
@@ -137,8 +137,8 @@ class Once(Observer):
 
     def _check_events(self, where: str, applied: Applied) -> None:
         for event in applied.events:
-            reasons = _OF_COMMANDS.get(event.kind)
-            if event.kind in _OF_COMMANDS_ONLY or (
+            reasons = _COMMAND_REASONS.get(event.kind)
+            if event.kind in _COMMAND_EVENTS or (
                 reasons is not None and getattr(event.data, "reason", None) in reasons
             ):
                 raise Violation(ONCE, f"{where} and is executed again: {event}")
@@ -171,14 +171,14 @@ class Once(Observer):
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         self._life.pop(member, None)
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         proposed = self._proposed.get(payload)
         if proposed is None:
             proposed = self._proposed[payload] = _Proposed()
         if proposed.answered:
             raise Violation(ANSWERS, f"{member} tells a caller {kind} who was told applied before")
         self._in[payload] = (member, self._life.get(member, 0))
-        proposed.told += 1
+        proposed.reported += 1
         if kind == "applied":
             proposed.answered = True
             if not proposed.applied and not decode(payload).command.gather:
@@ -190,13 +190,13 @@ class Once(Observer):
         """Check that no refused attempt was applied, now that none is in flight."""
         for payload, proposed in self._proposed.items():
             member, life = self._in.get(payload, ("", 0))
-            if self._life.get(member) != life or not proposed.told:
+            if self._life.get(member) != life or not proposed.reported:
                 continue  # an attempt may have died with its node
             most = proposed.unknown + proposed.answered
             if proposed.applied > most:
                 text = (
                     f"a request of {member} is {proposed.applied} times in the log; of"
-                    f" {proposed.told} attempts all but {most} were refused"
+                    f" {proposed.reported} attempts all but {most} were refused"
                 )
                 raise Violation(ONCE, text)
 

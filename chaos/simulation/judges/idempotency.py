@@ -34,19 +34,19 @@ _SETTLING = ("lock.granted", "lock.all-granted", "lock.wait-ended")
 
 
 @dataclass
-class _Done:
+class _Executed:
     command: bytes
     reply: Any
     attempts: set[RequestId]
 
 
-class Keys:
+class IdempotencyModel:
     """Model of idempotency keys. `repeats` counts the replayed replies."""
 
     def __init__(self) -> None:
         self.repeats = 0
-        self._done: dict[tuple[str, str], _Done] = {}
-        self._asked: dict[RequestId, tuple[str, str]] = {}
+        self._done: dict[tuple[str, str], _Executed] = {}
+        self._key_of: dict[RequestId, tuple[str, str]] = {}
 
     def execute(
         self, index: int, applied: Applied, *, fresh: bool
@@ -79,7 +79,9 @@ class Keys:
             if done is None:
                 raise Violation(ONCE, f"{where} is answered as a repeat, and nothing was done")
             first = decode_reply(reply.answer)
-            if not isinstance(done.reply, Queued) and _said(first) != _said(done.reply):
+            if not isinstance(done.reply, Queued) and _stable_fields(first) != _stable_fields(
+                done.reply
+            ):
                 raise Violation(ONCE, f"{where} is answered {first}, the first was {done.reply}")
         elif isinstance(reply, Stale | Overloaded):
             return  # these errors do not depend on the key
@@ -91,17 +93,17 @@ class Keys:
         elif done is not None:
             raise Violation(ONCE, f"{where} is executed again: {reply}, after {done.reply}")
         else:
-            done = self._done[key] = _Done(envelope.key.command, reply, set())
+            done = self._done[key] = _Executed(envelope.key.command, reply, set())
         if isinstance(done.reply, Granted | AllGranted | Queued):
             done.attempts.add(request)
-            self._asked[request] = key
+            self._key_of[request] = key
 
     def _settle(self, applied: Applied) -> None:
         """Apply ended waits and cancellations. A key with no attempt left can be reused."""
         for event in applied.events:
             if event.kind in _SETTLING:
                 for request in event.data.requests:
-                    key = self._asked.get(request)
+                    key = self._key_of.get(request)
                     if key is not None and event.kind != "lock.wait-ended":
                         self._done[key].reply = event.data.reply
                     elif key is not None:
@@ -111,7 +113,7 @@ class Keys:
             self._leave(RequestId(command.gateway, command.boot, command.seq))
 
     def _leave(self, request: RequestId) -> None:
-        key = self._asked.pop(request, None)
+        key = self._key_of.pop(request, None)
         if key is not None:
             done = self._done[key]
             done.attempts.discard(request)
@@ -119,7 +121,7 @@ class Keys:
                 del self._done[key]
 
 
-def _said(reply: Any) -> Any:
+def _stable_fields(reply: Any) -> Any:
     """Return the reply's fields without the time-dependent ones."""
-    said = to_builtins(reply)
-    return {name: value for name, value in said.items() if name != "expires_in"}
+    fields = to_builtins(reply)
+    return {name: value for name, value in fields.items() if name != "expires_in"}

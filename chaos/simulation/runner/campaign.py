@@ -16,7 +16,7 @@ from chaos.simulation.profiles import PROFILES, Profile
 from chaos.simulation.runner.pool import Lost, Pool
 from chaos.simulation.runner.results import Results, kind_hash
 
-BOUND = 120.0
+CPU_LIMIT = 120.0
 """CPU seconds allowed per seed; the slowest seed observed took a tenth of this."""
 FIVE_EVERY = 4
 """In the `mixed` profile, every Nth seed runs with five members."""
@@ -149,16 +149,16 @@ class Campaign:
         processes: number of parallel workers.
         results: file that records the outcomes, or None.
         play: module-level function that runs one job.
-        bound: CPU seconds allowed per job.
+        cpu_limit: CPU seconds allowed per job.
     """
 
     jobs: Sequence[Job]
     processes: int
     results: Path | None = None
     play: Play = play
-    bound: float = BOUND
+    cpu_limit: float = CPU_LIMIT
 
-    def go(self, told: Callable[[Run, Summary], None], summary: Summary) -> None:
+    def run(self, on_result: Callable[[Run, Summary], None], summary: Summary) -> None:
         """Run all jobs, adding each to `summary` and then calling `on_result`.
 
         Raises:
@@ -176,19 +176,19 @@ class Campaign:
                     continue
                 run = Run(job, outcome, known=True)
                 summary.add(run)
-                told(run, summary)
+                on_result(run, summary)
             for job, ended in self._played(waiting):
                 run = Run(job, ended)
                 if isinstance(ended, Outcome):
                     results.add(kind_hash(job.profile, job.steps), ended)
                 summary.add(run)
-                told(run, summary)
+                on_result(run, summary)
         finally:
             results.close()
 
     def _played(self, jobs: Iterable[Job]) -> Iterator[tuple[Job, Outcome | Lost]]:
         pool: Pool[Job, Outcome] = Pool(
-            self.play, jobs=self.processes, bound=self.bound, fresh=True, preload=PRELOAD
+            self.play, jobs=self.processes, cpu_limit=self.cpu_limit, fresh=True, preload=PRELOAD
         )
         with closing(pool.run(jobs)) as ended:
             yield from ended

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 USAGE = 64
 INTERRUPTED = 130
-Say = Callable[[str], None]
-NOT_TOLD = {
+Echo = Callable[[str], None]
+SEEDS_ONLY_OPTIONS = {
     "results": "a story plays runs that differ from their seed, and keeps none; leave it out",
     "jobs": "a story plays one run after the other, in one process; leave it out",
     "trace": "for the trace hash of one seed give --seeds SEED",
@@ -32,7 +32,7 @@ NOT_TOLD = {
 class Explain(Protocol):
     """A function that writes the report for a seed and returns the exit status."""
 
-    def __call__(self, seed: int, profile: Profile, out: Path, say: Say) -> int: ...
+    def __call__(self, seed: int, profile: Profile, out: Path, echo: Echo, /) -> int: ...
 
 
 def register(
@@ -73,26 +73,26 @@ def register(
     parser.add_argument("--clients", type=int, help="how many callers there are")
     parser.add_argument("--workloads", help="what they do, with commas between")
     parser.set_defaults(
-        go=lambda options: _go(options, explain, campaign.play if play is None else play)
+        go=lambda options: _main(options, explain, campaign.play if play is None else play)
     )
 
 
-def _go(options: argparse.Namespace, explain: Explain, play: Play) -> int:
+def _main(options: argparse.Namespace, explain: Explain, play: Play) -> int:
     """Run the command. Raises OSError, Unreadable, CannotRead, or KeyboardInterrupt outside a
     campaign.
     """
     problem = _problem(options)
     if problem is not None:
-        return _refuse(problem)
+        return _usage_error(problem)
     try:
-        seeds = parse(options.explain if options.explain is not None else options.seeds)
+        seeds = parse_seeds(options.explain if options.explain is not None else options.seeds)
         profiles = {name: _profile(name, options) for name in PROFILES}
     except ValueError as error:
-        return _refuse(str(error))
+        return _usage_error(str(error))
     if options.explain is None:
         return _simulate(options, seeds, profiles, play)
     if len(seeds) != 1:
-        return _refuse(f"--explain takes one seed, not {options.explain!r}")
+        return _usage_error(f"--explain takes one seed, not {options.explain!r}")
     return _explain(options, seeds[0], profiles, explain)
 
 
@@ -100,7 +100,7 @@ def _problem(options: argparse.Namespace) -> str | None:
     if (options.seeds is None) == (options.explain is None):
         return "give either --seeds RANGE or --explain SEED"
     if options.explain is not None:
-        for name, instead in NOT_TOLD.items():
+        for name, instead in SEEDS_ONLY_OPTIONS.items():
             value = getattr(options, name)
             if value is not None and value is not False:
                 return f"--{name} goes with --seeds, not with --explain: {instead}"
@@ -115,7 +115,7 @@ def _problem(options: argparse.Namespace) -> str | None:
     return None
 
 
-def _refuse(sentence: str) -> int:
+def _usage_error(sentence: str) -> int:
     print(f"chaos: {sentence}", file=sys.stderr)
     return USAGE
 
@@ -134,7 +134,7 @@ def _profile(name: str, options: argparse.Namespace) -> Profile:
     return replace(PROFILES[name], **values)
 
 
-def _again(options: argparse.Namespace) -> str:
+def _replay_options(options: argparse.Namespace) -> str:
     """Return the options needed to reproduce a run."""
     given = ""
     if options.seconds is not None:
@@ -155,9 +155,9 @@ def _explain(
 
     names = profile_of(seed, options.profile)
     if len(names) > 1:
-        return _refuse("--explain tells one run: give --profile three or --profile five")
+        return _usage_error("--explain tells one run: give --profile three or --profile five")
     out = options.out or Path(f"seed-{seed}.html")
-    return explain(seed, profiles[names[0]], out, _say)
+    return explain(seed, profiles[names[0]], out, _echo)
 
 
 def _simulate(
@@ -182,27 +182,27 @@ def _simulate(
     summary = Summary()
     traced = options.trace or len(jobs) <= len(PROFILES)
 
-    def told(run: Run, so_far: Summary) -> None:
+    def on_result(run: Run, so_far: Summary) -> None:
         if run.bad or traced:
             progress.clear()
         if traced:
-            _say(_trace(run))
+            _echo(_trace(run))
         if run.bad:
-            for line in describe(run, _again(options)):
-                _say(line)
+            for line in describe(run, _replay_options(options)):
+                _echo(line)
         progress.tick(so_far)
 
     interrupted = False
     try:
         processes = min(options.jobs or cores(), len(jobs))
-        Campaign(jobs, processes, options.results, play).go(told, summary)
+        Campaign(jobs, processes, options.results, play).run(on_result, summary)
     except KeyboardInterrupt:
         progress.clear()
-        _say(f"interrupted after {summary.runs} of {len(jobs)} runs")
+        _echo(f"interrupted after {summary.runs} of {len(jobs)} runs")
         interrupted = True
     progress.clear()
     for line in summary.lines(progress.wall):
-        _say(line)
+        _echo(line)
     if summary.bad:
         return 1
     return INTERRUPTED if interrupted else 0
@@ -221,11 +221,11 @@ def _trace(run: Run) -> str:
     name = f"seed {run.job.seed} ({run.job.profile.name})"
     if not isinstance(run.outcome, Outcome):
         return f"{name}: no trace"
-    over = "" if run.outcome.way == "desk" else f", by {run.outcome.way}"
+    over = "" if run.outcome.way == "direct" else f", by {run.outcome.way}"
     return f"{name}: trace {run.outcome.trace}, {run.outcome.seconds:.1f} virtual seconds{over}"
 
 
-def _say(line: str) -> None:
+def _echo(line: str) -> None:
     print(line, flush=True)
 
 
@@ -234,8 +234,8 @@ def _write(text: str) -> None:
     sys.stderr.flush()
 
 
-LARGEST = (1 << 63) - 1
-MOST = 10_000_000
+MAX_SEED = (1 << 63) - 1
+MAX_SEEDS = 10_000_000
 
 
 class BadSeeds(ValueError):
@@ -253,7 +253,7 @@ class BadSeeds(ValueError):
         self.reason = reason
 
 
-def parse(text: str) -> list[int]:
+def parse_seeds(text: str) -> list[int]:
     """Parse a range like `1..10,17` into distinct seeds, in order. Raises BadSeeds."""
     seeds: dict[int, None] = {}
     position = 1
@@ -263,8 +263,8 @@ def parse(text: str) -> list[int]:
         high = _number(text, last, position + len(first) + 2) if dots else low
         if high < low:
             raise BadSeeds(text, position, f"{part} ends before it begins")
-        if high - low >= MOST or len(seeds) + high - low >= MOST:
-            raise BadSeeds(text, position, f"more than {MOST} seeds are not played at once")
+        if high - low >= MAX_SEEDS or len(seeds) + high - low >= MAX_SEEDS:
+            raise BadSeeds(text, position, f"more than {MAX_SEEDS} seeds are not played at once")
         seeds.update(dict.fromkeys(range(low, high + 1)))
         position += len(part) + 1
     return list(seeds)
@@ -276,7 +276,7 @@ def _number(text: str, digits: str, position: int) -> int:
     for offset, digit in enumerate(digits):
         if not (digit.isascii() and digit.isdigit()):
             raise BadSeeds(text, position + offset, f"{digit!r} is no digit")
-    number = int(digits) if len(digits) <= 19 else LARGEST + 1
-    if number > LARGEST:
-        raise BadSeeds(text, position, f"a seed is at most {LARGEST}")
+    number = int(digits) if len(digits) <= 19 else MAX_SEED + 1
+    if number > MAX_SEED:
+        raise BadSeeds(text, position, f"a seed is at most {MAX_SEED}")
     return number

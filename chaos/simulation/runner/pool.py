@@ -27,7 +27,7 @@ R = TypeVar("R")
 
 RECYCLE = 200
 """Number of tasks after which a worker is replaced, to bound leaks."""
-PATIENCE = 8.0
+WALL_FACTOR = 8.0
 """Wall-clock limit of a task as a multiple of its CPU limit, allowing for a busy machine."""
 GRACE = 10.0
 """Seconds that a timed-out worker gets to report its stack."""
@@ -60,7 +60,7 @@ class Pool(Generic[T, R]):
 
     Args:
         work: module-level function; tasks and results are pickled.
-        bound: CPU seconds allowed per task.
+        cpu_limit: CPU seconds allowed per task.
         fresh: use a new process for every task.
         preload: modules to import once, before forking.
     """
@@ -70,13 +70,13 @@ class Pool(Generic[T, R]):
         work: Callable[[T], R],
         *,
         jobs: int,
-        bound: float,
+        cpu_limit: float,
         fresh: bool = False,
         preload: Sequence[str] = (),
     ) -> None:
         self._work = work
         self._jobs = max(1, jobs)
-        self._bound = bound
+        self._cpu_limit = cpu_limit
         self._most = 1 if fresh else RECYCLE
         method = (
             "forkserver" if "forkserver" in multiprocessing.get_all_start_methods() else "spawn"
@@ -100,7 +100,7 @@ class Pool(Generic[T, R]):
                     if task is None:
                         more = False
                     else:
-                        self._give(task)
+                        self._assign(task)
                 if not self._busy():
                     return
                 yield from self._collect()
@@ -110,19 +110,19 @@ class Pool(Generic[T, R]):
     def _busy(self) -> list[_Worker[T]]:
         return [worker for worker in self._workers if worker.task is not None]
 
-    def _give(self, task: T) -> None:
+    def _assign(self, task: T) -> None:
         worker = next((worker for worker in self._workers if worker.task is None), None)
         if worker is None:
             ours, theirs = self._context.Pipe()
-            arguments = (theirs, self._work, self._bound, list(sys.path), self._most == 1)
+            arguments = (theirs, self._work, self._cpu_limit, list(sys.path), self._most == 1)
             process = self._context.Process(target=_serve, args=arguments, daemon=True)
-            with _undisturbed():
+            with _signals_blocked():
                 process.start()
             theirs.close()
             worker = _Worker(process, ours)
             self._workers.append(worker)
         worker.task = task
-        worker.kill_at = time.monotonic() + self._bound * PATIENCE + GRACE
+        worker.kill_at = time.monotonic() + self._cpu_limit * WALL_FACTOR + GRACE
         try:
             worker.pipe.send(task)
         except (BrokenPipeError, ConnectionResetError):
@@ -138,13 +138,15 @@ class Pool(Generic[T, R]):
             if worker.pipe.poll():
                 result = self._receive(worker)
             elif time.monotonic() >= worker.kill_at:
-                result = Lost(f"silent for {self._bound * PATIENCE + GRACE:g} s; killed", late=True)
+                result = Lost(
+                    f"silent for {self._cpu_limit * WALL_FACTOR + GRACE:g} s; killed", late=True
+                )
             else:
                 continue
             worker.task = None
             worker.done += 1
             if isinstance(result, Lost) or worker.done >= self._most:
-                self._dismiss(worker)
+                self._stop_worker(worker)
             yield task, result
 
     def _receive(self, worker: _Worker[T]) -> R | Lost:
@@ -155,7 +157,7 @@ class Pool(Generic[T, R]):
             return Lost(f"its process died: {_ending(worker.process.exitcode)}")
         return result
 
-    def _dismiss(self, worker: _Worker[T]) -> None:
+    def _stop_worker(self, worker: _Worker[T]) -> None:
         self._workers.remove(worker)
         worker.pipe.close()
         worker.process.kill()
@@ -166,11 +168,11 @@ class Pool(Generic[T, R]):
         for worker in self._workers:
             worker.process.kill()  # kill all first: the joins below may be interrupted
         for worker in list(self._workers):
-            self._dismiss(worker)
+            self._stop_worker(worker)
 
 
 @contextmanager
-def _undisturbed() -> Iterator[None]:
+def _signals_blocked() -> Iterator[None]:
     """Defer signals: a half-written request would crash the fork server with a traceback."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
     try:
@@ -188,7 +190,7 @@ def _ending(code: int | None) -> str:
 
 
 def _serve(
-    pipe: Connection, work: Callable[[Any], Any], bound: float, path: list[str], fresh: bool
+    pipe: Connection, work: Callable[[Any], Any], cpu_limit: float, path: list[str], fresh: bool
 ) -> None:
     """Run tasks in a worker until the pipe closes."""
     if fresh:
@@ -203,7 +205,7 @@ def _serve(
             task = pipe.recv()
         except EOFError:
             return
-        watch = _Watch(pipe, bound)
+        watch = _Watchdog(pipe, cpu_limit)
         result: Any
         try:
             result = work(task)
@@ -216,24 +218,24 @@ def _serve(
             return
 
 
-class _Watch:
+class _Watchdog:
     """Timer that reports the main thread's stack and exits if a task exceeds its limit."""
 
-    def __init__(self, pipe: Connection, bound: float) -> None:
+    def __init__(self, pipe: Connection, cpu_limit: float) -> None:
         self._pipe = pipe
-        self._bound = bound
+        self._cpu_limit = cpu_limit
         self._thread = threading.get_ident()
-        self._until = time.process_time() + bound, time.monotonic() + bound * PATIENCE
+        self._until = time.process_time() + cpu_limit, time.monotonic() + cpu_limit * WALL_FACTOR
         self._lock = threading.Lock()
         self._over = False
         self._arm()
 
     def _arm(self) -> None:
-        self._timer = threading.Timer(self._bound, self._look)
+        self._timer = threading.Timer(self._cpu_limit, self._check)
         self._timer.daemon = True
         self._timer.start()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         with self._lock:
             if self._over:
                 return
@@ -245,7 +247,7 @@ class _Watch:
     def _give_up(self) -> None:
         frame = sys._current_frames().get(self._thread)
         stack = "".join(traceback.format_stack(frame)) if frame is not None else "unknown\n"
-        why = f"it took longer than {self._bound:g} s; it stood at\n{stack}"
+        why = f"it took longer than {self._cpu_limit:g} s; it stood at\n{stack}"
         self._pipe.send(Lost(why, late=True))
         os._exit(1)
 

@@ -23,7 +23,7 @@ _LOGS = ("raftcoord", "asyncio", "aiohttp")
 
 
 @contextmanager
-def no_collections() -> Iterator[None]:
+def gc_paused() -> Iterator[None]:
     """Disable garbage collection in the block and collect at its end.
 
     The final collection is cheapest if nothing refers to the block's objects any more.
@@ -41,15 +41,21 @@ def no_collections() -> Iterator[None]:
 
 
 @contextmanager
-def stillness(time: Callable[[], float], seed: int) -> Iterator[None]:
+def deterministic(time: Callable[[], float], seed: int) -> Iterator[None]:
     """Make clocks follow `time` and randomness follow `seed`, and silence node logs."""
-    with _no_logs(), _date_of(time), _no_phrases(), _tasks_of_the_loop(), _chance_of(seed):
-        with _clock_of(time):
+    with (
+        _no_logs(),
+        _virtual_date(time),
+        _no_phrases(),
+        _no_eager_tasks(),
+        _seeded_randomness(seed),
+    ):
+        with _virtual_clock(time):
             yield
 
 
 @contextmanager
-def _clock_of(time: Callable[[], float]) -> Iterator[None]:
+def _virtual_clock(time: Callable[[], float]) -> Iterator[None]:
     """Replace the clock that the client library uses for leases."""
     module = cast(Any, clock)
     real = module.time
@@ -61,7 +67,7 @@ def _clock_of(time: Callable[[], float]) -> Iterator[None]:
 
 
 @contextmanager
-def _chance_of(seed: int) -> Iterator[None]:
+def _seeded_randomness(seed: int) -> Iterator[None]:
     """Seed the randomness of the client library, its WebSockets and new credentials."""
     state, module, auth_module = random.getstate(), cast(Any, client), cast(Any, auth)
     real, real_secrets = module.os, auth_module.secrets
@@ -106,7 +112,7 @@ class _Date:
 
 
 @contextmanager
-def _date_of(time: Callable[[], float]) -> Iterator[None]:
+def _virtual_date(time: Callable[[], float]) -> Iterator[None]:
     real = response._date
     response._date = _Date(time)  # type: ignore[assignment]
     try:
@@ -127,7 +133,7 @@ def _no_phrases() -> Iterator[None]:
 
 
 @contextmanager
-def _tasks_of_the_loop() -> Iterator[None]:
+def _no_eager_tasks() -> Iterator[None]:
     """Make aiohttp create tasks through the loop, so that all Python versions run alike.
 
     On Python 3.12 and later it would bypass the loop and start its tasks eagerly.

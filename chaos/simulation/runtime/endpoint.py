@@ -76,7 +76,7 @@ class Endpoint(asyncio.Transport):
         self.left_at = 0.0
         self.held: deque[tuple[bytes, float]] = deque()
         self.is_late = False
-        self.is_in_step = False
+        self.is_lockstep = False
         self.tape: bytearray | None = None
         self._loop = loop
         self._wire = wire
@@ -84,9 +84,9 @@ class Endpoint(asyncio.Transport):
         self._fills_buffers = False
         # Kernel: received bytes, and our bytes in flight.
         self._arrived = bytearray()
-        self._came, self._taken = 0, 0
+        self._received, self._taken = 0, 0
         self._sent: deque[tuple[int, float]] = deque()
-        self._on_the_way = 0
+        self._in_flight = 0
         self._ended = False
         self._broken: OSError | None = None
         # Process.
@@ -99,16 +99,16 @@ class Endpoint(asyncio.Transport):
         self._write_due = False
         self._closing = False
         self._abortive = False
-        self._end_wanted = False
-        self._end_sent = False
-        self._end_told = False
+        self._eof_requested = False
+        self._eof_sent = False
+        self._eof_reported = False
         self._lost = False
 
     # Kernel.
 
     def receive(self, data: bytes, sent: float) -> None:
         """Accept bytes or FIN that the peer sent at `sent`."""
-        self.peer._on_the_way -= len(data)
+        self.peer._in_flight -= len(data)
         if not self.is_open:
             self._wire.carry_reset(self)
             return
@@ -116,8 +116,8 @@ class Endpoint(asyncio.Transport):
             self._ended = True
         else:
             self._arrived += data
-            self._came += len(data)
-            self._sent.append((self._came, sent))
+            self._received += len(data)
+            self._sent.append((self._received, sent))
         if not self._read_due:
             self._wake_reader()
 
@@ -136,11 +136,11 @@ class Endpoint(asyncio.Transport):
         self._wire.closed(self)
         self._wire.carry_reset(self)
 
-    def _room(self) -> int:
-        return WINDOW - self._on_the_way - len(self.peer._arrived)
+    def _free_window(self) -> int:
+        return WINDOW - self._in_flight - len(self.peer._arrived)
 
     def _push(self, data: bytes) -> None:
-        self._on_the_way += len(data)
+        self._in_flight += len(data)
         now = self._loop.now
         if self.leaving is not None and self.left_at == now:
             self.leaving.append(data)
@@ -164,7 +164,7 @@ class Endpoint(asyncio.Transport):
     def _wake_reader(self) -> None:
         if self._read_due or self._reading_paused or not self._begun or self._closing:
             return
-        if self._arrived or self._broken is not None or (self._ended and not self._end_told):
+        if self._arrived or self._broken is not None or (self._ended and not self._eof_reported):
             self._read_due = True
             self._loop.on_host(self.context, self._read)
 
@@ -185,8 +185,8 @@ class Endpoint(asyncio.Transport):
         if not self._arrived:
             if self._broken is not None:
                 self._lose(self._broken)
-            elif not self._end_told:
-                self._end_told = True
+            elif not self._eof_reported:
+                self._eof_reported = True
                 assert protocol is not None
                 if not protocol.eof_received():
                     self.close()
@@ -216,7 +216,7 @@ class Endpoint(asyncio.Transport):
         peer = self.peer
         if peer._unsent and not peer._write_due:
             peer._write_due = True
-            peer._loop.on_host(peer.context, peer._write_on)
+            peer._loop.on_host(peer.context, peer._resume_writing)
 
     def pause_reading(self) -> None:
         self._reading_paused = True
@@ -233,15 +233,15 @@ class Endpoint(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not isinstance(data, bytes | bytearray | memoryview):
             raise TypeError(f"data: bytes expected, got {type(data).__name__}")
-        if self._end_wanted:
+        if self._eof_requested:
             raise RuntimeError("write after write_eof")
         if self._closing or self._broken is not None or not data:
             return
-        if not self._unsent and len(data) <= self._room():
+        if not self._unsent and len(data) <= self._free_window():
             self._push(bytes(data))
             return
         self._unsent += data
-        self._move()
+        self._flush()
         if len(self._unsent) > self._limits[1] and not self._writing_paused:
             self._writing_paused = True
             if self._protocol is not None:
@@ -250,21 +250,21 @@ class Endpoint(asyncio.Transport):
     def writelines(self, list_of_data: Iterable[Any]) -> None:
         self.write(b"".join(list_of_data))
 
-    def _move(self) -> None:
+    def _flush(self) -> None:
         """Pass as many unsent bytes to the kernel as the window allows."""
-        room = self._room()
+        room = self._free_window()
         if self._unsent and room > 0:
             self._push(bytes(self._unsent[:room]))
             del self._unsent[:room]
-        if not self._unsent and self._end_wanted and not self._end_sent:
-            self._end_sent = True
+        if not self._unsent and self._eof_requested and not self._eof_sent:
+            self._eof_sent = True
             self._push(FIN)
 
-    def _write_on(self) -> None:
+    def _resume_writing(self) -> None:
         self._write_due = False
         if self._lost:
             return
-        self._move()
+        self._flush()
         if self._writing_paused and len(self._unsent) <= self._limits[0]:
             self._writing_paused = False
             if self._protocol is not None:
@@ -277,8 +277,8 @@ class Endpoint(asyncio.Transport):
 
     def write_eof(self) -> None:
         if not self._closing:
-            self._end_wanted = True
-            self._move()
+            self._eof_requested = True
+            self._flush()
 
     def get_write_buffer_size(self) -> int:
         return len(self._unsent)
@@ -328,7 +328,7 @@ class Endpoint(asyncio.Transport):
         unread = bool(self._arrived)
         if self._abortive or unread:
             self._wire.carry_reset(self)
-        elif not self._end_sent and self._broken is None:
+        elif not self._eof_sent and self._broken is None:
             self._push(FIN)
         self._wire.closed(self)
         if self._protocol is not None:

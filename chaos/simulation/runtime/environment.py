@@ -9,7 +9,7 @@ from chaos.simulation.runtime.hosts import CURRENT
 from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.consensus.environment import FAILED, JobDone
 
-_OLDEST = 1e5
+_MAX_UPTIME = 1e5
 """Maximum uptime of a host, in seconds, when a process starts on it."""
 
 
@@ -17,7 +17,7 @@ class Exit(BaseException):
     """Raised when a simulated process exits by itself."""
 
 
-class SimEdges:
+class SimEnvironment:
     """The `Environment` of one simulated process.
 
     Args:
@@ -44,7 +44,7 @@ class SimEdges:
         self._rng = rng
         self._stopped = stopped
         self._since = loop.time()
-        self._shown = rng.uniform(0.0, _OLDEST)
+        self._reading = rng.uniform(0.0, _MAX_UPTIME)
         self._host = CURRENT.get()
         self.run_clock_at(rate)
         self._free_at: dict[str, float] = {}
@@ -52,18 +52,18 @@ class SimEdges:
 
     def monotonic(self) -> float:
         """Return this host's clock reading in seconds."""
-        return self._shown + (self._loop.now - self._since) * self.rate
+        return self._reading + (self._loop.now - self._since) * self.rate
 
     def run_clock_at(self, rate: float) -> None:
         """Set the speed of the monotonic clock. New timers follow it unless `rate` is 0."""
-        self._shown, self._since = self.monotonic(), self._loop.time()
+        self._reading, self._since = self.monotonic(), self._loop.time()
         self.rate = rate
         if self._host is not None and rate:
             self._host.pace = 1 / rate
 
     def jump_clock(self, seconds: float) -> None:
         """Move the monotonic clock forward."""
-        self._shown += seconds
+        self._reading += seconds
 
     def stall(self, seconds: float) -> None:
         """Delay all new disk jobs until `seconds` from now."""
@@ -73,7 +73,7 @@ class SimEdges:
     def is_stalled(self) -> bool:
         return self._stalled_until > self._loop.time()
 
-    def go_on(self) -> None:
+    def end_stall(self) -> None:
         """End the stall for new disk jobs."""
         self._stalled_until = 0.0
 

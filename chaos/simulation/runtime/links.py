@@ -10,10 +10,10 @@ from random import Random
 from chaos.simulation.runtime.endpoint import FIN, Endpoint, reset_error
 from chaos.simulation.runtime.hosts import Scheduler
 
-SENT_AGAIN = 0.2
+RETRANSMIT_TIMEOUT = 0.2
 """Retransmission timeout in seconds (RFC 6298 with Linux's minimum RTO)."""
 
-Way = tuple[str, str]
+Direction = tuple[str, str]
 """Source and target host."""
 
 
@@ -27,25 +27,25 @@ class Links:
         lockstep: hosts with constant latency, so that requests sent together arrive together.
     """
 
-    def __init__(self, loop: Scheduler, latency: tuple[float, float], patience: float) -> None:
+    def __init__(self, loop: Scheduler, latency: tuple[float, float], tcp_timeout: float) -> None:
         self.latency = latency
-        self.patience = patience
+        self.tcp_timeout = tcp_timeout
         self.loss = 0.0
-        self.in_step: set[str] = set()
+        self.lockstep: set[str] = set()
         self._loop = loop
         self._loss_reset = 0.0
         self._endpoints: dict[Endpoint, None] = {}
-        self._cuts: dict[Way, float] = {}
-        self._slow: dict[Way, float] = {}
-        self._narrow: dict[Way, float] = {}
-        self._damage: dict[Way, Random] = {}
-        self._rough = False
+        self._cuts: dict[Direction, float] = {}
+        self._slow: dict[Direction, float] = {}
+        self._narrow: dict[Direction, float] = {}
+        self._damage: dict[Direction, Random] = {}
+        self._faulty = False
 
     @property
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether no link fault is active."""
-        hurt = self._rough or self._slow or self.loss
-        return not hurt and not any(end.is_late or end.held for end in self._endpoints)
+        faulty = self._faulty or self._slow or self.loss
+        return not faulty and not any(end.is_late or end.held for end in self._endpoints)
 
     @property
     def loss_reset(self) -> float:
@@ -55,35 +55,35 @@ class Links:
     @loss_reset.setter
     def loss_reset(self, probability: float) -> None:
         self._loss_reset = probability
-        self._look()
+        self._update_faulty()
 
-    def _look(self) -> None:
+    def _update_faulty(self) -> None:
         """Cache whether any active fault needs the slow delivery path."""
-        self._rough = bool(self._cuts or self._loss_reset or self._narrow or self._damage)
+        self._faulty = bool(self._cuts or self._loss_reset or self._narrow or self._damage)
 
     # Partitions.
 
     def cut(self, a: str, b: str, *, both: bool = True) -> None:
         """Block traffic from host `a` to host `b`, and back if `both`."""
         now = self._loop.time()
-        for way in ((a, b), (b, a)) if both else ((a, b),):
-            self._cuts.setdefault(way, now)
-        self._look()
+        for direction in ((a, b), (b, a)) if both else ((a, b),):
+            self._cuts.setdefault(direction, now)
+        self._update_faulty()
         for endpoint in self._between(a, b):
-            wait = self.patience * (1 + 0.2 * self._loop.rng.random())
-            self._loop.later(now + wait, self._give_up, endpoint, now)
+            wait = self.tcp_timeout * (1 + 0.2 * self._loop.rng.random())
+            self._loop.later(now + wait, self._time_out, endpoint, now)
 
     def heal(self, a: str, b: str, *, both: bool = True) -> None:
         """Unblock `a` to `b`, and back if `both`. Delayed bytes arrive within a second."""
-        ways = ((a, b), (b, a)) if both else ((a, b),)
-        since = [self._cuts.pop(way) for way in ways if way in self._cuts]
+        directions = ((a, b), (b, a)) if both else ((a, b),)
+        since = [self._cuts.pop(direction) for direction in directions if direction in self._cuts]
         if not since:
             return
-        self._look()
+        self._update_faulty()
         now = self._loop.time()
         for endpoint in self._between(a, b):
             wait = min(1.0, now - min(since)) * self._loop.rng.random()
-            self._loop.later(now + wait, self._send_again, endpoint)
+            self._loop.later(now + wait, self._retransmit, endpoint)
 
     def is_cut(self, a: str, b: str) -> bool:
         """Return whether traffic from `a` to `b` is blocked."""
@@ -98,16 +98,16 @@ class Links:
         for a, b in list(self._cuts):
             self.heal(a, b)
         for endpoint in list(self._endpoints):
-            self.let_go(endpoint)
-        self._look()
+            self.deliver_held(endpoint)
+        self._update_faulty()
 
-    def _give_up(self, endpoint: Endpoint, since: float) -> None:
+    def _time_out(self, endpoint: Endpoint, since: float) -> None:
         ends = endpoint.host.name, endpoint.peer.host.name
         cuts = (self._cuts.get(ends), self._cuts.get(ends[::-1]))
         if any(cut is not None and cut <= since for cut in cuts):
             endpoint.break_off(_timed_out())
 
-    def _send_again(self, source: Endpoint) -> None:
+    def _retransmit(self, source: Endpoint) -> None:
         target = source.peer
         if source.is_late or self.is_cut(source.host.name, target.host.name):
             return
@@ -120,11 +120,11 @@ class Links:
 
     def slow(self, a: str, b: str, seconds: float, *, both: bool = False) -> None:
         """Add seconds to the latency from `a` to `b`; 0 ends it."""
-        for way in ((a, b), (b, a)) if both else ((a, b),):
+        for direction in ((a, b), (b, a)) if both else ((a, b),):
             if seconds:
-                self._slow[way] = seconds
+                self._slow[direction] = seconds
             else:
-                self._slow.pop(way, None)
+                self._slow.pop(direction, None)
 
     def narrow(self, a: str, b: str, rate: float) -> None:
         """Limit each connection from `a` to `b` to `rate` bytes per second; 0 lifts the limit."""
@@ -132,28 +132,28 @@ class Links:
             self._narrow[a, b] = rate
         else:
             self._narrow.pop((a, b), None)
-        self._look()
+        self._update_faulty()
 
     def _drain(self, source: Endpoint) -> None:
         """Deliver the next segment queued on a bandwidth-limited link."""
-        way = source.host.name, source.peer.host.name
-        if source.is_late or way in self._cuts or not source.held:
+        direction = source.host.name, source.peer.host.name
+        if source.is_late or direction in self._cuts or not source.held:
             return
         source.peer.receive(*source.held.popleft())
         if source.held:
-            rate = self._narrow.get(way)
+            rate = self._narrow.get(direction)
             wait = len(source.held[0][0]) / rate if rate else 0.0
             self._loop.later(self._loop.time() + wait, self._drain, source)
 
     def _latency(self, a: str, b: str) -> float:
         least, most = self.latency
         seconds = least + (most - least) * self._loop.rng.random()
-        if a in self.in_step or b in self.in_step:
+        if a in self.lockstep or b in self.lockstep:
             seconds = most
         if self._slow:
             seconds += self._slow.get((a, b), 0.0)
         if self.loss and self._loop.rng.random() < self.loss:
-            seconds += SENT_AGAIN * (1 if self._loop.rng.random() < 0.8 else 3)
+            seconds += RETRANSMIT_TIMEOUT * (1 if self._loop.rng.random() < 0.8 else 3)
         return seconds
 
     # Resets and corruption.
@@ -175,12 +175,12 @@ class Links:
     def damage(self, a: str, b: str, rng: Random) -> None:
         """Flip a bit in the next segment from `a` to `b`, which TCP's weak checksum misses."""
         self._damage[a, b] = rng
-        self._look()
+        self._update_faulty()
 
-    def spare(self, a: str, b: str) -> None:
+    def cancel_damage(self, a: str, b: str) -> None:
         """Cancel a bit flip that has not happened yet."""
         self._damage.pop((a, b), None)
-        self._look()
+        self._update_faulty()
 
     # Late bytes of an old connection.
 
@@ -194,34 +194,34 @@ class Links:
             end.is_late = True
         return ends
 
-    def forsake(self, end: Endpoint) -> None:
+    def abandon(self, end: Endpoint) -> None:
         """Time out this end of a connection without notifying the other end."""
         end.break_off(_timed_out())
 
-    def let_go(self, end: Endpoint) -> None:
+    def deliver_held(self, end: Endpoint) -> None:
         """Deliver the held bytes if the peer is still open, then a reset if this end is closed."""
         if end.is_late:
             end.is_late = False
-            self._send_again(end)
+            self._retransmit(end)
 
     # Segments.
 
     def _deliver(self, source: Endpoint, data: bytes, sent: float) -> None:
         """Deliver, delay, corrupt or drop a segment or FIN, according to the active faults."""
-        way = source.host.name, source.peer.host.name
-        if source.held or source.is_late or way in self._cuts:
+        direction = source.host.name, source.peer.host.name
+        if source.held or source.is_late or direction in self._cuts:
             source.held.append((data, sent))
         elif self._loss_reset and self._loop.rng.random() < self._loss_reset:
             source.break_off(reset_error())
             source.peer.break_off(reset_error())
-        elif way in self._narrow and data != FIN:
+        elif direction in self._narrow and data != FIN:
             source.held.append((data, sent))
-            wait = len(data) / self._narrow[way]
+            wait = len(data) / self._narrow[direction]
             self._loop.later(self._loop.time() + wait, self._drain, source)
         else:
-            if way in self._damage and data != FIN:
-                data = _flipped(data, self._damage.pop(way))
-                self._look()
+            if direction in self._damage and data != FIN:
+                data = _flipped(data, self._damage.pop(direction))
+                self._update_faulty()
             source.peer.receive(data, sent)
 
     def carry_reset(self, source: Endpoint) -> None:

@@ -65,15 +65,15 @@ class VirtualLoop(Timeline):
         seed: int,
         *,
         latency: tuple[float, float] = (0.0002, 0.001),
-        patience: float = 10.0,
+        tcp_timeout: float = 10.0,
         start: float = 1000.0,
     ) -> None:
         super().__init__(seed, start)
         self.errors: list[CallbackError] = []
         self.on_error: Callable[[CallbackError], None] | None = None
-        self.net = Network(self, latency, patience)
+        self.net = Network(self, latency, tcp_timeout)
         self._hosts: dict[str, Host] = {}
-        self._buried: list[asyncio.Task[Any]] = []
+        self._killed_tasks: list[asyncio.Task[Any]] = []
         self._tasks = 0
         self._is_running = False
         self._closed = False
@@ -111,7 +111,7 @@ class VirtualLoop(Timeline):
         host.alive, host.blocked = False, True
         host.held.clear()
         # Keep the tasks referenced: collecting them would run their `finally` blocks.
-        self._buried += list(host.tasks)
+        self._killed_tasks += list(host.tasks)
         self.net.lose_host(host)
 
     def is_alive(self, name: str) -> bool:
@@ -180,7 +180,7 @@ class VirtualLoop(Timeline):
     def close(self) -> None:
         """Close the loop and abandon the remaining tasks."""
         self._closed = True
-        for task in (*self._buried, *self.tasks()):
+        for task in (*self._killed_tasks, *self.tasks()):
             coroutine = task.get_coro()
             if inspect.iscoroutine(coroutine) and (
                 inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED

@@ -23,7 +23,7 @@ _TAPE = 1 << 10
 _MOMENT = struct.Struct("!d16s").pack
 _BACKLOG = 128
 _FIRST_PORT = 40_000
-_SYN_AGAIN = 1.0
+_SYN_RETRY = 1.0
 _SYN_TRIES = 7
 ADDRESS = "127.0.0.1"
 
@@ -87,8 +87,8 @@ class Network(Links):
         recordings: port → the first bytes of a connection to that port.
     """
 
-    def __init__(self, loop: Scheduler, latency: tuple[float, float], patience: float) -> None:
-        super().__init__(loop, latency, patience)
+    def __init__(self, loop: Scheduler, latency: tuple[float, float], tcp_timeout: float) -> None:
+        super().__init__(loop, latency, tcp_timeout)
         self.trace = 0
         self.watch: Watch | None = None
         self.listeners: dict[int, Listener] = {}
@@ -113,7 +113,7 @@ class Network(Links):
         """Deliver `parts` to the peer in order; the last one may be FIN."""
         loop = self._loop
         now, draw = source.left_at, loop.rng.random
-        if self._slow or self.loss or source.is_in_step:
+        if self._slow or self.loss or source.is_lockstep:
             when = now + self._latency(source.host.name, source.peer.host.name)
         else:
             least, most = self.latency
@@ -139,12 +139,12 @@ class Network(Links):
             data = data[:at]
         if source.tape is not None:
             self._record(source, source.tape, data)
-        rough = self._rough or source.is_late or bool(source.held)
-        bring = self._deliver if rough else _hand_over
+        faulty = self._faulty or source.is_late or bool(source.held)
+        deliver = self._deliver if faulty else _hand_over
         if data:
-            bring(source, data, sent)
+            deliver(source, data, sent)
         if whole and not parts[-1]:
-            bring(source, FIN, sent)
+            deliver(source, FIN, sent)
 
     def _record(self, source: Endpoint, tape: bytearray, data: bytes) -> None:
         tape += data
@@ -212,16 +212,16 @@ class Network(Links):
         listener = self.listeners.get(port)
         lost = self.is_cut(host.name, owner) or self.is_cut(owner, host.name)
         if lost or (listener is not None and listener.waiting >= _BACKLOG):
-            again = self._loop.time() + _SYN_AGAIN * 2**tries
+            again = self._loop.time() + _SYN_RETRY * 2**tries
             if tries < _SYN_TRIES:
                 self._loop.later(again, self.connect, host, context, port, connected, tries + 1)
             else:
-                self._answer(connected, TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
+                self._fail_connect(connected, TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
             return
         back = self._loop.time() + self._latency(owner, host.name)
         if listener is None:
             refused = ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens on {port}")
-            self._loop.later(back, self._answer, connected, refused)
+            self._loop.later(back, self._fail_connect, connected, refused)
             return
         here, there = (ADDRESS, self._new_port()), (ADDRESS, port)
         mine = Endpoint(self._loop, self, host, context, {"sockname": here, "peername": there})
@@ -233,7 +233,7 @@ class Network(Links):
             {"sockname": there, "peername": here},
         )
         mine.peer, other.peer = other, mine
-        mine.is_in_step = other.is_in_step = bool(self.in_step & {host.name, owner})
+        mine.is_lockstep = other.is_lockstep = bool(self.lockstep & {host.name, owner})
         mine.tape = bytearray()
         other.last_arrival = back
         self._endpoints[mine] = self._endpoints[other] = None
@@ -255,7 +255,7 @@ class Network(Links):
         else:
             connected.set_result(endpoint)
 
-    def _answer(self, connected: "asyncio.Future[Endpoint]", failure: OSError) -> None:
+    def _fail_connect(self, connected: "asyncio.Future[Endpoint]", failure: OSError) -> None:
         if not connected.done():
             connected.set_exception(failure)
 

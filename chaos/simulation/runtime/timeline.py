@@ -16,7 +16,7 @@ from chaos.simulation.runtime.hosts import CURRENT, Host
 
 _Ts = TypeVarTuple("_Ts")
 
-STANDSTILL = 1_000_000
+LIVELOCK_LIMIT = 1_000_000
 """Number of callbacks at one instant after which the run aborts as a livelock."""
 
 
@@ -285,7 +285,7 @@ class Timeline(BareLoop):
             if self._stopping or (condition is not None and condition()):
                 return not self._stopping
             if ready:
-                if here > STANDSTILL:
+                if here > LIVELOCK_LIMIT:
                     raise RuntimeError(f"time stands still at {self.now}: {ready[0]!r}")
                 continue
             here = 0

@@ -9,7 +9,7 @@ import pytest
 
 from chaos.explain import explain
 from chaos.simulation import schedule
-from chaos.simulation.outcome import Broken
+from chaos.simulation.outcome import Failure
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
 from raftcoord.consensus.raft.reads import ReadRounds
@@ -33,10 +33,12 @@ def reads_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_page_that_cannot_be_written_is_refused_before_anything_is_replay(tmp_path: Path) -> None:
-    said: list[str] = []
+    output: list[str] = []
     with pytest.raises(FileNotFoundError):
-        explain(1, replace(PROFILES["three"], seconds=1e9), tmp_path / "no" / "x.html", said.append)
-    assert len(said) == 1
+        explain(
+            1, replace(PROFILES["three"], seconds=1e9), tmp_path / "no" / "x.html", output.append
+        )
+    assert len(output) == 1
 
 
 def test_a_story_that_is_interrupted_leaves_no_empty_page(
@@ -55,7 +57,7 @@ def test_a_story_that_is_interrupted_leaves_no_empty_page(
     assert there.read_text() == "an earlier report"
 
 
-def first_broken(profile: Profile) -> tuple[int, Broken]:
+def first_broken(profile: Profile) -> tuple[int, Failure]:
     """Return the first failing seed and its violation."""
     for seed in SEEDS:
         broken = simulate(seed, profile).broken
@@ -67,7 +69,7 @@ def first_broken(profile: Profile) -> tuple[int, Broken]:
 @pytest.mark.usefixtures("reads_without_a_quorum")
 def test_a_seed_that_breaks_a_rule_is_told_as_short_as_can_be(tmp_path: Path) -> None:
     seed, broken = first_broken(CUTS)
-    code, page, said = report(seed, CUTS, tmp_path / "a")
+    code, page, output = report(seed, CUTS, tmp_path / "a")
     assert code == 1
     assert len(page) < LARGEST
 
@@ -94,7 +96,7 @@ def test_a_seed_that_breaks_a_rule_is_told_as_short_as_can_be(tmp_path: Path) ->
         assert event in section(page, "Trace")
     commands = section(page, "Reproduce")
     assert "--schedule report.schedule.jsonl" in commands
-    assert said[1].startswith(f"{broken.judge}: ")
+    assert output[1].startswith(f"{broken.judge}: ")
 
     # The printed command reproduces the violation, and the report is deterministic.
     assert replay(seed, commands, tmp_path / "a").judge == broken.judge
@@ -106,16 +108,16 @@ def report(
 ) -> tuple[int, str, list[str]]:
     """Return the exit status, the report and the progress lines."""
     folder.mkdir()
-    said: list[str] = []
+    output: list[str] = []
     out = folder / f"report.{suffix}"
-    return explain(seed, profile, out, said.append), out.read_text(encoding="utf-8"), said
+    return explain(seed, profile, out, output.append), out.read_text(encoding="utf-8"), output
 
 
 def section(page: str, name: str) -> str:
-    return page.split(f"\n{name}\n{'-' * len(name)}\n")[1].split("\n\n")[0]
+    return page.split(f"\n{name}\n{'-' * len(name)}\n")[1].partition("\n\n")[0]
 
 
-def replay(seed: int, commands: str, folder: Path) -> Broken:
+def replay(seed: int, commands: str, folder: Path) -> Failure:
     """Replay a report's first command and return the violation."""
     words = commands.splitlines()[0].split()
     given = {word: words[at + 1] for at, word in enumerate(words) if word.startswith("--")}
@@ -134,9 +136,9 @@ def replay(seed: int, commands: str, folder: Path) -> Broken:
 
 def test_valid_seed_gets_an_escaped_html_report(tmp_path: Path) -> None:
     profile = replace(CUTS, seconds=3.0, pause=0.3, faults={"one_way": 1})
-    code, page, said = report(20, profile, tmp_path / "a", "html")
+    code, page, output = report(20, profile, tmp_path / "a", "html")
     assert code == 0
-    assert "no violations" in said
+    assert "no violations" in output
     assert page.startswith("<!doctype html>")
     assert section(page, "Verdict") == "no violations"
     assert " &gt; " in section(page, "Overview")

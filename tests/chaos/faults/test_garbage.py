@@ -5,12 +5,12 @@ from collections import Counter
 import pytest
 
 from chaos.simulation.runtime.endpoint import Endpoint
-from tests.chaos.faults.harness import Scene
+from tests.chaos.faults.harness import FaultHarness
 
 
-def counted(scene: Scene) -> Counter[str]:
+def counted(sim: FaultHarness) -> Counter[str]:
     total = Counter[str]()
-    for member in scene.world.members.values():
+    for member in sim.world.members.values():
         if member.node is not None:
             total.update(member.node.status().counters)
     return total
@@ -27,71 +27,71 @@ REFUSALS = {
 
 @pytest.mark.parametrize("kind", REFUSALS)
 def test_a_stranger_is_refused_and_disturbs_nobody(kind: str) -> None:
-    scene = Scene()
-    before, leader = counted(scene), scene.world.leader()
+    sim = FaultHarness()
+    before, leader = counted(sim), sim.world.leader()
     for seed in range(100):
-        drawn = scene.does("garbage", seed) and f" {kind}, " in scene.told[-1][1]
+        drawn = sim.try_inject("garbage", seed) and f" {kind}, " in sim.reports[-1][1]
         if drawn:
-            scene.run(3.1)  # a handshake may take 3 seconds
-        scene.end()
-        more = counted(scene) - before
+            sim.run(3.1)  # a handshake may take 3 seconds
+        sim.end()
+        more = counted(sim) - before
         if any(more[reason] for reason in REFUSALS[kind]):
             break
     else:
         pytest.fail(f"no {kind} was refused: {more}")
-    assert scene.world.leader() == leader
-    assert not scene.world.loop.is_alive("stranger")
-    scene.settle()
+    assert sim.world.leader() == leader
+    assert not sim.world.loop.is_alive("stranger")
+    sim.settle()
 
 
 def test_a_damaged_segment_breaks_its_connection() -> None:
     reasons = ("broken_checksum", "broken_length", "broken_body")
     broken = 0
     for seed in range(6):
-        scene = Scene(peace=1.0)
-        a, _, b = scene.do("damaged_segment", seed).split()
-        scene.run(1.0)
-        more = sum(counted(scene)[reason] for reason in reasons)
+        sim = FaultHarness(warmup=1.0)
+        a, _, b = sim.inject("damaged_segment", seed).split()
+        sim.run(1.0)
+        more = sum(counted(sim)[reason] for reason in reasons)
         broken += more
-        assert more == 1 or scene.net._damage, "a damaged segment was taken for a whole one"
-        assert scene.net.connections(a, b) == 1
+        assert more == 1 or sim.net._damage, "a damaged segment was taken for a whole one"
+        assert sim.net.connections(a, b) == 1
     assert broken >= 3
 
 
-def came_late(scene: Scene, a: str, b: str) -> bool:
+def came_late(sim: FaultHarness, a: str, b: str) -> bool:
     """Return whether old bytes from `a` reach `b` while a newer connection exists."""
     came = False
-    let_go = scene.net.let_go
+    deliver_held = sim.net.deliver_held
 
     def noted(end: Endpoint) -> None:
         nonlocal came
-        ends = [e for e in scene.net._endpoints if (e.host.name, e.peer.host.name) == (a, b)]
+        ends = [e for e in sim.net._endpoints if (e.host.name, e.peer.host.name) == (a, b)]
         newer = [e for e in ends if e.is_open and not e.is_late]
         came |= end.is_late and bool(newer) and bool(end.held)
-        let_go(end)
+        deliver_held(end)
 
-    scene.net.let_go = noted  # type: ignore[method-assign]
-    scene.run(3.0)
-    scene.net.let_go = let_go  # type: ignore[method-assign]
-    scene.run(1.0)
+    sim.net.deliver_held = noted  # type: ignore[method-assign]
+    sim.run(3.0)
+    sim.net.deliver_held = deliver_held  # type: ignore[method-assign]
+    sim.run(1.0)
     return came
 
 
 @pytest.mark.parametrize("dies", [True, False])
 def test_late_bytes_come_when_a_newer_connection_is_there(dies: bool) -> None:
-    scene = Scene(load=40.0)
+    sim = FaultHarness(load=40.0)
     came = 0
     for seed in range(40):
-        if not scene.does("late_bytes", seed) or ("former life" in scene.told[-1][1]) != dies:
-            scene.end()
-            scene.run(1.0)
+        if not sim.try_inject("late_bytes", seed) or ("former life" in sim.reports[-1][1]) != dies:
+            sim.end()
+            sim.run(1.0)
             continue
-        a, _, b = scene.told[-1][1].split(",")[0].split()
-        ends = [e for e in scene.net._endpoints if e.is_late]
+        a, _, b = sim.reports[-1][1].split(",")[0].split()
+        ends = [e for e in sim.net._endpoints if e.is_late]
         assert {(e.host.name, e.peer.host.name) for e in ends} == {(a, b)}
-        came += came_late(scene, a, b)
-        assert scene.net.connections(a, b) >= 1
+        came += came_late(sim, a, b)
+        assert sim.net.connections(a, b) >= 1
         if came == 2:
             break
     assert came == 2
-    scene.settle()
+    sim.settle()

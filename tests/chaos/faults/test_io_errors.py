@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from chaos.simulation.runtime.disk import SimDisk
-from tests.chaos.faults.harness import Scene
+from tests.chaos.faults.harness import FaultHarness
 
 
 def test_a_write_fails_half_done_and_once() -> None:
@@ -45,25 +45,25 @@ def test_a_folder_is_as_it_was_where_its_change_fails(operation: str) -> None:
 @pytest.mark.parametrize("fault", ["failed_write", "failed_folder"])
 def test_a_process_whose_disk_failed_ends_itself_and_comes_back(fault: str) -> None:
     stopped = set()
-    scene = Scene(load=60.0)
+    sim = FaultHarness(load=60.0)
     for seed in range(6):
-        name = scene.do(fault, seed).split(",")[0]
-        before = len(scene.seen.why)
-        scene.run(4.5)
-        why = scene.seen.why[before:]
+        name = sim.inject(fault, seed).split(",")[0]
+        before = len(sim.seen.why)
+        sim.run(4.5)
+        why = sim.seen.why[before:]
         assert all("Input/output error" in text for text in why)
         stopped |= set(why)
-        assert name in scene.world.alive()
-        assert scene.world.hosts[name].disk.fail_next is None
+        assert name in sim.world.alive()
+        assert sim.world.hosts[name].disk.fail_next is None
     assert stopped
-    scene.settle()
+    sim.settle()
 
 
 def test_the_leaders_disk_is_full_and_another_leads() -> None:
-    scene = Scene(load=80.0)
-    leader = scene.do("full_disk_of_leader").split()[0]
-    assert leader == scene.world.leader()
-    scene.run(4.0)
-    assert scene.world.leader() != leader
-    scene.settle()
-    assert scene.world.members[leader].disk.capacity is None
+    sim = FaultHarness(load=80.0)
+    leader = sim.inject("full_disk_of_leader").split()[0]
+    assert leader == sim.world.leader()
+    sim.run(4.0)
+    assert sim.world.leader() != leader
+    sim.settle()
+    assert sim.world.members[leader].disk.capacity is None

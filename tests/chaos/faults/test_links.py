@@ -4,126 +4,126 @@ from itertools import pairwise
 
 import pytest
 
-from tests.chaos.faults.harness import Scene
+from tests.chaos.faults.harness import FaultHarness
 
 
-def lasts(said: str) -> float:
-    return float(said.rpartition(" for ")[2].split()[0])
+def duration(report: str) -> float:
+    return float(report.rpartition(" for ")[2].split()[0])
 
 
 def test_two_groups_do_not_hear_each_other_until_it_is_over() -> None:
-    scene = Scene("five")
-    said = scene.do("split")
-    silent = scene.silent()
-    assert silent
-    assert silent == {way[::-1] for way in silent}
-    group = {"n1"} | {b for b in scene.world.members if b != "n1" and ("n1", b) not in silent}
-    rest = scene.world.members.keys() - group
-    assert silent == {(a, b) for a in group for b in rest} | {(b, a) for a in group for b in rest}
-    scene.run(lasts(said) - 0.05)
-    assert scene.silent() == silent
-    scene.run(0.1)
-    assert scene.silent() == set()
+    sim = FaultHarness("five")
+    report = sim.inject("split")
+    blocked = sim.blocked()
+    assert blocked
+    assert blocked == {way[::-1] for way in blocked}
+    group = {"n1"} | {b for b in sim.world.members if b != "n1" and ("n1", b) not in blocked}
+    rest = sim.world.members.keys() - group
+    assert blocked == {(a, b) for a in group for b in rest} | {(b, a) for a in group for b in rest}
+    sim.run(duration(report) - 0.05)
+    assert sim.blocked() == blocked
+    sim.run(0.1)
+    assert sim.blocked() == set()
 
 
 def test_the_leader_alone() -> None:
-    scene = Scene()
-    leader = scene.world.leader()
-    scene.do("isolate_leader")
-    others = scene.world.members.keys() - {leader}
-    assert scene.silent() == {(leader, b) for b in others} | {(b, leader) for b in others}
+    sim = FaultHarness()
+    leader = sim.world.leader()
+    sim.inject("isolate_leader")
+    others = sim.world.members.keys() - {leader}
+    assert sim.blocked() == {(leader, b) for b in others} | {(b, leader) for b in others}
 
 
 def test_deaf_and_mute() -> None:
-    scene = Scene()
-    scene.do("deaf")
-    silent = scene.silent()
-    (name,) = {b for _, b in silent}
-    assert silent == {(a, name) for a in scene.world.members if a != name}
-    scene.end()
-    assert scene.silent() == set()
-    scene.do("mute")
-    (name,) = {a for a, _ in scene.silent()}
-    assert scene.silent() == {(name, b) for b in scene.world.members if b != name}
+    sim = FaultHarness()
+    sim.inject("deaf")
+    blocked = sim.blocked()
+    (name,) = {b for _, b in blocked}
+    assert blocked == {(a, name) for a in sim.world.members if a != name}
+    sim.end()
+    assert sim.blocked() == set()
+    sim.inject("mute")
+    (name,) = {a for a, _ in sim.blocked()}
+    assert sim.blocked() == {(name, b) for b in sim.world.members if b != name}
 
 
 def test_one_direction_and_one_link() -> None:
-    scene = Scene()
-    scene.do("one_way")
-    assert len(scene.silent()) == 1
-    scene.end()
-    scene.do("cut_link")
-    (one, other) = scene.silent()
+    sim = FaultHarness()
+    sim.inject("one_way")
+    assert len(sim.blocked()) == 1
+    sim.end()
+    sim.inject("cut_link")
+    (one, other) = sim.blocked()
     assert one == other[::-1]
 
 
 def test_a_direction_that_two_faults_cut_is_whole_when_both_are_over() -> None:
-    scene = Scene()
-    assert scene.does("isolate_leader", 1, 3)
-    first, second = (lasts(said) for _, said in scene.told)
+    sim = FaultHarness()
+    assert sim.try_inject("isolate_leader", 1, 3)
+    first, second = (duration(report) for _, report in sim.reports)
     assert abs(first - second) > 0.2
-    silent = scene.silent()
-    scene.run(min(first, second) + 0.05)
-    assert scene.silent() == silent
-    scene.run(abs(first - second))
-    assert scene.silent() == set()
+    blocked = sim.blocked()
+    sim.run(min(first, second) + 0.05)
+    assert sim.blocked() == blocked
+    sim.run(abs(first - second))
+    assert sim.blocked() == set()
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_clients_and_members(seed: int) -> None:
-    scene = Scene()
-    scene.do("cut_clients", seed)
-    silent = scene.silent()
-    assert silent
-    assert all({a[0], b[0]} == {"n", "c"} for a, b in silent)
+    sim = FaultHarness()
+    sim.inject("cut_clients", seed)
+    blocked = sim.blocked()
+    assert blocked
+    assert all({a[0], b[0]} == {"n", "c"} for a, b in blocked)
 
 
 def test_a_link_comes_and_goes() -> None:
-    scene = Scene()
-    scene.do("flapping")
+    sim = FaultHarness()
+    sim.inject("flapping")
     seen = []
     for _ in range(200):
-        scene.run(0.02)
-        seen.append(bool(scene.silent()))
+        sim.run(0.02)
+        seen.append(bool(sim.blocked()))
     assert sum(a != b for a, b in pairwise(seen)) > 5
 
 
 def test_slowness_of_one_direction_and_of_all() -> None:
-    scene = Scene()
-    said = scene.do("slow_link")
-    ((way, more),) = scene.net._slow.items()
-    assert said.startswith(f"{way[0]} > {way[1]} {more * 1000:.0f} ms for ")
-    scene.run(lasts(said) + 0.05)
-    assert not scene.net._slow
-    scene.do("slow_network")
-    assert len(scene.net._slow) == 6
-    scene.end()
-    assert scene.net.is_whole
+    sim = FaultHarness()
+    report = sim.inject("slow_link")
+    ((way, more),) = sim.net._slow.items()
+    assert report.startswith(f"{way[0]} > {way[1]} {more * 1000:.0f} ms for ")
+    sim.run(duration(report) + 0.05)
+    assert not sim.net._slow
+    sim.inject("slow_network")
+    assert len(sim.net._slow) == 6
+    sim.end()
+    assert sim.net.is_healthy
 
 
 def test_a_narrow_link_and_losses_end() -> None:
-    scene = Scene()
+    sim = FaultHarness()
     for fault in ("narrow_link", "loss", "loss_with_reset"):
-        said = scene.do(fault)
-        assert not scene.net.is_whole
-        scene.run(lasts(said) + 0.1)
-        assert scene.net.loss == scene.net.loss_reset == 0
-        assert not scene.net._narrow
+        report = sim.inject(fault)
+        assert not sim.net.is_healthy
+        sim.run(duration(report) + 0.1)
+        assert sim.net.loss == sim.net.loss_reset == 0
+        assert not sim.net._narrow
 
 
-def connections(scene: Scene) -> int:
-    nodes = [member.node for member in scene.world.members.values()]
+def connections(sim: FaultHarness) -> int:
+    nodes = [member.node for member in sim.world.members.values()]
     return sum(node.status().counters["connections"] for node in nodes if node is not None)
 
 
 def test_resets_break_links_that_are_made_anew() -> None:
-    scene = Scene()
-    assert connections(scene) == 6
-    a, b = scene.do("reset").split()
-    scene.run(1)
-    assert connections(scene) == 8
-    assert scene.net.connections(a, b) == 1
-    scene.do("storm")
-    scene.run(8)
-    assert connections(scene) > 8 + 3 * 2
-    assert all(scene.net.connections("n1", name) == 1 for name in ("n2", "n3"))
+    sim = FaultHarness()
+    assert connections(sim) == 6
+    a, b = sim.inject("reset").split()
+    sim.run(1)
+    assert connections(sim) == 8
+    assert sim.net.connections(a, b) == 1
+    sim.inject("storm")
+    sim.run(8)
+    assert connections(sim) > 8 + 3 * 2
+    assert all(sim.net.connections("n1", name) == 1 for name in ("n2", "n3"))

@@ -9,11 +9,11 @@ import pytest
 
 from raftcoord.consensus.raft.raft import Raft
 from raftcoord.errors import Malformed, NotReady
-from tests.chaos.faults.harness import Scene
+from tests.chaos.faults.harness import FaultHarness
 
 
 @pytest.fixture
-def heard(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+def changes(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the appended membership changes, and the rejected ones by reason."""
     counts = Counter[str]()
     change = Raft.change_configuration
@@ -23,65 +23,65 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
         free = raft.history.index <= raft.commit
         last = raft.last().index
 
-        def told(outcome: Any) -> None:
+        def on_done(outcome: Any) -> None:
             if isinstance(outcome.error, NotReady):
                 counts["too early" if not began else "one is under way" if not free else "two"] += 1
             elif isinstance(outcome.error, Malformed):
                 counts["nonsense"] += 1
             done(outcome)
 
-        change(raft, new, told)
+        change(raft, new, on_done)
         counts["appended"] += raft.last().index - last
 
     monkeypatch.setattr(Raft, "change_configuration", counted)
     return counts
 
 
-def test_one_of_several_changes_is_taken_and_the_others_are_refused(heard: Counter[str]) -> None:
-    scene = Scene("five")
+def test_one_of_several_changes_is_taken_and_the_others_are_refused(changes: Counter[str]) -> None:
+    sim = FaultHarness("five")
     for seed in range(8):
-        scene.do("changes_at_once", seed)
-        scene.run(1.5)
-    assert heard["appended"] >= 8
-    assert heard["one is under way"] >= 8
-    assert heard["two"] >= 1
-    assert heard["nonsense"] >= 8
-    scene.settle()
-    known = scene.world.configuration()
+        sim.inject("changes_at_once", seed)
+        sim.run(1.5)
+    assert changes["appended"] >= 8
+    assert changes["one is under way"] >= 8
+    assert changes["two"] >= 1
+    assert changes["nonsense"] >= 8
+    sim.settle()
+    known = sim.world.configuration()
     assert known is not None
-    assert 3 <= len(known.voters) == len(scene.world.members)
+    assert 3 <= len(known.voters) == len(sim.world.members)
 
 
-def test_three_members_stay_three(heard: Counter[str]) -> None:
-    scene = Scene("three")
+def test_three_members_stay_three(changes: Counter[str]) -> None:
+    sim = FaultHarness("three")
     for seed in range(4):
-        assert "without" not in scene.do("changes_at_once", seed)
-        scene.run(0.5)
-    assert heard["one is under way"] + heard["two"] >= 4
-    assert len(scene.world.members) == 3
-    scene.settle()
+        assert "without" not in sim.inject("changes_at_once", seed)
+        sim.run(0.5)
+    assert changes["one is under way"] + changes["two"] >= 4
+    assert len(sim.world.members) == 3
+    sim.settle()
 
 
-def test_a_new_leader_is_asked_before_it_has_committed_anything(heard: Counter[str]) -> None:
-    scene = Scene("five")
+def test_a_new_leader_is_asked_before_it_has_committed_anything(changes: Counter[str]) -> None:
+    sim = FaultHarness("five")
     led = set()
     for seed in range(12):
-        led.add(scene.world.leader())
-        before = heard["too early"]
-        scene.do("changes_at_first", seed)
-        scene.run(3.0)
-        led.add(scene.world.leader() if heard["too early"] > before else None)
+        led.add(sim.world.leader())
+        before = changes["too early"]
+        sim.inject("changes_at_first", seed)
+        sim.run(3.0)
+        led.add(sim.world.leader() if changes["too early"] > before else None)
     assert len(led - {None}) > 1
-    assert heard["too early"] >= 6
-    scene.settle()
+    assert changes["too early"] >= 6
+    sim.settle()
 
 
-def test_who_does_not_lead_any_more_is_asked_as_well(heard: Counter[str]) -> None:
-    scene = Scene("five")
+def test_who_does_not_lead_any_more_is_asked_as_well(changes: Counter[str]) -> None:
+    sim = FaultHarness("five")
     for seed in range(40):
-        scene.do("changes_at_first", seed)
-        scene.run(3.0)
-        asked = [told.split(",")[0].split() for name, told in scene.told if "cut" not in name]
-        if any(len(names) > 1 and {*names} <= {*scene.world.hosts} for names in asked):
+        sim.inject("changes_at_first", seed)
+        sim.run(3.0)
+        asked = [detail.split(",")[0].split() for name, detail in sim.reports if "cut" not in name]
+        if any(len(names) > 1 and {*names} <= {*sim.world.hosts} for names in asked):
             return
     raise AssertionError("no two leaders were asked at once")

@@ -1,13 +1,13 @@
 """Members that restart at a new address are reached, and the log records the address."""
 
 from raftcoord.consensus.rules.membership import Configuration
-from tests.chaos.faults.harness import Scene
+from tests.chaos.faults.harness import FaultHarness
 
 
-def recorded(scene: Scene) -> dict[str, set[str]]:
+def recorded(sim: FaultHarness) -> dict[str, set[str]]:
     """Return member → its peer addresses according to all logs."""
-    found: dict[str, set[str]] = {name: set() for name in scene.world.members}
-    for member in scene.world.members.values():
+    found: dict[str, set[str]] = {name: set() for name in sim.world.members}
+    for member in sim.world.members.values():
         assert member.node is not None
         configuration: Configuration = member.node.raft.history.current
         for name, one in configuration.members.items():
@@ -15,28 +15,28 @@ def recorded(scene: Scene) -> dict[str, set[str]]:
     return found
 
 
-def actual(scene: Scene) -> dict[str, set[str]]:
-    return {name: {member.addresses[0]} for name, member in scene.world.members.items()}
+def actual(sim: FaultHarness) -> dict[str, set[str]]:
+    return {name: {member.addresses[0]} for name, member in sim.world.members.items()}
 
 
 def test_all_members_move_at_once() -> None:
-    scene = Scene()
-    before = recorded(scene)
-    scene.do("move_all")
-    scene.run(8.0)
-    assert scene.world.leader() is not None
-    assert recorded(scene) == actual(scene)
-    assert all(before[name].isdisjoint(now) for name, now in actual(scene).items())
-    scene.settle()
+    sim = FaultHarness()
+    before = recorded(sim)
+    sim.inject("move_all")
+    sim.run(8.0)
+    assert sim.world.leader() is not None
+    assert recorded(sim) == actual(sim)
+    assert all(before[name].isdisjoint(now) for name, now in actual(sim).items())
+    sim.settle()
 
 
 def test_members_that_move_one_by_one_are_recorded_while_the_others_run() -> None:
     """Running members have the old address configured and can learn the new one only by log."""
-    scene = Scene()
+    sim = FaultHarness()
     moved = set()
     for seed in range(6):
-        moved.add(scene.do("move", seed))
-        scene.run(4.0)
-        assert recorded(scene) == actual(scene)
-    assert moved == set(scene.world.members)
-    scene.settle()
+        moved.add(sim.inject("move", seed))
+        sim.run(4.0)
+        assert recorded(sim) == actual(sim)
+    assert moved == set(sim.world.members)
+    sim.settle()

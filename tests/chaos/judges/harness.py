@@ -12,16 +12,16 @@ from typing import Any, TypeVar
 import pytest
 from msgspec import structs
 
+from chaos.simulation.cluster.sizes import Sizes
 from chaos.simulation.judges.assembly import all_judges
 from chaos.simulation.observer import Observers
 from chaos.simulation.profiles import PROFILES
-from chaos.simulation.cluster.sizes import Sizes
 from chaos.simulation.violation import JUDGES, Violation
 from raftcoord.commands import AdvanceClock, Envelope, Part, encode, encode_batch, encode_part
 from raftcoord.machine.machine import Applied, Machine
 
 T = TypeVar("T")
-Twist = Callable[[Applied], Applied]
+Tamper = Callable[[Applied], Applied]
 
 
 class Host:
@@ -73,8 +73,8 @@ class Log:
         after: int = 1,
         seq: int | None = None,
         gateway: str = "n1",
-        who: tuple[str, str] = ("", ""),
-        twist: Twist = lambda applied: applied,
+        caller: tuple[str, str] = ("", ""),
+        tamper: Tamper = lambda applied: applied,
     ) -> Applied:
         """Apply a command.
 
@@ -89,9 +89,9 @@ class Log:
             seq = self.seq
         self.time += after
         self.index += 1
-        payload = encode(Envelope(gateway, 1, seq, 1, who[0], command, credential=who[1]))
-        applied = twist(self.machine.apply(self.index, self.term, self.time, payload))
-        self.told(payload, applied, self.machine)
+        payload = encode(Envelope(gateway, 1, seq, 1, caller[0], command, credential=caller[1]))
+        applied = tamper(self.machine.apply(self.index, self.term, self.time, payload))
+        self.report(payload, applied, self.machine)
         return applied
 
     def apply_batch(
@@ -99,7 +99,7 @@ class Log:
         *commands: Any,
         after: int = 1,
         seq: int | None = None,
-        twist: Twist = lambda applied: applied,
+        tamper: Tamper = lambda applied: applied,
     ) -> Applied:
         """Apply several commands as one entry.
 
@@ -113,8 +113,8 @@ class Log:
         self.time += after
         self.index += 1
         payload = batch_of(*commands, seq=seq)
-        applied = twist(self.machine.apply(self.index, self.term, self.time, payload))
-        self.told(payload, applied, self.machine)
+        applied = tamper(self.machine.apply(self.index, self.term, self.time, payload))
+        self.report(payload, applied, self.machine)
         return applied
 
     def idle(self, time: int) -> None:
@@ -128,7 +128,7 @@ class Log:
         """Return the judge of this type."""
         return next(item for item in self.all if isinstance(item, kind))
 
-    def told(self, payload: bytes, applied: Applied, machine: Any, member: str = "n1") -> None:
+    def report(self, payload: bytes, applied: Applied, machine: Any, member: str = "n1") -> None:
         """Report an applied entry to the judges."""
         self.judges.applied(
             self.time / 1000,
@@ -148,7 +148,7 @@ def batch_of(*commands: Any, seq: int) -> bytes:
     return encode_batch("n1", 1, seq + len(commands), 1, parts)
 
 
-def broken(judge: str, words: str) -> Any:
+def expect_violation(judge: str, words: str) -> Any:
     """Expect a violation from this judge that matches the pattern `words`."""
     assert judge in JUDGES
     return pytest.raises(Violation, match=f"^{judge}: .*{words}")
@@ -162,6 +162,6 @@ def with_reply(applied: Applied, reply: Any) -> Applied:
     return structs.replace(applied, reply=reply)
 
 
-def became(applied: Applied, reply: Any, *events: Any) -> Applied:
+def with_result(applied: Applied, reply: Any, *events: Any) -> Applied:
     """Return a copy with this reply and these events."""
     return structs.replace(applied, reply=reply, events=events)

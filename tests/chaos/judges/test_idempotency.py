@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.simulation.judges.idempotency import Keys
+from chaos.simulation.judges.idempotency import IdempotencyModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Envelope, OpenSession, Replayed, SessionOpened, encode_reply, keyed
 from raftcoord.errors import LimitReached, Overloaded, RaftcoordError, Stale
@@ -21,14 +21,14 @@ def entry(seq: int, reply: object, gateway: str = "n1") -> Applied:
 
 
 @pytest.fixture
-def keys() -> Keys:
+def keys() -> IdempotencyModel:
     """Return a model that has seen the key's first request."""
-    keys = Keys()
+    keys = IdempotencyModel()
     assert keys.execute(1, entry(1, OPENED), fresh=True)[1:] == (OPENED, True)
     return keys
 
 
-def test_a_repeat_is_answered_as_the_first_time(keys: Keys) -> None:
+def test_a_repeat_is_answered_as_the_first_time(keys: IdempotencyModel) -> None:
     again = entry(1, Replayed(encode_reply(OPENED)), "n2")
     assert keys.execute(2, again, fresh=True)[1:] == (OPENED, False)
     assert keys.repeats == 1
@@ -36,16 +36,16 @@ def test_a_repeat_is_answered_as_the_first_time(keys: Keys) -> None:
 
 @pytest.mark.parametrize("error", [Stale("late"), Overloaded("beyond the window")])
 def test_what_is_said_of_the_request_says_nothing_of_the_key(
-    keys: Keys, error: RaftcoordError
+    keys: IdempotencyModel, error: RaftcoordError
 ) -> None:
     keys.execute(2, entry(1, error, "n2"), fresh=True)
 
 
-def test_it_is_done_twice(keys: Keys) -> None:
+def test_it_is_done_twice(keys: IdempotencyModel) -> None:
     with pytest.raises(Violation, match="is executed again"):
         keys.execute(2, entry(2, SessionOpened(2, 2_000)), fresh=True)
 
 
-def test_it_is_refused_behind_its_answer(keys: Keys) -> None:
+def test_it_is_refused_behind_its_answer(keys: IdempotencyModel) -> None:
     with pytest.raises(Violation, match=r"is refused \(limit-reached\), and was done before"):
         keys.execute(2, entry(2, LimitReached("no")), fresh=True)

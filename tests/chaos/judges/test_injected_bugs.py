@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from chaos.simulation.judges import assembly
-from chaos.simulation.judges.dedup import Once
+from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.service import bounds
 from chaos.simulation.judges.service.bounds import Bounds
-from chaos.simulation.observer import OBSERVED, Observer
+from chaos.simulation.observer import EVENTS, Observer
 from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, Profile, replace
 from chaos.simulation.simulate import simulate
@@ -35,7 +35,7 @@ from raftcoord.machine.requests import dedup
 from raftcoord.machine.requests.dedup import RequestDedup
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.server.gateway.waiters import LockWaiters
-from tests.chaos.judges.harness import broken
+from tests.chaos.judges.harness import expect_violation
 
 THREE = replace(PROFILES["three"], seconds=8.0, http_every=0)
 CUTS = replace(THREE, load=80.0, pause=0.5, faults={"isolate_leader": 4, "split": 2})
@@ -55,7 +55,7 @@ def test_a_whole_product_breaks_no_rule(monkeypatch: pytest.MonkeyPatch) -> None
 
     monkeypatch.setattr("chaos.simulation.simulate.all_judges", kept)
     assert play(3).broken is None
-    seen = next(item for item in made if isinstance(item, Once)).counts()
+    seen = next(item for item in made if isinstance(item, DedupModel)).counts()
     assert seen["requests"] > 50, "the judges saw hardly anything"
     most = next(item for item in made if isinstance(item, Bounds)).most
     assert most["submissions"] > 0
@@ -207,10 +207,10 @@ def test_a_larger_load_may_hold_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "sizes_of", lambda world: {"n1": {"answers": held}})
     crowd, usual = Bounds(), Bounds()
     crowd.began(SimpleNamespace(profile=replace(THREE, clients=60)))
-    crowd.looked(1.0, None)
+    crowd.tick(1.0, None)
     usual.began(SimpleNamespace(profile=THREE))
-    with broken("bounds", "n1 has 5000 answers, and may have 1000"):
-        usual.looked(1.0, None)
+    with expect_violation("bounds", "n1 has 5000 answers, and may have 1000"):
+        usual.tick(1.0, None)
 
 
 def test_a_table_that_grows_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,7 +227,7 @@ def test_the_judges_take_a_quarter_of_a_run_at_most(monkeypatch: pytest.MonkeyPa
     whole = assembly.all_judges
 
     def timed(judge: Observer) -> Observer:
-        for name in OBSERVED:
+        for name in EVENTS:
             if getattr(type(judge), name) is not getattr(Observer, name):
                 setattr(judge, name, _clocked(getattr(judge, name), spent))
         return judge

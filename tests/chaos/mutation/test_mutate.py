@@ -9,9 +9,9 @@ from chaos.mutation import command
 from chaos.mutation.catalogue import MUTATIONS
 from chaos.mutation.mutation import Mutation
 from chaos.mutation.patching import CannotPatch, Edit, Value, patched
-from chaos.mutation.search import Finding, Hunt, Try, play, verdict
+from chaos.mutation.search import Attempt, Finding, Search, play, verdict
 from chaos.simulation.faults import FAULTS
-from chaos.simulation.outcome import Broken
+from chaos.simulation.outcome import Failure
 from chaos.simulation.runner.pool import Lost
 from chaos.workloads import Workload, workload
 from raftcoord.consensus.messages import VoteRequest
@@ -127,33 +127,33 @@ def mutation(name: str, within: int = 5) -> Mutation:
 CATCHERS = {"first": 1, "third": 3, "never": 0}
 
 
-def pretend(attempt: Try) -> fake.Outcome:
+def fake_run(attempt: Attempt) -> fake.Outcome:
     """Fake a run: `CATCHERS` gives the first seed that catches each mutation."""
     if attempt.name == "raises":
         raise AssertionError("the product says no")
     at = CATCHERS[attempt.name]
     caught = 0 < at <= attempt.seed and not attempt.control
     return fake.outcome(
-        attempt.seed, broken=Broken("tokens", "a token again", 2.0) if caught else None
+        attempt.seed, broken=Failure("tokens", "a token again", 2.0) if caught else None
     )
 
 
 def test_a_hunt_ends_with_the_lowest_seed_that_catches_or_with_none() -> None:
-    told: list[str] = []
-    hunt = Hunt([mutation("never"), mutation("third"), mutation("first")], 2, play=pretend)
+    reported: list[str] = []
+    search = Search([mutation("never"), mutation("third"), mutation("first")], 2, play=fake_run)
     findings = {
-        item.mutation.name: item for item in hunt.go(lambda f: told.append(f.mutation.name))
+        item.mutation.name: item for item in search.run(lambda f: reported.append(f.mutation.name))
     }
     assert findings["first"].seed == 1
     assert findings["third"].seed == 3
     assert (findings["never"].seed, findings["never"].tried) == (None, 5)
     assert findings["never"].broken is None
-    assert sorted(told) == ["first", "never", "third"]
-    assert hunt.control(findings.values()) == []
+    assert sorted(reported) == ["first", "never", "third"]
+    assert search.control(findings.values()) == []
 
 
 def test_an_assertion_of_the_product_counts_as_a_crash() -> None:
-    (finding,) = Hunt([mutation("raises")], 1, play=pretend).go()
+    (finding,) = Search([mutation("raises")], 1, play=fake_run).run()
     assert finding.broken is not None
     assert finding.broken.judge == "crash"
     assert finding.broken.text == "AssertionError: the product says no"
@@ -162,8 +162,8 @@ def test_an_assertion_of_the_product_counts_as_a_crash() -> None:
 
 
 def test_code_that_breaks_a_rule_as_it_is_is_told() -> None:
-    hunt = Hunt([mutation("raises")], 1, play=pretend)
-    ((attempt, broken),) = hunt.control(hunt.go())
+    search = Search([mutation("raises")], 1, play=fake_run)
+    ((attempt, broken),) = search.control(search.run())
     assert attempt.control
     assert broken.judge == "crash"
 
@@ -173,7 +173,7 @@ def test_code_that_breaks_a_rule_as_it_is_is_told() -> None:
 
 def caught(name: str, judge: str, seed: int) -> Finding:
     found = Finding(mutation(name), 5)
-    found.heard(seed, Broken(judge, "text", 1.0))
+    found.record(seed, Failure(judge, "text", 1.0))
     return found
 
 
@@ -194,7 +194,7 @@ def test_table_shows_judge_and_seed_of_each_mutation() -> None:
 def run(*arguments: str) -> int:
     """Run `mutate` and return its exit status."""
     parser = argparse.ArgumentParser()
-    command.register(parser.add_subparsers(required=True), pretend)
+    command.register(parser.add_subparsers(required=True), fake_run)
     options = parser.parse_args(["mutate", *arguments])
     return int(options.go(options))
 
@@ -206,7 +206,7 @@ def test_the_list_names_them_all(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (("--only", "nobody"), "there is no mutation 'nobody'"),
         (("--seeds", "0"), "--seeds 0 is below 1"),
@@ -215,10 +215,10 @@ def test_the_list_names_them_all(capsys: pytest.CaptureFixture[str]) -> None:
     ],
 )
 def test_what_cannot_be_is_refused_with_64(
-    capsys: pytest.CaptureFixture[str], arguments: tuple[str, ...], says: str
+    capsys: pytest.CaptureFixture[str], arguments: tuple[str, ...], message: str
 ) -> None:
     assert run(*arguments) == 64
-    assert says in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 def test_a_mutation_that_nobody_catches_ends_with_1(
@@ -241,7 +241,7 @@ def test_a_mutation_that_nobody_catches_ends_with_1(
 
 
 @pytest.mark.parametrize(
-    ("names", "code", "says"),
+    ("names", "code", "message"),
     [
         (("first", "third"), 130, "interrupted: 1 mutations were caught, 0 were not, so far"),
         (("never", "third"), 1, "interrupted: 0 mutations were caught, 1 were not, so far"),
@@ -250,7 +250,7 @@ def test_a_mutation_that_nobody_catches_ends_with_1(
 def test_who_is_interrupted_says_what_was_caught_so_far(
     names: tuple[str, ...],
     code: int,
-    says: str,
+    message: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -260,16 +260,16 @@ def test_who_is_interrupted_says_what_was_caught_so_far(
     withins = {"first": 1, "never": 1, "third": 5}
     chosen = {name: mutation(name, withins[name]) for name in names}
     monkeypatch.setattr("chaos.mutation.catalogue.MUTATIONS", chosen)
-    monkeypatch.setattr(command, "_tell", interrupted)
+    monkeypatch.setattr(command, "_print_finding", interrupted)
     assert run("--jobs", "1") == code
-    assert says in capsys.readouterr().out
+    assert message in capsys.readouterr().out
 
 
 def test_one_of_them_here_and_now() -> None:
-    attempt = Try("two-holders", 1)
+    attempt = Attempt("two-holders", 1)
     outcome = play(attempt)
     assert outcome.broken is not None
-    assert play(Try("two-holders", 1, control=True)).broken is None
+    assert play(Attempt("two-holders", 1, control=True)).broken is None
 
 
 def test_a_change_that_fits_nowhere_is_no_catch() -> None:

@@ -4,13 +4,13 @@ import os
 import signal
 import time
 
+from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.runner.campaign import Job
-from chaos.simulation.outcome import Broken, Outcome, Step
 
 BROKEN, DIES, KILLED, RAISES, HANGS, STUCK = 13, 14, 15, 16, 17, 18
 
 
-def outcome(seed: int, profile: str = "three", broken: Broken | None = None) -> Outcome:
+def outcome(seed: int, profile: str = "three", broken: Failure | None = None) -> Outcome:
     return Outcome(
         seed=seed,
         profile=profile,
@@ -27,7 +27,7 @@ def outcome(seed: int, profile: str = "three", broken: Broken | None = None) -> 
 def play(job: Job) -> Outcome:
     """Return a valid outcome, except for the special seeds above."""
     if job.seed == BROKEN:
-        return outcome(job.seed, job.profile.name, Broken("leases", "a lease ended early", 3.25))
+        return outcome(job.seed, job.profile.name, Failure("leases", "a lease ended early", 3.25))
     if job.seed == DIES:
         os._exit(3)
     if job.seed == KILLED:

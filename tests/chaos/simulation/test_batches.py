@@ -61,7 +61,7 @@ def test_commands_of_many_callers_share_entries(monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setattr(LockChange, "send", begun)
     batches = Batches()
-    profile = replace(PROFILES["three"], way="desk")
+    profile = replace(PROFILES["three"], way="direct")
     for seed in (1, 2, 3):
         assert simulate(seed, profile, observers=(batches,)).broken is None
     assert taken["fast"] > 50

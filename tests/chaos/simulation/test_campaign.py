@@ -12,22 +12,22 @@ from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.runner import pool
 from chaos.simulation.runner.campaign import Campaign, Job, Run, Summary, describe, profile_of
-from chaos.simulation.runner.command import BadSeeds, parse
+from chaos.simulation.runner.command import BadSeeds, parse_seeds
 from chaos.simulation.runner.pool import Lost, Pool
 from tests.chaos.simulation import fake_simulation as fake
 
 THREE = PROFILES["three"]
 
 
-def played(
-    seeds: list[int], results: Path | None = None, processes: int = 2, bound: float = 60.0
+def run_campaign(
+    seeds: list[int], results: Path | None = None, processes: int = 2, cpu_limit: float = 60.0
 ) -> tuple[dict[int, Run], Summary]:
     """Run a campaign of fake runs. Return the runs by seed, and the summary."""
     runs: dict[int, Run] = {}
     summary = Summary()
     jobs = [Job(seed, THREE) for seed in seeds]
-    told = lambda run, _: runs.__setitem__(run.job.seed, run)  # noqa: E731
-    Campaign(jobs, processes, results, fake.play, bound).go(told, summary)
+    on_result = lambda run, _: runs.__setitem__(run.job.seed, run)  # noqa: E731
+    Campaign(jobs, processes, results, fake.play, cpu_limit).run(on_result, summary)
     return runs, summary
 
 
@@ -43,7 +43,7 @@ def played(
     ],
 )
 def test_seeds_are_read(text: str, seeds: list[int]) -> None:
-    assert parse(text) == seeds
+    assert parse_seeds(text) == seeds
 
 
 @pytest.mark.parametrize(
@@ -69,14 +69,14 @@ def test_an_unreadable_range_is_refused_with_position_and_reason(
     text: str, position: int, reason: str
 ) -> None:
     with pytest.raises(BadSeeds) as refusal:
-        parse(text)
+        parse_seeds(text)
     assert refusal.value.position == position
     assert reason in refusal.value.reason
     assert f"character {position}" in str(refusal.value)
 
 
 def test_every_seed_is_played_and_summed() -> None:
-    runs, summary = played(list(range(20, 30)))
+    runs, summary = run_campaign(list(range(20, 30)))
     assert sorted(runs) == list(range(20, 30))
     assert not any(run.bad for run in runs.values())
     assert (summary.runs, summary.bad, summary.seconds) == (10, 0, 200.0)
@@ -91,7 +91,7 @@ def test_every_seed_is_played_and_summed() -> None:
 
 
 def test_a_broken_rule_is_told_with_the_command_to_see_it_again() -> None:
-    runs, summary = played([12, fake.BROKEN])
+    runs, summary = run_campaign([12, fake.BROKEN])
     assert runs[fake.BROKEN].bad
     assert not runs[12].bad
     lines = list(describe(runs[fake.BROKEN], " --seconds 5"))
@@ -114,7 +114,7 @@ def test_a_broken_rule_is_told_with_the_command_to_see_it_again() -> None:
 def test_a_worker_that_dies_is_told_with_its_seed_and_takes_no_other_along(
     seed: int, why: str
 ) -> None:
-    runs, summary = played([1, 2, seed, 3, 4, 5])
+    runs, summary = run_campaign([1, 2, seed, 3, 4, 5])
     assert sorted(runs) == sorted([1, 2, seed, 3, 4, 5])
     assert [run.job.seed for run in runs.values() if run.bad] == [seed]
     lost = runs[seed].outcome
@@ -126,7 +126,7 @@ def test_a_worker_that_dies_is_told_with_its_seed_and_takes_no_other_along(
 
 
 def test_a_worker_that_takes_too_long_says_where_it_stands() -> None:
-    runs, _ = played([1, fake.HANGS, 2], bound=0.5)
+    runs, _ = run_campaign([1, fake.HANGS, 2], cpu_limit=0.5)
     lost = runs[fake.HANGS].outcome
     assert isinstance(lost, Lost)
     assert lost.late
@@ -138,8 +138,8 @@ def test_a_worker_that_takes_too_long_says_where_it_stands() -> None:
 
 def test_a_worker_that_says_nothing_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "GRACE", 0.3)
-    monkeypatch.setattr(pool, "PATIENCE", 1.0)
-    runs, _ = played([fake.STUCK, 2], bound=2.0)
+    monkeypatch.setattr(pool, "WALL_FACTOR", 1.0)
+    runs, _ = run_campaign([fake.STUCK, 2], cpu_limit=2.0)
     lost = runs[fake.STUCK].outcome
     assert isinstance(lost, Lost)
     assert lost.late
@@ -148,16 +148,16 @@ def test_a_worker_that_says_nothing_is_killed(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_fresh_work_has_a_process_of_its_own() -> None:
-    shared: Pool[int, int] = Pool(fake.process, jobs=1, bound=10)
+    shared: Pool[int, int] = Pool(fake.process, jobs=1, cpu_limit=10)
     assert len({result for _, result in shared.run(range(3))}) == 1
-    fresh: Pool[int, int] = Pool(fake.process, jobs=1, bound=10, fresh=True)
+    fresh: Pool[int, int] = Pool(fake.process, jobs=1, cpu_limit=10, fresh=True)
     processes = {result for _, result in fresh.run(range(3))}
     assert len(processes) == 3
     assert os.getpid() not in processes
 
 
 def test_what_is_left_early_leaves_no_process() -> None:
-    work: Pool[int, int] = Pool(fake.process, jobs=2, bound=10)
+    work: Pool[int, int] = Pool(fake.process, jobs=2, cpu_limit=10)
     ended = work.run(range(100))
     _, process = next(ended)
     ended.close()
@@ -168,11 +168,11 @@ def test_what_is_left_early_leaves_no_process() -> None:
 
 def test_a_campaign_goes_on_where_it_was_left(tmp_path: Path) -> None:
     file = tmp_path / "results.jsonl"
-    played([1, 2, fake.BROKEN], file)
-    runs, summary = played([1, 2, 3, fake.BROKEN], file)
+    run_campaign([1, 2, fake.BROKEN], file)
+    runs, summary = run_campaign([1, 2, 3, fake.BROKEN], file)
     assert [seed for seed, run in sorted(runs.items()) if run.known] == [1, 2, fake.BROKEN]
     assert (summary.runs, summary.known, summary.bad) == (4, 3, 1)
-    again, _ = played([1, 2, 3, fake.BROKEN], file)
+    again, _ = run_campaign([1, 2, 3, fake.BROKEN], file)
     assert all(run.known for run in again.values())
     outcomes = [run.outcome for run in again.values()]
     steps = {item.seed: len(item.steps) for item in outcomes if isinstance(item, Outcome)}
@@ -181,8 +181,8 @@ def test_a_campaign_goes_on_where_it_was_left(tmp_path: Path) -> None:
 
 def test_what_was_lost_is_played_again(tmp_path: Path) -> None:
     file = tmp_path / "results.jsonl"
-    played([1, fake.RAISES], file)
-    runs, _ = played([1, fake.RAISES], file)
+    run_campaign([1, fake.RAISES], file)
+    runs, _ = run_campaign([1, fake.RAISES], file)
     assert runs[1].known
     assert not runs[fake.RAISES].known
 
@@ -191,13 +191,13 @@ def test_other_code_and_other_worlds_are_played(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "results.jsonl"
-    played([1], file)
+    run_campaign([1], file)
     summary = Summary()
     jobs = [Job(1, replace(THREE, seconds=5.0)), Job(1, THREE, ()), Job(1, PROFILES["five"])]
-    Campaign(jobs, 1, file, fake.play).go(lambda run, _: None, summary)
+    Campaign(jobs, 1, file, fake.play).run(lambda run, _: None, summary)
     assert (summary.runs, summary.known) == (3, 0)
     monkeypatch.setattr("chaos.simulation.runner.results.code_hash", lambda: "other")
-    runs, _ = played([1], file)
+    runs, _ = run_campaign([1], file)
     assert not runs[1].known
 
 
@@ -221,11 +221,11 @@ def test_what_no_judge_could_tell_is_said() -> None:
 )
 def test_a_damaged_or_foreign_line_is_refused(tmp_path: Path, line: bytes, reason: str) -> None:
     file = tmp_path / "results.jsonl"
-    played([1, 2], file)
+    run_campaign([1, 2], file)
     whole = file.read_bytes() + line
     file.write_bytes(whole)
     with pytest.raises(Unreadable) as refusal:
-        played([1, 2], file)
+        run_campaign([1, 2], file)
     assert refusal.value.line == 3
     assert reason in refusal.value.reason
     assert file.read_bytes() == whole
@@ -236,22 +236,22 @@ def test_a_line_in_the_midst_of_which_a_campaign_was_killed_is_played_again(
     tmp_path: Path, kept: int
 ) -> None:
     file = tmp_path / "results.jsonl"
-    played([1, 2], file)
+    run_campaign([1, 2], file)
     first, second = file.read_bytes().splitlines(keepends=True)
     file.write_bytes(first + second[:kept])
-    _, summary = played([1, 2], file)
+    _, summary = run_campaign([1, 2], file)
     assert (summary.runs, summary.known) == (2, 1)
     assert len(file.read_bytes().splitlines()) == 2
-    assert all(run.known for run in played([1, 2], file)[0].values())
+    assert all(run.known for run in run_campaign([1, 2], file)[0].values())
 
 
 def test_what_is_no_file_is_refused() -> None:
     with pytest.raises(Unreadable, match="no regular file"):
-        played([1], Path("/dev/null"))
+        run_campaign([1], Path("/dev/null"))
 
 
 def test_of_two_hundred_seeds_fifty_have_five_members_and_ten_are_upgraded() -> None:
-    names = [name for seed in parse("1..200") for name in profile_of(seed, "mixed")]
+    names = [name for seed in parse_seeds("1..200") for name in profile_of(seed, "mixed")]
     assert Counter(names) == {"three": 140, "five": 50, "upgrade": 10}
     assert profile_of(3, "both") == ("three", "five")
     assert profile_of(3, "five") == ("five",)

@@ -9,17 +9,17 @@ import pytest
 
 from chaos.history import Operation
 from chaos.simulation.clients.agents import SimAgent
-from chaos.simulation.profiles import PROFILES, Way, replace
 from chaos.simulation.cluster.world import World
+from chaos.simulation.profiles import PROFILES, ClientMode, replace
 from chaos.workloads.caller import PATIENCE
 
 IDLE = replace(PROFILES["three"], clients=0)
 
 
-class House:
+class Harness:
     """A cluster without background load, and one agent."""
 
-    def __init__(self, way: Way) -> None:
+    def __init__(self, way: ClientMode) -> None:
         self.way = way
         self.world = World(1, profile=IDLE, way=way)
         self.world.begin()
@@ -59,97 +59,97 @@ class House:
         return seen.pop() if len(seen) == 1 else (-1, -1)
 
 
-@pytest.fixture(params=["desk", "http", "stream"])
-def house(request: pytest.FixtureRequest) -> Iterator[House]:
-    house = House(request.param)
-    yield house
-    house.world.loop.close()
+@pytest.fixture(params=["direct", "http", "stream"])
+def sim(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    sim = Harness(request.param)
+    yield sim
+    sim.world.loop.close()
 
 
-def test_an_answer_has_status_body_and_revision(house: House) -> None:
-    for node in house.world.members:
-        taken = house.ask("lock.acquire", node=node, name=node, owner="a", ttl=30.0)
+def test_an_answer_has_status_body_and_revision(sim: Harness) -> None:
+    for node in sim.world.members:
+        taken = sim.ask("lock.acquire", node=node, name=node, owner="a", ttl=30.0)
         assert (taken.outcome, taken.status) == ("ok", 200)
         assert taken.answer["holder"] == {"owner": "a"}
         assert taken.revision is not None
         assert 0 < taken.end - taken.begin < 50_000_000
-    refused = house.ask("lock.acquire", name="n1", owner="b", ttl=1.0)
+    refused = sim.ask("lock.acquire", name="n1", owner="b", ttl=1.0)
     assert (refused.outcome, refused.status, refused.slug) == ("refused", 409, "lock-held")
 
 
-def test_requests_of_one_connection_follow_each_other(house: House) -> None:
-    revisions = [house.ask("session.open", node="n1", ttl=5.0).revision or 0 for _ in range(5)]
+def test_requests_of_one_connection_follow_each_other(sim: Harness) -> None:
+    revisions = [sim.ask("session.open", node="n1", ttl=5.0).revision or 0 for _ in range(5)]
     assert revisions == sorted(set(revisions))
-    assert house.world.loop.net.connections("c1", "n1") == 1
+    assert sim.world.loop.net.connections("c1", "n1") == 1
 
 
-def test_a_node_that_does_not_run_was_never_asked(house: House) -> None:
-    down = house.follower()
-    house.ask("lock.read", node=down, name="a")
-    house.world.kill(down)
-    house.world.run(0.1)  # the reset arrives
-    assert house.ask("lock.read", node=down, name="a").outcome == "never-sent"
+def test_a_node_that_does_not_run_was_never_asked(sim: Harness) -> None:
+    down = sim.follower()
+    sim.ask("lock.read", node=down, name="a")
+    sim.world.kill(down)
+    sim.world.run(0.1)  # the reset arrives
+    assert sim.ask("lock.read", node=down, name="a").outcome == "never-sent"
 
 
-def test_a_node_killed_under_a_request_leaves_its_outcome_unknown(house: House) -> None:
-    node = house.follower()
-    house.ask("lock.acquire", name="a", owner="x", ttl=30.0)
-    task = house.begin(
-        house.agent.ask("lock.acquire", node=node, name="a", owner="y", ttl=1.0, wait=5.0)
+def test_a_node_killed_under_a_request_leaves_its_outcome_unknown(sim: Harness) -> None:
+    node = sim.follower()
+    sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
+    task = sim.begin(
+        sim.agent.ask("lock.acquire", node=node, name="a", owner="y", ttl=1.0, wait=5.0)
     )
-    house.world.until(lambda: house.queue("a") == (1, 1), 5, "it waits")
-    house.world.kill(node)
-    house.world.until(task.done, 1, "the caller hears of it")
-    heard: Operation = task.result()
-    assert heard.outcome == "unknown"
-    assert heard.status is None
+    sim.world.until(lambda: sim.queue("a") == (1, 1), 5, "it waits")
+    sim.world.kill(node)
+    sim.world.until(task.done, 1, "the caller hears of it")
+    result: Operation = task.result()
+    assert result.outcome == "unknown"
+    assert result.status is None
 
 
-def test_a_paused_node_is_waited_for_until_patience_ends(house: House) -> None:
-    node = house.follower()
-    house.world.pause(node)
-    heard = house.ask("lock.read", node=node, name="a")
+def test_a_paused_node_is_waited_for_until_patience_ends(sim: Harness) -> None:
+    node = sim.follower()
+    sim.world.pause(node)
+    result = sim.ask("lock.read", node=node, name="a")
     # The kernel accepts the connection, but a stream sends nothing before its handshake.
-    assert heard.outcome == ("never-sent" if house.way == "stream" else "unknown")
-    assert heard.end - heard.begin == pytest.approx(PATIENCE * 1e9, rel=0.01)
+    assert result.outcome == ("never-sent" if sim.way == "stream" else "unknown")
+    assert result.end - result.begin == pytest.approx(PATIENCE * 1e9, rel=0.01)
 
 
-def test_a_node_that_is_cut_off_from_a_client_does_not_hear_it(house: House) -> None:
-    house.world.loop.net.cut("c1", "n1")
-    assert house.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).outcome == (
+def test_a_node_that_is_cut_off_from_a_client_does_not_hear_it(sim: Harness) -> None:
+    sim.world.loop.net.cut("c1", "n1")
+    assert sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).outcome == (
         "never-sent"
     )
-    house.world.loop.net.heal("c1", "n1")
-    assert house.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).ok
+    sim.world.loop.net.heal("c1", "n1")
+    assert sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).ok
 
 
-def test_who_hangs_up_gives_back_the_place_in_the_queue(house: House) -> None:
-    house.ask("lock.acquire", name="a", owner="x", ttl=30.0)
-    hasty = house.caller("c1.hasty", impatient=1.0)
-    task = house.begin(hasty.ask("lock.acquire", name="a", owner="y", ttl=1.0, wait=20.0))
-    house.world.until(task.done, 1, "it hangs up")
+def test_who_hangs_up_gives_back_the_place_in_the_queue(sim: Harness) -> None:
+    sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
+    hasty = sim.caller("c1.hasty", impatient=1.0)
+    task = sim.begin(hasty.ask("lock.acquire", name="a", owner="y", ttl=1.0, wait=20.0))
+    sim.world.until(task.done, 1, "it hangs up")
     assert task.result().outcome == "unknown"
-    house.world.until(lambda: house.queue("a") == (1, 0), 2, "nobody waits any more")
+    sim.world.until(lambda: sim.queue("a") == (1, 0), 2, "nobody waits any more")
 
 
-def test_who_hangs_up_gives_back_the_grant_too(house: House) -> None:
-    holder = house.ask("lock.acquire", name="a", owner="x", ttl=30.0)
-    task = house.begin(house.agent.ask("lock.acquire", name="a", owner="y", ttl=30.0, wait=20.0))
-    house.world.until(lambda: house.queue("a") == (1, 1), 5, "it waits")
+def test_who_hangs_up_gives_back_the_grant_too(sim: Harness) -> None:
+    holder = sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
+    task = sim.begin(sim.agent.ask("lock.acquire", name="a", owner="y", ttl=30.0, wait=20.0))
+    sim.world.until(lambda: sim.queue("a") == (1, 1), 5, "it waits")
     # The response is in flight when the client disconnects.
-    house.begin(
-        house.caller("c1.b").ask("lock.release", name="a", owner="x", token=holder.answer["token"])
+    sim.begin(
+        sim.caller("c1.b").ask("lock.release", name="a", owner="x", token=holder.answer["token"])
     )
-    with house.world.loop.host("c1"):
-        house.world.loop.call_soon(house.agent.close)
-    house.world.until(task.done, 1, "it heard")
-    house.world.until(lambda: house.queue("a") == (0, 0), 3, "the grant is given back")
+    with sim.world.loop.host("c1"):
+        sim.world.loop.call_soon(sim.agent.close)
+    sim.world.until(task.done, 1, "it heard")
+    sim.world.until(lambda: sim.queue("a") == (0, 0), 3, "the grant is given back")
 
 
 def test_the_hot_path_is_in_play_where_clients_speak_http() -> None:
-    house = House("http")
-    house.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0)
-    process = house.world.members["n1"].process
+    sim = Harness("http")
+    sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0)
+    process = sim.world.members["n1"].process
     assert process is not None
     assert process.manager.hot is not None
     assert process.manager.hot.taken == 1

@@ -15,15 +15,15 @@ from chaos.simulation.runner import command
 from cluster.environment import ROOT
 from tests.chaos.simulation import fake_simulation as fake
 
-Stories = list[tuple[int, str, Path]]
+Reports = list[tuple[int, str, Path]]
 
 
-def run(*arguments: str, stories: Stories | None = None) -> int:
+def run(*arguments: str, reports: Reports | None = None) -> int:
     """Run `simulate` on fake runs and return its exit status; record calls of `explain`."""
 
-    def explain(seed: int, profile: Profile, out: Path, say: command.Say) -> int:
-        assert stories is not None
-        stories.append((seed, profile.name, out))
+    def explain(seed: int, profile: Profile, out: Path, echo: command.Echo) -> int:
+        assert reports is not None
+        reports.append((seed, profile.name, out))
         return 0
 
     parser = argparse.ArgumentParser()
@@ -59,14 +59,14 @@ def test_a_single_seed_shows_its_trace(capsys: pytest.CaptureFixture[str]) -> No
 
 def test_a_story_is_handed_on(tmp_path: Path) -> None:
     page = tmp_path / "page.html"
-    stories: Stories = []
-    assert run("--explain", "17", "--out", str(page), stories=stories) == 0
-    assert run("--explain", "16", stories=stories) == 0
-    assert stories == [(17, "three", page), (16, "five", Path("seed-16.html"))]
+    reports: Reports = []
+    assert run("--explain", "17", "--out", str(page), reports=reports) == 0
+    assert run("--explain", "16", reports=reports) == 0
+    assert reports == [(17, "three", page), (16, "five", Path("seed-16.html"))]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (("--seeds", "1..x"), "character 4: 'x' is no digit"),
         ((), "give either --seeds RANGE or --explain SEED"),
@@ -89,10 +89,10 @@ def test_a_story_is_handed_on(tmp_path: Path) -> None:
 def test_what_cannot_be_is_refused_with_64(
     capsys: pytest.CaptureFixture[str],
     arguments: tuple[str, ...],
-    says: str,
+    message: str,
 ) -> None:
     assert run(*arguments) == 64
-    assert says in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 INTERRUPTED = """

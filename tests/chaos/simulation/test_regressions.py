@@ -1,7 +1,7 @@
 """Scripted regression tests for bugs found by the simulation."""
 
-from chaos.simulation.profiles import PROFILES, replace
 from chaos.simulation.cluster.world import World
+from chaos.simulation.profiles import PROFILES, replace
 from raftcoord.consensus.node import Node, Outcome
 
 
@@ -83,10 +83,10 @@ def test_a_keepalive_that_was_answered_counts_from_when_it_was_asked() -> None:
         world.kill(down)
         work, space.work, space.full = space.work, lambda: None, True
 
-        def room() -> None:
+        def free_space() -> None:
             space.full, space.work = False, work
 
-        world.loop.later(world.loop.time() + 2.3, room)
+        world.loop.later(world.loop.time() + 2.3, free_space)
         keeping = [world.loop.create_task(keep(number, session)) for number in range(6)]
         for task in keeping:
             await task
@@ -123,11 +123,11 @@ def test_a_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
     cut(world, [removed], others)
     world.run(1.0)
     world.kill(removed)
-    told: list[Outcome] = []
+    reports: list[Outcome] = []
     with world.loop.host(leader):
-        node(world, leader).remove(removed, told.append)
-    world.until(lambda: bool(told), 5, "it is removed")
-    assert told[0].kind == "applied"
+        node(world, leader).remove(removed, reports.append)
+    world.until(lambda: bool(reports), 5, "it is removed")
+    assert reports[0].kind == "applied"
     world.loop.net.heal_all()
     world.start(removed)
     linked = lambda: removed in node(world, leader)._net.connected  # noqa: E731

@@ -8,12 +8,12 @@ import pytest
 
 from chaos.history import Unreadable
 from chaos.simulation import schedule
-from chaos.simulation.faults import FAULTS, Act, Fault
-from chaos.simulation.runtime.loop import VirtualLoop
+from chaos.simulation.cluster.world import World
+from chaos.simulation.faults import FAULTS, Fault, FaultContext
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import PROFILES, Profile, replace
-from chaos.simulation.schedule import Trouble, draw, read, write
-from chaos.simulation.cluster.world import World
+from chaos.simulation.runtime.loop import VirtualLoop
+from chaos.simulation.schedule import Nemesis, draw, read, write
 
 THREE = PROFILES["three"]
 
@@ -25,7 +25,7 @@ def test_a_seed_is_one_schedule() -> None:
         steps = draw(seed, THREE)
         times = [step.at for step in steps]
         assert times == sorted(times)
-        assert all(schedule.BEGIN < at < THREE.seconds for at in times)
+        assert all(schedule.WARMUP < at < THREE.seconds for at in times)
         assert {step.fault for step in steps} <= FAULTS.keys()
 
 
@@ -93,45 +93,45 @@ def test_an_unreadable_schedule_is_refused_with_line_and_reason(
     assert str(error.value).startswith(f"{file}, line 3: ")
 
 
-class _Noted:
+class _StubWorld:
     """Stub of a world with only a loop, and fake faults that log their actions."""
 
     def __init__(self) -> None:
         self.log: list[tuple[float, str]] = []
         self.loop = VirtualLoop(1)
-        self.told: list[tuple[str, str]] = []
+        self.reports: list[tuple[str, str]] = []
 
     def say(self, text: str) -> None:
         self.log.append((round(self.loop.time() - 1000, 3), text))
 
     def note_fault(self, name: str, detail: str) -> None:
-        self.told.append((name, detail))
+        self.reports.append((name, detail))
 
-    def begins(self, act: Act) -> bool:
-        self.say(f"begin {act.rng.randrange(1000)}")
-        act.note("n1")
-        act.after(1.0, self.say, "more")
-        act.until(2.0, self.say, "end")
+    def begins(self, ctx: FaultContext) -> bool:
+        self.say(f"begin {ctx.rng.randrange(1000)}")
+        ctx.note("n1")
+        ctx.after(1.0, self.say, "more")
+        ctx.until(2.0, self.say, "end")
         return True
 
-    def never(self, act: Act) -> bool:
+    def never(self, ctx: FaultContext) -> bool:
         return False
 
 
 @pytest.fixture
-def noted(monkeypatch: pytest.MonkeyPatch) -> _Noted:
-    noted = _Noted()
-    for do in (noted.begins, noted.never):
+def stub(monkeypatch: pytest.MonkeyPatch) -> _StubWorld:
+    stub = _StubWorld()
+    for do in (stub.begins, stub.never):
         monkeypatch.setitem(FAULTS, do.__name__, Fault(do.__name__, do, 1))
-    return noted
+    return stub
 
 
-def test_steps_are_done_at_their_times_each_with_its_own_draws(noted: _Noted) -> None:
+def test_steps_are_done_at_their_times_each_with_its_own_draws(stub: _StubWorld) -> None:
     steps = (Step(1.0, "begins", 5), Step(1.5, "never", 6), Step(2.5, "begins", 5))
-    trouble = Trouble(cast(World, noted), steps)
-    noted.loop.run_until(1010)
-    drawn = noted.log[0][1]
-    assert noted.log == [
+    nemesis = Nemesis(cast(World, stub), steps)
+    stub.loop.run_until(1010)
+    drawn = stub.log[0][1]
+    assert stub.log == [
         (1.0, drawn),
         (2.0, "more"),
         (2.5, drawn),
@@ -139,19 +139,19 @@ def test_steps_are_done_at_their_times_each_with_its_own_draws(noted: _Noted) ->
         (3.5, "more"),
         (4.5, "end"),
     ]
-    assert trouble.done == {"begins": 2}
-    assert noted.told == [("begins", what) for what in ("n1", "n1", "over", "over")]
-    trouble.end()
-    assert len(noted.log) == 6
+    assert nemesis.done == {"begins": 2}
+    assert stub.reports == [("begins", what) for what in ("n1", "n1", "over", "over")]
+    nemesis.end()
+    assert len(stub.log) == 6
 
 
-def test_in_the_end_all_is_undone_at_once_and_nothing_begins(noted: _Noted) -> None:
+def test_in_the_end_all_is_undone_at_once_and_nothing_begins(stub: _StubWorld) -> None:
     steps = (Step(1.0, "begins", 5), Step(1.2, "begins", 6), Step(3.0, "begins", 7))
-    trouble = Trouble(cast(World, noted), steps)
-    noted.loop.run_until(1001.5)
-    assert len(noted.log) == 2
-    trouble.end()
-    assert [text for _, text in noted.log[2:]] == ["end", "end"]
-    noted.loop.run_until(1010)
-    assert len(noted.log) == 4
-    assert trouble.done == {"begins": 2}
+    nemesis = Nemesis(cast(World, stub), steps)
+    stub.loop.run_until(1001.5)
+    assert len(stub.log) == 2
+    nemesis.end()
+    assert [text for _, text in stub.log[2:]] == ["end", "end"]
+    stub.loop.run_until(1010)
+    assert len(stub.log) == 4
+    assert nemesis.done == {"begins": 2}

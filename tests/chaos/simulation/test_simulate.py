@@ -7,19 +7,19 @@ import gc
 import pytest
 
 from chaos.checkers.linear import search
-from chaos.simulation.runner.campaign import profile_of
+from chaos.simulation.cluster.world import World
 from chaos.simulation.observer import Observer
 from chaos.simulation.outcome import Outcome
 from chaos.simulation.profiles import PROFILES, replace
-from chaos.simulation.simulate import simulate, way_of
+from chaos.simulation.runner.campaign import profile_of
+from chaos.simulation.simulate import client_mode, simulate
 from chaos.simulation.violation import Violation
-from chaos.simulation.cluster.world import World
 
 THREE, FIVE = PROFILES["three"], PROFILES["five"]
 CALM = replace(THREE, seconds=4.0)
 
 
-def judged(outcome: Outcome) -> Outcome:
+def assert_valid(outcome: Outcome) -> Outcome:
     """Assert that the run is valid and not trivial."""
     assert outcome.broken is None, outcome.broken
     assert outcome.counts["ok"] > 100, "the run says nothing: hardly anything was acknowledged"
@@ -29,26 +29,26 @@ def judged(outcome: Outcome) -> Outcome:
 
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_three_members_under_all_faults(seed: int) -> None:
-    judged(simulate(seed, THREE))
+    assert_valid(simulate(seed, THREE))
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_five_members_and_a_spare_under_all_faults(seed: int) -> None:
-    judged(simulate(seed, FIVE))
+    assert_valid(simulate(seed, FIVE))
 
 
 @pytest.mark.parametrize(("seed", "way"), [(61, "http"), (21, "stream")])
 def test_clients_that_come_by_the_door(seed: int, way: str) -> None:
-    assert judged(simulate(seed, THREE)).way == way
+    assert assert_valid(simulate(seed, THREE)).way == way
 
 
 @pytest.mark.parametrize("way", ["http", "stream"])
 def test_both_profiles_have_their_share_of_clients_that_come_by_the_door(way: str) -> None:
-    coming = [seed for seed in range(1, 401) if way_of(seed, THREE) == way]
+    coming = [seed for seed in range(1, 401) if client_mode(seed, THREE) == way]
     assert len(coming) == 200 // THREE.http_every
     played = [profile_of(seed, "mixed") for seed in coming]
     assert played.count(("three",)) == played.count(("five",)) == len(coming) // 2
-    assert {way_of(seed, replace(THREE, http_every=0)) for seed in range(100)} == {"desk"}
+    assert {client_mode(seed, replace(THREE, http_every=0)) for seed in range(100)} == {"direct"}
 
 
 def test_what_no_judge_could_tell_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,7 +85,7 @@ def test_nothing_is_left_of_a_run_when_it_is_over() -> None:
 
 def test_an_observer_ends_a_run_at_once() -> None:
     class Strict(Observer):
-        def looked(self, time: float, world: World) -> None:
+        def tick(self, time: float, world: World) -> None:
             if time - world.began > 1.9:
                 raise Violation("bounds", "enough")
 
@@ -97,7 +97,7 @@ def test_an_observer_ends_a_run_at_once() -> None:
 
 def test_a_bug_of_an_observer_is_no_violation() -> None:
     class Wrong(Observer):
-        def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+        def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
             raise KeyError("wrong")
 
     with pytest.raises(KeyError, match="wrong"):

@@ -19,7 +19,7 @@ for name, seed in (("three", 3), ("three", 21), ("five", 5), ("three", 61), ("th
 """
 
 
-def told_by(python: str, hash_seed: str) -> list[str]:
+def traces_of(python: str, hash_seed: str) -> list[str]:
     """Run `PROGRAM` in this interpreter and return its output lines."""
     finished = subprocess.run(
         [python, "-c", PROGRAM],
@@ -42,19 +42,19 @@ def is_equipped(python: str, minor: int) -> bool:
 
 @pytest.fixture(scope="module")
 def here() -> list[str]:
-    return told_by(sys.executable, "0")
+    return traces_of(sys.executable, "0")
 
 
 def test_the_runs_say_something(here: list[str]) -> None:
     assert len(here) == 5
     assert all(line.endswith("None") and "('ok', " in line for line in here), here
-    assert [line.split()[3] for line in here] == ["desk", "stream", "desk", "http", "desk"]
+    assert [line.split()[3] for line in here] == ["direct", "stream", "direct", "http", "direct"]
     assert len({line.split()[2] for line in here}) == 4
     assert here[0] == here[4], "a run depends on what the process did before"
 
 
 def test_hash_seeds_do_not_matter(here: list[str]) -> None:
-    assert told_by(sys.executable, "4242") == here
+    assert traces_of(sys.executable, "4242") == here
 
 
 @pytest.mark.parametrize("minor", [11, 12, 13, 14, 15])
@@ -63,6 +63,6 @@ def test_other_pythons_play_the_same_run(here: list[str], minor: int) -> None:
         pytest.skip("it is this one")
     for python in candidates(minor):
         if is_equipped(python, minor):
-            assert told_by(python, "7") == here
+            assert traces_of(python, "7") == here
             return
     pytest.skip(f"no Python 3.{minor} with all packages is present; see RAFTCOORD_PYTHONS")

@@ -50,7 +50,7 @@ _BY_NODES = (AdvanceClock, RaiseLevel, NoteCallbacks, CancelAcquire)
 _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
 
 
-class _Books(NamedTuple):
+class _Tables(NamedTuple):
     """The access tables after a revision."""
 
     revision: int
@@ -69,7 +69,7 @@ class _Books(NamedTuple):
             for rule in self.roles.get(role, ())
         )
 
-    def changed(self, revision: int, command: AnyCommand) -> _Books | None:
+    def changed(self, revision: int, command: AnyCommand) -> _Tables | None:
         """Return the tables after this command, or None if it does not change them."""
         roles, identities = {**self.roles}, {**self.identities}
         credentials = {**self.credentials}
@@ -85,60 +85,62 @@ class _Books(NamedTuple):
             identities[command.name] = command.roles
         elif isinstance(command, DeleteIdentity):
             del identities[command.name]
-            credentials = {key: who for key, who in credentials.items() if who != command.name}
+            credentials = {
+                key: owner for key, owner in credentials.items() if owner != command.name
+            }
         elif isinstance(command, PutCredential):
             credentials[command.credential] = command.identity
         elif isinstance(command, DeleteCredential):
             del credentials[command.credential]
         else:
             return None
-        return _Books(revision, roles, identities, credentials)
+        return _Tables(revision, roles, identities, credentials)
 
 
-class Access(Observer):
+class AccessModel(Observer):
     """Model of roles, identities and credentials."""
 
     def __init__(self) -> None:
-        self._books = [_Books(0, {}, {}, {})]
+        self._history = [_Tables(0, {}, {}, {})]
         self._waiting: dict[RequestId, str] = {}
-        self._asked: dict[str, Invoke] = {}
+        self._pending: dict[str, Invoke] = {}
 
     def read(self, entry: Entry) -> None:
         self._judge_waits(entry)
         envelope = entry.envelope
         if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
             return
-        books, command = self._books[-1], envelope.command
+        tables, command = self._history[-1], envelope.command
         assert not isinstance(command, Batch), "the chronicle divides it"
-        if books.credentials and not isinstance(command, _BY_NODES):
-            self._judge(entry, books, envelope.identity, envelope.credential, command)
+        if tables.credentials and not isinstance(command, _BY_NODES):
+            self._judge(entry, tables, envelope.identity, envelope.credential, command)
         if isinstance(entry.reply, Queued):
             request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
             self._waiting[request] = envelope.identity
-        after = books.changed(entry.revision, command)
+        after = tables.changed(entry.revision, command)
         if after is not None:
-            self._books.append(after)
+            self._history.append(after)
             if after.credentials and not any(
-                after.allows(who, "admin", "") for who in after.credentials.values()
+                after.allows(owner, "admin", "") for owner in after.credentials.values()
             ):
                 text = f"after entry {entry.number} nobody can change access any more"
                 raise Violation(ACCESS, text)
 
     def _judge(
-        self, entry: Entry, books: _Books, identity: str, credential: str, command: AnyCommand
+        self, entry: Entry, tables: _Tables, identity: str, credential: str, command: AnyCommand
     ) -> None:
         if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
             return
         text = f"entry {entry.number} does {type(command).__name__} for {identity or 'nobody'}"
-        if books.credentials.get(credential) != identity:
+        if tables.credentials.get(credential) != identity:
             raise Violation(ACCESS, f"{text}, by a credential that stands for nobody")
         for name in _names(command):
-            if not books.allows(identity, "write", name):
+            if not tables.allows(identity, "write", name):
                 raise Violation(ACCESS, f"{text}, who may not, to {name or 'everything'}")
 
     def _judge_waits(self, entry: Entry) -> None:
         """Check ended waits against the old tables: deadlines fire before the entry's command."""
-        books = self._books[-1]
+        tables = self._history[-1]
         for event in entry.events:
             if event.kind not in ("lock.granted", "lock.wait-ended"):
                 continue
@@ -146,9 +148,9 @@ class Access(Observer):
             forbidden = isinstance(error, Forbidden | Unauthenticated)
             for request in event.data.requests:
                 identity = self._waiting.pop(request, None)
-                if identity is None or identity == OPERATOR or not books.credentials:
+                if identity is None or identity == OPERATOR or not tables.credentials:
                     continue
-                may = books.allows(identity, "write", event.key)
+                may = tables.allows(identity, "write", event.key)
                 if forbidden and may:
                     text = f"entry {entry.number} ends {identity}'s wait for {event.key}"
                     raise Violation(ACCESS, f"{text}, who may have it")
@@ -160,25 +162,25 @@ class Access(Observer):
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.kind in _VERBS:
-            self._asked[line.id] = line
+            self._pending[line.id] = line
 
-    def answered(self, time: float, line: Result) -> None:
-        asked = self._asked.pop(line.id, None)
-        if asked is None or line.status is None or line.status >= 500 or line.revision is None:
+    def completed(self, time: float, line: Result) -> None:
+        request = self._pending.pop(line.id, None)
+        if request is None or line.status is None or line.status >= 500 or line.revision is None:
             return
         if line.slug in (Forbidden.slug, Unauthenticated.slug):
             return
-        public = str(asked.arguments["credential"]).partition(".")[0]
-        name, verb = str(asked.arguments["name"]), _VERBS[asked.kind]
-        later = [books for books in self._books if books.revision > line.revision]
-        then = self._books[len(self._books) - len(later) - 1]
-        for books in (then, *later):
-            if not books.credentials:
+        public = str(request.arguments["credential"]).partition(".")[0]
+        name, verb = str(request.arguments["name"]), _VERBS[request.kind]
+        later = [tables for tables in self._history if tables.revision > line.revision]
+        then = self._history[len(self._history) - len(later) - 1]
+        for tables in (then, *later):
+            if not tables.credentials:
                 return
-            who = books.credentials.get(public)
-            if who is not None and books.allows(who, verb, name):
+            owner = tables.credentials.get(public)
+            if owner is not None and tables.allows(owner, verb, name):
                 return
-        text = f"{asked.node} answers {asked.kind} of {name} with {line.status} at revision"
+        text = f"{request.node} answers {request.kind} of {name} with {line.status} at revision"
         raise Violation(ACCESS, f"{text} {line.revision}, and the caller may not hear it since")
 
 

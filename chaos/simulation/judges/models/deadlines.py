@@ -27,7 +27,7 @@ ROOM_AGAIN = 2.0
 """Virtual seconds allowed for catching up after a full disk."""
 
 
-class Due(Observer):
+class DeadlineModel(Observer):
     """All pending deadlines. Must read each entry after the models that set them."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class Due(Observer):
             text = f"{_name(key)} ends in entry {entry.number}, at {entry.clock} ms,"
             raise Violation(LEASES, f"{text} {deadline - entry.clock} ms before its time")
         terms = entry.term - self._term
-        if entry.clock - deadline > LATE + PER_TERM * terms and not self._had_no_room(entry):
+        if entry.clock - deadline > LATE + PER_TERM * terms and not self._was_full(entry):
             text = (
                 f"{_name(key)} was due at {deadline} ms; the first entry that carries the time,"
                 f" {entry.number}, says {entry.clock} ms"
@@ -83,7 +83,7 @@ class Due(Observer):
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         self._appended.setdefault(index, time)
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         if self._is_full():
             self._full_at = time
 
@@ -101,7 +101,7 @@ class Due(Observer):
                 raise Violation(LEASES, f"{text}, at {clock} ms")
             heappop(heap)
 
-    def _had_no_room(self, entry: Entry) -> bool:
+    def _was_full(self, entry: Entry) -> bool:
         """Return whether a disk was full shortly before this entry or since the previous one."""
         written = self._appended.get(entry.number, entry.time)
         since = min(written - ROOM_AGAIN, self._read_at)

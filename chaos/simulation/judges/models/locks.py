@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import AT_ONCE, LEASES, Due
-from chaos.simulation.judges.models.queues import ALONE, Holder, Place, Wish
-from chaos.simulation.judges.models.sessions import Sessions
-from chaos.simulation.judges.models.waiting import ONE_HOLDER, Waiting, asks_for_all, request_of
+from chaos.simulation.judges.models.deadlines import AT_ONCE, LEASES, DeadlineModel
+from chaos.simulation.judges.models.queues import ALL_PERMITS, AcquireOptions, Holder, Waiter
+from chaos.simulation.judges.models.sessions import SessionModel
+from chaos.simulation.judges.models.waiting import ONE_HOLDER, WaitQueues, asks_for_all, request_of
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcquireCancelled,
@@ -48,7 +48,7 @@ class _Grant:
 
     __slots__ = ("closed", "expires", "owner", "session", "since", "times", "token", "ttl", "wish")
 
-    def __init__(self, reply: Granted, wish: Wish, since: int) -> None:
+    def __init__(self, reply: Granted, wish: AcquireOptions, since: int) -> None:
         self.token = reply.token
         self.session = reply.session
         self.owner = reply.owner
@@ -74,14 +74,14 @@ class _Grant:
         return max(now + delay, self.since + self.wish.at_least)
 
 
-class Locks:
+class LockModel:
     """Model of the grants and queues of all locks."""
 
-    def __init__(self, due: Due, sessions: Sessions) -> None:
+    def __init__(self, due: DeadlineModel, sessions: SessionModel) -> None:
         self._due = due
         self._sessions = sessions
         self._grants: dict[str, dict[int, _Grant]] = {}
-        self._waiting = Waiting(due, sessions, self._has)
+        self._waiting = WaitQueues(due, sessions, self._has)
         self._newest = 0
 
     def guards(self, name: str, token: int, clock: int) -> bool:
@@ -120,11 +120,11 @@ class Locks:
                 continue
             waiting.touched[event.key] = None
         if command is not None:
-            self._check_answer(entry, command)
+            self._check_reply(entry, command)
         if waiting.touched:
             self._check_touched(entry)
         if self._sessions.ended:
-            self._gone_hold_nothing(entry)
+            self._check_ended_sessions(entry)
 
     def _check_touched(self, entry: Entry) -> None:
         """Check the queues that changed, and the machine's tables if the entry ends here."""
@@ -150,14 +150,14 @@ class Locks:
             text = f"entry {entry.number} grants {name} with token {reply.token} after"
             raise Violation(TOKENS, f"{text} {self._newest}")
         self._newest = reply.token
-        self._check_room(entry, name, reply, None)
+        self._check_permits(entry, name, reply, None)
         place = self._waiting.place_of(entry, name, data)
         if place is None:
             wish = self._taken(entry, name, data)
         else:
             self._waiting.serve(entry, name, place, data)
             wish = place.wish
-        self._check_room(entry, name, reply, wish)
+        self._check_permits(entry, name, reply, wish)
         grant = _Grant(reply, wish, entry.now)
         self._grants.setdefault(name, {})[reply.token] = grant
         ends = []
@@ -174,18 +174,22 @@ class Locks:
             text = f"entry {entry.number} grants {name} for {reply.expires_in} ms; it has"
             raise Violation(LEASES, f"{text} {left} ms")
 
-    def _there(self, entry: Entry, name: str) -> list[_Grant]:
+    def _occupying(self, entry: Entry, name: str) -> list[_Grant]:
         """Return the grants that occupy permits of the lock."""
         grants = self._grants.get(name, {})
-        for token in [one.token for one in grants.values() if (one.closed or ALONE) <= entry.clock]:
+        for token in [
+            one.token for one in grants.values() if (one.closed or ALL_PERMITS) <= entry.clock
+        ]:
             del grants[token]
         if not grants:
             self._grants.pop(name, None)
         return list(grants.values())
 
-    def _check_room(self, entry: Entry, name: str, reply: Granted, wish: Wish | None) -> None:
+    def _check_permits(
+        self, entry: Entry, name: str, reply: Granted, wish: AcquireOptions | None
+    ) -> None:
         """Check that enough permits are free; at least one if the options are not yet known."""
-        others = self._there(entry, name)
+        others = self._occupying(entry, name)
         if not others:
             return
         held = others[0]
@@ -197,13 +201,13 @@ class Locks:
             what = "holds it" if held.closed is None else f"keeps it closed until {held.closed}"
             raise Violation(ONE_HOLDER, f"{text} {held.owner} {what} (token {held.token})")
 
-    def _taken(self, entry: Entry, name: str, data: LockGranted) -> Wish:
+    def _taken(self, entry: Entry, name: str, data: LockGranted) -> AcquireOptions:
         """Check a grant to a client that did not wait, and return its options."""
         envelope = entry.envelope
         command = None if envelope is None or not entry.fresh else envelope.command
-        who = (data.reply.session, data.reply.owner)
+        client = (data.reply.session, data.reply.owner)
         if envelope is None or not (
-            who == asks_for_all(entry, name)
+            client == asks_for_all(entry, name)
             if isinstance(command, AcquireLocks)
             else isinstance(command, AcquireLock | SimpleLock)
             and data.requests == (request_of(envelope),)
@@ -212,10 +216,10 @@ class Locks:
             text = f"entry {entry.number} grants {name} to {data.reply.owner}, who did not ask"
             raise Violation(ONE_HOLDER, text)
         assert isinstance(command, AcquireLock | AcquireLocks | SimpleLock)
-        if not self._waiting.passes(entry, name, (who[0], envelope.identity, who[1])):
+        if not self._waiting.passes(entry, name, (client[0], envelope.identity, client[1])):
             text = f"entry {entry.number} grants {name} to {data.reply.owner} past its queue"
             raise Violation(ONE_HOLDER, text)
-        return Wish.of(command)
+        return AcquireOptions.of(command)
 
     def _released(self, entry: Entry, name: str, data: LockReleased) -> None:
         grant = self._grants.get(name, {}).get(data.token)
@@ -232,7 +236,7 @@ class Locks:
         elif data.reason == "released" and grant.times > 1:
             text = f"entry {entry.number} ends {name} of token {data.token} with one release"
             raise Violation(ONE_HOLDER, f"{text}, and {grant.owner} has it {grant.times} times")
-        elif not self._asked_for(entry, name, data):
+        elif not self._was_requested(entry, name, data):
             text = f"entry {entry.number} releases {name} of token {data.token} ({data.reason})"
             raise Violation(LEASES, f"{text}, and nobody asked")
         self._due.drop(key)
@@ -240,7 +244,7 @@ class Locks:
         if grant.closed <= entry.now:
             del self._grants[name][data.token]
 
-    def _asked_for(self, entry: Entry, name: str, data: LockReleased) -> bool:
+    def _was_requested(self, entry: Entry, name: str, data: LockReleased) -> bool:
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
         if isinstance(command, ReleaseLock):
             return (command.name, command.token) == (name, data.token)
@@ -252,7 +256,7 @@ class Locks:
             return name in (command.name, *command.others)
         return isinstance(command, ForceRelease) and command.name == name
 
-    def _check_answer(self, entry: Entry, command: Any) -> None:
+    def _check_reply(self, entry: Entry, command: Any) -> None:
         """Check the reply against the model."""
         reply = entry.reply
         if isinstance(command, AcquireLock) and isinstance(reply, Granted):
@@ -266,7 +270,7 @@ class Locks:
             self._refreshed(entry, command)
         elif isinstance(command, AcquireLock | SimpleLock) and isinstance(reply, LockHeld):
             name = command.key if isinstance(command, SimpleLock) else command.name
-            if not self._there(entry, name) and not self._waiting.queue(name):
+            if not self._occupying(entry, name) and not self._waiting.queue(name):
                 text = f"entry {entry.number} refuses {name} as held; nobody holds or awaits it"
                 raise Violation(ONE_HOLDER, text)
         elif isinstance(reply, AcquireCancelled):
@@ -279,7 +283,7 @@ class Locks:
         elif isinstance(reply, Granted) and not entry.events:
             raise Violation(ONE_HOLDER, f"entry {entry.number} answers a grant that did not happen")
         elif isinstance(reply, Deadlock):
-            self._check_circle(entry, reply.fields["cycle"])
+            self._check_cycle(entry, reply.fields["cycle"])
 
     def _check_own(self, entry: Entry, command: AcquireLock, reply: Granted) -> None:
         """Check that the reply contains the caller's own grant."""
@@ -291,8 +295,8 @@ class Locks:
     def _counted(self, entry: Entry, reply: Granted | Released, count: int) -> None:
         """Update the reentrancy count."""
         grant = self._grants.get(reply.name, {}).get(reply.token)
-        who = (reply.session, reply.owner) if isinstance(reply, Granted) else None
-        if grant is None or who not in (None, (grant.session, grant.owner)):
+        client = (reply.session, reply.owner) if isinstance(reply, Granted) else None
+        if grant is None or client not in (None, (grant.session, grant.owner)):
             text = f"entry {entry.number} says {reply.name} is held {count} times, by one who"
             raise Violation(ONE_HOLDER, f"{text} does not have it with token {reply.token}")
         grant.times = count
@@ -304,15 +308,15 @@ class Locks:
                 text = f"entry {entry.number} gives {reply.owner} several locks, and {name}"
                 raise Violation(ONE_HOLDER, f"{text} is not his with token {token}")
 
-    def _check_circle(self, entry: Entry, waits: list[dict[str, Any]]) -> None:
+    def _check_cycle(self, entry: Entry, waits: list[dict[str, Any]]) -> None:
         """Check a reported deadlock: each client waits for a lock that the next holds or awaits."""
         for wait, other in zip(waits, [*waits[1:], waits[0]], strict=True):
-            who, name = (other["session"], other["owner"]), wait["name"]
-            grants = self._there(entry, name)
-            has = any((grant.session, grant.owner) == who for grant in grants)
+            client, name = (other["session"], other["owner"]), wait["name"]
+            grants = self._occupying(entry, name)
+            has = any((grant.session, grant.owner) == client for grant in grants)
             queue = self._waiting.queue(name)
-            if not has and who not in [(holder[0], holder[2]) for holder in queue.holders()]:
-                text = f"entry {entry.number} refuses a wait for a circle that is none: {who[1]}"
+            if not has and client not in [(holder[0], holder[2]) for holder in queue.holders()]:
+                text = f"entry {entry.number} refuses a wait for a circle that is none: {client[1]}"
                 raise Violation(ONE_HOLDER, f"{text} neither has nor awaits {name}")
 
     def _holds(self, entry: Entry, command: RefreshLock | ReleaseLock, grant: _Grant) -> bool:
@@ -342,7 +346,7 @@ class Locks:
         taken = self._permits(entry, name)
         mine, theirs = (taken, waiting), (0, 0)
         if row is not None:
-            theirs = (ALONE if row.token else row.taken, row.waiting)
+            theirs = (ALL_PERMITS if row.token else row.taken, row.waiting)
         if mine != theirs:
             text = f"after entry {entry.number} the tables say of {name} (taken, waiting) {theirs},"
             raise Violation(ONE_HOLDER, f"{text} it is {mine}")
@@ -355,9 +359,9 @@ class Locks:
         self._waiting.tidy(name)
 
     def _permits(self, entry: Entry, name: str) -> int:
-        return sum(grant.wish.permits for grant in self._there(entry, name))
+        return sum(grant.wish.permits for grant in self._occupying(entry, name))
 
-    def _fits(self, entry: Entry, place: Place) -> bool:
+    def _fits(self, entry: Entry, place: Waiter) -> bool:
         """Return whether the waiter heads all its queues and enough permits are free."""
         return all(
             self._permits(entry, name) + place.wish.permits <= place.wish.limit
@@ -365,7 +369,7 @@ class Locks:
             for name in place.names
         )
 
-    def _gone_hold_nothing(self, entry: Entry) -> None:
+    def _check_ended_sessions(self, entry: Entry) -> None:
         ended = self._sessions.ended
         for name, grants in self._grants.items():
             for grant in grants.values():

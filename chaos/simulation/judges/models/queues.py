@@ -11,14 +11,14 @@ from typing import NamedTuple
 from raftcoord.commands import AcquireLock, AcquireLocks, SimpleLock
 from raftcoord.machine.events import RequestId
 
-ALONE = 10**9
+ALL_PERMITS = 10**9
 """Permit count that models a plain lock: an exclusive holder takes all, a shared holder one."""
 
 Holder = tuple[int | None, str, str]
 """Session, identity, owner."""
 
 
-class Wish(NamedTuple):
+class AcquireOptions(NamedTuple):
     """The permits and durations (ms) that an acquire requests."""
 
     permits: int
@@ -29,20 +29,20 @@ class Wish(NamedTuple):
     at_most: int | None
 
     @staticmethod
-    def of(command: AcquireLock | AcquireLocks | SimpleLock) -> Wish:
+    def of(command: AcquireLock | AcquireLocks | SimpleLock) -> AcquireOptions:
         """Extract the options from a command."""
         if isinstance(command, SimpleLock):
-            return Wish(ALONE, ALONE, command.expire, 0, 0, None)
+            return AcquireOptions(ALL_PERMITS, ALL_PERMITS, command.expire, 0, 0, None)
         if isinstance(command, AcquireLocks):
             command = command.single(command.names[0])
         permits, limit = command.permits or 1, command.limit
         if limit is None:
-            permits, limit = 1 if command.mode == "shared" else ALONE, ALONE
+            permits, limit = 1 if command.mode == "shared" else ALL_PERMITS, ALL_PERMITS
         times = (command.ttl, command.delay, command.hold_at_least, command.max_hold)
-        return Wish(permits, limit, *times)
+        return AcquireOptions(permits, limit, *times)
 
 
-class Place:
+class Waiter:
     """One holder's place in the queue.
 
     Attributes:
@@ -54,7 +54,7 @@ class Place:
     __slots__ = ("asked", "holder", "names", "together", "wish")
 
     def __init__(
-        self, holder: Holder, wish: Wish, names: tuple[str, ...], *, together: bool
+        self, holder: Holder, wish: AcquireOptions, names: tuple[str, ...], *, together: bool
     ) -> None:
         self.holder = holder
         self.wish = wish
@@ -67,39 +67,39 @@ class Queue:
     """The waiters of one lock, in arrival order."""
 
     def __init__(self) -> None:
-        self._places: list[Place] = []
+        self._places: list[Waiter] = []
 
     def __len__(self) -> int:
         return len(self._places)
 
-    def head(self) -> Place | None:
+    def head(self) -> Waiter | None:
         return self._places[0] if self._places else None
 
     def holders(self) -> Iterator[Holder]:
         return (place.holder for place in self._places)
 
-    def place(self, request: RequestId) -> Place | None:
+    def place(self, request: RequestId) -> Waiter | None:
         """Return the waiter to which the request belongs."""
         for place in self._places:
             if request in place.asked:
                 return place
         return None
 
-    def own(self, holder: Holder, over: set[RequestId]) -> Place | None:
+    def own(self, holder: Holder, over: set[RequestId]) -> Waiter | None:
         """Return the holder's waiter, unless all its requests are in `over`."""
         for place in self._places:
             if place.holder == holder and not over.issuperset(place.asked):
                 return place
         return None
 
-    def before(self, place: Place | None) -> list[Place]:
+    def before(self, place: Waiter | None) -> list[Waiter]:
         """Return the waiters ahead of `place`, or all if it is None."""
         return self._places[: None if place is None else self._places.index(place)]
 
-    def append(self, place: Place) -> None:
+    def append(self, place: Waiter) -> None:
         self._places.append(place)
 
-    def remove(self, place: Place) -> None:
+    def remove(self, place: Waiter) -> None:
         """Remove the waiter if it is still queued."""
         if place in self._places:
             self._places.remove(place)

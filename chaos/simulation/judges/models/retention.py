@@ -18,7 +18,7 @@ from raftcoord.commands import (
 DECISIONS = "decisions"
 
 
-class _Remembered:
+class _Retained:
     """A transaction's missing acknowledgements, and the length and start of its retention (ms)."""
 
     def __init__(self, waits_for: set[str], retention: int) -> None:
@@ -28,18 +28,18 @@ class _Remembered:
         self.since: int | None = None
 
 
-class Forgetting:
+class RetentionModel:
     """Model of transactions with participants. `forgotten` counts the deleted ones."""
 
     def __init__(self) -> None:
         self.forgotten = 0
-        self._all: dict[int, _Remembered] = {}
+        self._all: dict[int, _Retained] = {}
 
     def read(self, entry: Entry) -> None:
         command = None if entry.envelope is None or not entry.fresh else entry.envelope.command
         if isinstance(command, BeginTransaction) and isinstance(entry.reply, TransactionAnswer):
             retention = bounds.RETENTION if command.retention is None else command.retention
-            self._all[entry.reply.id] = _Remembered(set(command.participants), retention)
+            self._all[entry.reply.id] = _Retained(set(command.participants), retention)
         for event in entry.events:
             if event.kind == "transaction.decided":
                 known = self._all.get(int(event.key))

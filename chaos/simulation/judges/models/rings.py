@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.sessions import Sessions
+from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import DeleteRing, JoinRing, LeaveRing, RingChanged, RingDeleted
 
@@ -11,10 +11,10 @@ RINGS = "one holder"
 """Ring violations are reported under this name, because a session holds its ring members."""
 
 
-class Rings:
+class RingModel:
     """Ring → version, and (ring, member) → session."""
 
-    def __init__(self, sessions: Sessions) -> None:
+    def __init__(self, sessions: SessionModel) -> None:
         self._sessions = sessions
         self._versions: dict[str, int] = {}
         self._members: dict[tuple[str, str], int | None] = {}

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import LEASES, Due
+from chaos.simulation.judges.models.deadlines import LEASES, DeadlineModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import CloseSession, KeepAlive, KeptAlive, OpenSession, SessionOpened
 from raftcoord.errors import SessionGone, UnknownSession
 
 
-class Sessions:
+class SessionModel:
     """Model of all sessions. `ended` holds the ids of those that ended in the last entry read."""
 
-    def __init__(self, due: Due) -> None:
+    def __init__(self, due: DeadlineModel) -> None:
         self.ended: set[int] = set()
         self._due = due
         self._ttl: dict[int, int] = {}

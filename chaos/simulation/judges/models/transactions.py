@@ -7,10 +7,10 @@ at the deciding entry. An abort needs a valid cause. A decision never changes.
 from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import Due
-from chaos.simulation.judges.models.locks import Locks
-from chaos.simulation.judges.models.rings import Rings
-from chaos.simulation.judges.models.sessions import Sessions
+from chaos.simulation.judges.models.deadlines import DeadlineModel
+from chaos.simulation.judges.models.locks import LockModel
+from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcknowledgeTransaction,
@@ -63,10 +63,12 @@ class _Transaction:
         self.rolled_back: set[str] = set()
 
 
-class Decisions:
+class TransactionModel:
     """Model of all transactions of the run."""
 
-    def __init__(self, due: Due, sessions: Sessions, locks: Locks, rings: Rings) -> None:
+    def __init__(
+        self, due: DeadlineModel, sessions: SessionModel, locks: LockModel, rings: RingModel
+    ) -> None:
         self._due = due
         self._sessions = sessions
         self._locks = locks
@@ -106,7 +108,7 @@ class Decisions:
             if known.decision == "abort":
                 known.rolled_back.add(command.participant)
         if command is not None:
-            self._check_answer(entry)
+            self._check_reply(entry)
         if self._sessions.ended:
             self._none_open(entry)
 
@@ -234,26 +236,26 @@ class Decisions:
             return "nobody asked for it"
         return "no cause"
 
-    def _check_answer(self, entry: Entry) -> None:
+    def _check_reply(self, entry: Entry) -> None:
         reply = entry.reply
         if isinstance(reply, TransactionAnswer):
-            self._check_said(entry, reply.id, reply.decision)
+            self._check_decision(entry, reply.id, reply.decision)
         elif isinstance(reply, SimpleAnswer):
             words = {"committed": "commit", "aborted": "abort", "prepared": None}
-            self._check_said(entry, reply.transaction, words[reply.state])
+            self._check_decision(entry, reply.transaction, words[reply.state])
         elif isinstance(reply, TransactionDecided):
             number = reply.fields.get("id", reply.fields.get("transaction"))
             if isinstance(number, int):
-                self._check_said(entry, number, reply.fields.get("decision"))
+                self._check_decision(entry, number, reply.fields.get("decision"))
 
-    def _check_said(self, entry: Entry, number: int, decision: str | None) -> None:
+    def _check_decision(self, entry: Entry, number: int, decision: str | None) -> None:
         known = self._known(entry, number)
-        stands = known.decision
-        if stands is None and not self._is_open(entry, known):
-            stands = "abort"
-        if decision != stands:
+        expected = known.decision
+        if expected is None and not self._is_open(entry, known):
+            expected = "abort"
+        if decision != expected:
             text = f"entry {entry.number} answers {decision} for transaction {number}; it is"
-            raise Violation(DECISIONS, f"{text} {stands or 'open'}")
+            raise Violation(DECISIONS, f"{text} {expected or 'open'}")
 
     def _none_open(self, entry: Entry) -> None:
         ended = self._sessions.ended

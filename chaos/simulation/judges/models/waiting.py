@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.deadlines import LEASES, Due
-from chaos.simulation.judges.models.queues import Holder, Place, Queue, Wish
-from chaos.simulation.judges.models.sessions import Sessions
+from chaos.simulation.judges.models.deadlines import LEASES, DeadlineModel
+from chaos.simulation.judges.models.queues import AcquireOptions, Holder, Queue, Waiter
+from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcquireLock,
@@ -35,7 +35,7 @@ from raftcoord.machine.events import AllLocksGranted, LockGranted, RequestId, Wa
 ONE_HOLDER = "one holder"
 
 
-class Waiting:
+class WaitQueues:
     """The queues of all locks.
 
     Args:
@@ -46,14 +46,14 @@ class Waiting:
     """
 
     def __init__(
-        self, due: Due, sessions: Sessions, holds: Callable[[Holder, str, int], bool]
+        self, due: DeadlineModel, sessions: SessionModel, holds: Callable[[Holder, str, int], bool]
     ) -> None:
         self.touched: dict[str, None] = {}
         self._due = due
         self._sessions = sessions
         self._holds = holds
         self._queues: dict[str, Queue] = {}
-        self._served: dict[Place, set[str]] = {}
+        self._served: dict[Waiter, set[str]] = {}
 
     def queue(self, name: str) -> Queue:
         """Return a lock's queue, which may be empty."""
@@ -89,7 +89,7 @@ class Waiting:
         queues = [self._queues.setdefault(name, Queue()) for name in names]
         place = queues[0].own(holder, over)
         if place is None:
-            place = Place(holder, Wish.of(command), names, together=together)
+            place = Waiter(holder, AcquireOptions.of(command), names, together=together)
             for queue in queues:
                 queue.append(place)
         request = request_of(envelope)
@@ -115,7 +115,7 @@ class Waiting:
                 self._remove(place)
             self._touch(place)
 
-    def _may_end(self, entry: Entry, place: Place, request: RequestId, error: Any) -> bool:
+    def _may_end(self, entry: Entry, place: Waiter, request: RequestId, error: Any) -> bool:
         session = place.holder[0]
         if isinstance(error, SessionGone) and session is not None:
             return not self._sessions.lives(session, entry.clock)
@@ -128,33 +128,33 @@ class Waiting:
             return request == RequestId(command.gateway, command.boot, command.seq)
         return False
 
-    def _remove(self, place: Place) -> None:
+    def _remove(self, place: Waiter) -> None:
         for name in place.names:
             self.queue(name).remove(place)
 
-    def _touch(self, place: Place) -> None:
+    def _touch(self, place: Waiter) -> None:
         self.touched.update(dict.fromkeys(place.names))
 
     # Granting.
 
-    def place_of(self, entry: Entry, name: str, data: LockGranted) -> Place | None:
+    def place_of(self, entry: Entry, name: str, data: LockGranted) -> Waiter | None:
         """Return the waiter that receives this grant, or None if the client did not wait."""
         queue = self.queue(name)
         if data.requests:
             return queue.place(data.requests[0])
-        who = (data.reply.session, data.reply.owner)
-        if who == asks_for_all(entry, name) and isinstance(entry.reply, AllGranted):
+        client = (data.reply.session, data.reply.owner)
+        if client == asks_for_all(entry, name) and isinstance(entry.reply, AllGranted):
             return None
         return next(
             (
                 place
                 for place in queue.before(None)
-                if place.together and (place.holder[0], place.holder[2]) == who
+                if place.together and (place.holder[0], place.holder[2]) == client
             ),
             None,
         )
 
-    def passes(self, entry: Entry, name: str, holder: Holder, place: Place | None = None) -> bool:
+    def passes(self, entry: Entry, name: str, holder: Holder, place: Waiter | None = None) -> bool:
         """Return whether the holder may overtake all waiters ahead of `place` (None: the tail).
 
         An expired waiter may still be queued; a multi-lock grant overtakes it in the other queues.
@@ -165,17 +165,17 @@ class Waiting:
             for other in self.queue(name).before(place)
         )
 
-    def _waits(self, entry: Entry, place: Place) -> bool:
+    def _waits(self, entry: Entry, place: Waiter) -> bool:
         session = place.holder[0]
         if session is not None and not self._sessions.lives(session, entry.clock):
             return False
         ends = (self._due.deadline(_key(place, request)) for request in place.asked)
         return any(end is not None and end > entry.clock for end in ends)
 
-    def _has_one(self, entry: Entry, holder: Holder, place: Place) -> bool:
+    def _has_one(self, entry: Entry, holder: Holder, place: Waiter) -> bool:
         return any(self._holds(holder, name, entry.clock) for name in place.names)
 
-    def serve(self, entry: Entry, name: str, place: Place, data: LockGranted) -> None:
+    def serve(self, entry: Entry, name: str, place: Waiter, data: LockGranted) -> None:
         """Check and record a grant to a waiter."""
         if not self.passes(entry, name, place.holder, place):
             text = f"entry {entry.number} grants {name} to {data.reply.owner}, who is not the first"
@@ -203,15 +203,15 @@ class Waiting:
             text = f"entry {entry.number} gives {place.holder[2]} {', '.join(sorted(names))} alone"
             raise Violation(ONE_HOLDER, f"{text}, of {', '.join(place.names)}")
 
-    def _answer(self, entry: Entry, place: Place, requests: tuple[RequestId, ...]) -> None:
-        who, names = place.holder[2], ", ".join(place.names)
+    def _answer(self, entry: Entry, place: Waiter, requests: tuple[RequestId, ...]) -> None:
+        client, names = place.holder[2], ", ".join(place.names)
         if tuple(place.asked) != requests:
             text = f"entry {entry.number} grants {names} to {requests}, not all that wait there"
             raise Violation(ONE_HOLDER, text)
         for request in requests:
             ends = self._due.deadline(_key(place, request))
             if ends is None or ends <= entry.clock:
-                text = f"entry {entry.number} grants {names} to {who}, whose wait was over"
+                text = f"entry {entry.number} grants {names} to {client}, whose wait was over"
                 raise Violation(LEASES, text)
             self._due.drop(_key(place, request))
 
@@ -228,5 +228,5 @@ def request_of(envelope: Envelope) -> RequestId:
     return RequestId(envelope.gateway, envelope.boot, envelope.seq)
 
 
-def _key(place: Place, request: RequestId) -> tuple[str, str, RequestId]:
+def _key(place: Waiter, request: RequestId) -> tuple[str, str, RequestId]:
     return ("wait", place.names[0], request)

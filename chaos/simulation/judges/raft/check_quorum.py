@@ -16,7 +16,7 @@ MARGIN = 1.0
 """Allowance in virtual seconds for a heartbeat, a tick, and a pause between two ticks."""
 
 
-class Reigns(Observer):
+class CheckQuorum(Observer):
     """Tracker of when each leader last received bytes from each host."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Reigns(Observer):
         if target in self._leads:
             self._heard[source, target] = time
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for member, since in list(self._leads.items()):
             host = world.hosts[member]
             voters = frozenset(() if host.node is None else host.node.raft.voters)
@@ -48,14 +48,14 @@ class Reigns(Observer):
             if idle or others or not world.clocks_honest:
                 self._leads[member] = time
                 continue
-            patience = host.node.settings.core.election_max + MARGIN
-            if time - since <= patience:
+            timeout = host.node.settings.core.election_max + MARGIN
+            if time - since <= timeout:
                 continue
             heard = [
                 voter
                 for voter in voters
-                if voter == member or self._heard.get((voter, member), since) > time - patience
+                if voter == member or self._heard.get((voter, member), since) > time - timeout
             ]
             if 2 * len(heard) <= len(voters):
-                text = f"{member} leads and heard nothing of a majority for {patience:.1f} s"
+                text = f"{member} leads and heard nothing of a majority for {timeout:.1f} s"
                 raise Violation(LIVENESS, text)

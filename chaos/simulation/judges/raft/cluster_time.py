@@ -18,13 +18,13 @@ LEASES = "leases"
 RATE_ERROR = 0.01
 SLACK = 15.0
 """Allowance in ms for rounding and for time learned from a heartbeat."""
-BEHIND = 60.0
+MAX_LAG = 60.0
 """Milliseconds by which a timestamp may lag: one loop iteration."""
-LOOK = 0.5
+TICK = 0.5
 """Virtual seconds between ticks; any longer pause is detected."""
 
 
-class _Reign:
+class _Leadership:
     """Timestamps of one leader in one term.
 
     Attributes:
@@ -44,43 +44,43 @@ class _Reign:
         self.stretches = 0
 
 
-class Clocks(Observer):
+class ClusterTime(Observer):
     """Comparison of each entry's timestamp with the time of its first append."""
 
     def __init__(self) -> None:
         self._world: Any = None
         self._last = (0, 0)
         self._lowest = float("inf")
-        self._reigns: dict[str, _Reign] = {}
+        self._leaderships: dict[str, _Leadership] = {}
         self._was_stopped: set[str] = set()
 
     def began(self, world: Any) -> None:
         self._world = world
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
-        reign = self._reigns.get(member)
+        leadership = self._leaderships.get(member)
         if role != "leader":
-            self._reigns.pop(member, None)
-        elif reign is None or reign.term != term:
-            self._reigns[member] = _Reign(term)
+            self._leaderships.pop(member, None)
+        elif leadership is None or leadership.term != term:
+            self._leaderships[member] = _Leadership(term)
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        self._reigns.pop(member, None)
+        self._leaderships.pop(member, None)
 
-    def looked(self, time: float, world: Any) -> None:
-        for member, reign in self._reigns.items():
+    def tick(self, time: float, world: Any) -> None:
+        for member, leadership in self._leaderships.items():
             if not world.hosts[member].paused:
                 self._was_stopped.discard(member)
                 continue
-            reign.base = None
-            reign.stopped += 1
+            leadership.base = None
+            leadership.stopped += 1
             if member not in self._was_stopped:
                 self._was_stopped.add(member)
-                reign.stretches += 1
+                leadership.stretches += 1
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
-        reign = self._reigns.get(member)
-        leads = reign is not None and reign.term == term
+        leadership = self._leaderships.get(member)
+        leads = leadership is not None and leadership.term == term
         copied = (term, index) <= self._last and not leads
         if copied or command[:1] != REGULAR or not getattr(self._world, "clocks_honest", True):
             return
@@ -88,8 +88,8 @@ class Clocks(Observer):
         if (term, index) > self._last:
             self._last = (term, index)
             self._check_ahead(time, stamp, index)
-        if reign is not None and leads:
-            self._check_pace(time, stamp, member, reign)
+        if leadership is not None and leads:
+            self._check_pace(time, stamp, member, leadership)
 
     def _check_ahead(self, time: float, stamp: int, index: int) -> None:
         ahead = stamp - time * 1000 * (1 + RATE_ERROR)
@@ -101,20 +101,22 @@ class Clocks(Observer):
             raise Violation(LEASES, text)
         self._lowest = min(self._lowest, ahead)
 
-    def _check_pace(self, time: float, stamp: int, member: str, reign: _Reign) -> None:
-        who = f"{member}, which leads term {reign.term},"
-        if reign.newest is not None and reign.stretches == 1 and reign.stopped > 1:
-            ran = time - reign.newest[0] - (reign.stopped - 1) * LOOK
+    def _check_pace(self, time: float, stamp: int, member: str, leadership: _Leadership) -> None:
+        leader = f"{member}, which leads term {leadership.term},"
+        if leadership.newest is not None and leadership.stretches == 1 and leadership.stopped > 1:
+            ran = time - leadership.newest[0] - (leadership.stopped - 1) * TICK
             most = max(ran, 0.0) * 1000 * (1 + RATE_ERROR) + MAX_STEP + SLACK
-            if stamp - reign.newest[1] > most:
-                text = f"{who} was stopped and lets {stamp - reign.newest[1]} ms pass at once"
+            if stamp - leadership.newest[1] > most:
+                text = (
+                    f"{leader} was stopped and lets {stamp - leadership.newest[1]} ms pass at once"
+                )
                 raise Violation(LEASES, text)
-        reign.newest, reign.stopped, reign.stretches = (time, stamp), 0, 0
-        if reign.base is None:
-            reign.base = (time, stamp)
+        leadership.newest, leadership.stopped, leadership.stretches = (time, stamp), 0, 0
+        if leadership.base is None:
+            leadership.base = (time, stamp)
             return
-        since, first = reign.base
-        least = (time - since) * 1000 * (1 - RATE_ERROR) - BEHIND
+        since, first = leadership.base
+        least = (time - since) * 1000 * (1 - RATE_ERROR) - MAX_LAG
         if stamp - first < least:
-            text = f"{who} lets {stamp - first} ms pass in {time - since:.3f} s"
+            text = f"{leader} lets {stamp - first} ms pass in {time - since:.3f} s"
             raise Violation(LEASES, text)

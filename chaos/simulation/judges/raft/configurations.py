@@ -11,7 +11,6 @@ from __future__ import annotations
 from typing import Any, cast
 
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.membership import voters_of
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import CONFIGURATION
@@ -23,7 +22,7 @@ SAFETY = "state machine safety"
 CLUSTER = "simulated"
 """The name of every simulated cluster."""
 
-_At = tuple[int, int]
+_EntryId = tuple[int, int]
 """Index and term of an entry."""
 
 
@@ -37,7 +36,7 @@ class Configurations(Observer):
     def __init__(self, logs: Logs) -> None:
         self._logs = logs
         self._world: Any = None
-        self._held: dict[str, list[_At]] = {}
+        self._held: dict[str, list[_EntryId]] = {}
         self._begins: dict[str, int] = {}
 
     def began(self, world: Any) -> None:
@@ -70,7 +69,7 @@ class Configurations(Observer):
             self._check_change(member, (index, term), first)
         self._held.setdefault(member, []).append((index, term))
 
-    def _check_change(self, member: str, at: _At, first: _At) -> None:
+    def _check_change(self, member: str, at: _EntryId, first: _EntryId) -> None:
         index = at[0]
         leads = f"{member} leads term {first[1]} and appends the configuration {index}"
         commit = self._world.hosts[member].node.raft.commit
@@ -84,16 +83,16 @@ class Configurations(Observer):
             text = f"{leads} with {commit} committed: the one before it, {before[0]}, is not"
             raise Violation(SAFETY, text)
         known = self._logs.configurations
-        if len(_folders(known[before]) ^ _folders(known[at])) > 1:
-            text = f"{leads} of {voters_of(known[at])}; {before[0]} has {voters_of(known[before])}"
+        if len(_voter_incarnations(known[before]) ^ _voter_incarnations(known[at])) > 1:
+            text = f"{leads} of {format_members(known[at])}; {before[0]} has {format_members(known[before])}"
             raise Violation(SAFETY, text)
 
-    def _before(self, member: str) -> _At | None:
+    def _before(self, member: str) -> _EntryId | None:
         """Return the last configuration in a member's log, or else that of its snapshot."""
         held = self._held.get(member)
         return held[-1] if held else self._applied(self._begins.get(member, 0))
 
-    def _applied(self, index: int) -> _At | None:
+    def _applied(self, index: int) -> _EntryId | None:
         """Return the last applied configuration entry up to this index."""
         known = (at for at in self._logs.configurations if at[0] <= index)
         return max((at for at in known if self._logs.is_applied(*at)), default=None)
@@ -108,13 +107,13 @@ class Configurations(Observer):
         at = self._applied(index)
         if at is not None and configuration != self._logs.configurations[at]:
             text = (
-                f"{member} has a snapshot of entry {index} that says {voters_of(configuration)};"
-                f" entry {at[0]} says {voters_of(self._logs.configurations[at])}"
+                f"{member} has a snapshot of entry {index} that says {format_members(configuration)};"
+                f" entry {at[0]} says {format_members(self._logs.configurations[at])}"
             )
             raise Violation(SAFETY, text)
 
 
-def _folders(configuration: Configuration) -> set[tuple[str, int]]:
+def _voter_incarnations(configuration: Configuration) -> set[tuple[str, int]]:
     """Return the voters as (name, incarnation): a wiped member is a different voter."""
     return {
         (name, member.incarnation) for name, member in configuration.members.items() if member.voter

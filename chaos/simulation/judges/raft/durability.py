@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import Platters
+from chaos.simulation.judges.raft.quorums import DurableJournals
 from chaos.simulation.violation import Violation
 
 DURABILITY = "durability"
@@ -18,26 +18,26 @@ SAFETY = "state machine safety"
 class Durability:
     """Reader that checks each entry when it is first applied."""
 
-    def __init__(self, logs: Logs, platters: Platters) -> None:
+    def __init__(self, logs: Logs, disks: DurableJournals) -> None:
         self._logs = logs
-        self._platters = platters
+        self._disks = disks
 
     def read(self, entry: Entry) -> None:
         index, term = entry.number, entry.term
-        if not entry.last or not self._platters.look():
+        if not entry.last or not self._disks.refresh():
             return
-        lacking = self._platters.lacking(index, lambda platter: platter.holds(index, term))
+        lacking = self._disks.lacking(index, lambda durable: durable.holds(index, term))
         if lacking is not None:
             text = f"entry {index} of term {term} is applied, and durable on {lacking} only"
             raise Violation(DURABILITY, text)
         own = self._logs.first_led(entry.member)
         if own is not None and own[1] > term:
             self._check_own(entry, own)
-        self._platters.passed(index)
+        self._disks.passed(index)
 
     def _check_own(self, entry: Entry, own: tuple[int, int]) -> None:
         """Check that older entries commit only with the leader's own first one (Raft, §5.4.2)."""
-        lacking = self._platters.lacking(own[0], lambda platter: platter.holds(*own))
+        lacking = self._disks.lacking(own[0], lambda durable: durable.holds(*own))
         if lacking is not None:
             text = (
                 f"{entry.member} leads term {own[1]} and applies entry {entry.number} of term"

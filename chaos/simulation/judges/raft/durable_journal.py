@@ -19,7 +19,7 @@ _BEGIN = 64
 """A written segment has a non-zero byte within this many bytes of its start."""
 
 
-class Platter:
+class DurableJournal:
     """Incremental reader of one data directory's journal.
 
     Args:
@@ -65,7 +65,7 @@ class Platter:
         elif operation == "sync_dir":
             self._synced = self._listed = True
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Read the records that became durable since the last call."""
         if not self._synced:
             return
@@ -130,7 +130,7 @@ class Platter:
         """Continue reading in this segment."""
         if self.incarnation is None:
             self.incarnation = header.incarnation
-            self._know(header.snapshot)
+            self._note_snapshot(header.snapshot)
         self._vote(header.term, header.vote)
         self._broken = False
         self._number, self._offset = number, offset
@@ -155,7 +155,7 @@ class Platter:
         while True:
             record = records.decode(data, self._offset, seed)
             if record is not None:
-                self._take(*record)
+                self._apply_record(*record)
                 self._offset += records.OVERHEAD + len(record[1])
             elif not any(data[self._offset : self._offset + _HEAD]):
                 self._broken = False
@@ -176,7 +176,7 @@ class Platter:
                 return found
         return None
 
-    def _take(self, kind: int, payload: bytes) -> None:
+    def _apply_record(self, kind: int, payload: bytes) -> None:
         if kind == Kind.ENTRY:
             index, term = records.ENTRY_FIELDS.unpack_from(payload)
             self.terms[index] = term
@@ -185,7 +185,7 @@ class Platter:
         elif kind == Kind.VOTE:
             self._vote(*records.read_vote(payload))
         elif kind == Kind.SNAPSHOT:
-            self._know(records.read_snapshot(payload))
+            self._note_snapshot(records.read_snapshot(payload))
         elif kind == Kind.RESET:
             index, term, keep = records.read_reset(payload)
             if not keep or self.terms.get(index) != term:
@@ -202,7 +202,7 @@ class Platter:
             text = f"{self.votes[term]} and {vote} have a durable vote of one node in term {term}"
             raise Violation("election safety", text)
 
-    def _know(self, marker: Any) -> None:
+    def _note_snapshot(self, marker: Any) -> None:
         """Count a snapshot marker if its file is completely durable under its final name."""
         if marker is None:
             return

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.raft.durable_journal import Platter
+from chaos.simulation.judges.raft.durable_journal import DurableJournal
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import Platters
+from chaos.simulation.judges.raft.quorums import DurableJournals
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 
@@ -53,31 +53,31 @@ class Votes(Observer):
     Must receive each event after `DurableJournals`.
     """
 
-    def __init__(self, logs: Logs, platters: Platters) -> None:
+    def __init__(self, logs: Logs, disks: DurableJournals) -> None:
         self._logs = logs
-        self._platters = platters
+        self._disks = disks
         self._leaders: set[tuple[str, int]] = set()
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
-        if role != "leader" or (member, term) in self._leaders or not self._platters.look():
+        if role != "leader" or (member, term) in self._leaders or not self._disks.refresh():
             return
         self._leaders.add((member, term))
 
-        def voted(platter: Platter) -> bool:
-            return platter.damaged or platter.votes.get(term) == member
+        def voted(durable: DurableJournal) -> bool:
+            return durable.damaged or durable.votes.get(term) == member
 
-        lacking = self._platters.lacking(self._logs.last(member), voted)
+        lacking = self._disks.lacking(self._logs.last(member), voted)
         if lacking is not None:
             text = f"{member} leads term {term} by the durable votes of {lacking}"
             raise Violation(ELECTIONS, text)
 
-    def looked(self, time: float, world: Any) -> None:
-        self._platters.look()
+    def tick(self, time: float, world: Any) -> None:
+        self._disks.refresh()
         for member in world.hosts:
             given: dict[tuple[int | None, int], str] = {}
-            for platter in self._platters.former(member):
-                for term, vote in platter.votes.items():
-                    first = given.setdefault((platter.incarnation, term), vote)
+            for durable in self._disks.former(member):
+                for term, vote in durable.votes.items():
+                    first = given.setdefault((durable.incarnation, term), vote)
                     if first != vote:
                         text = f"{member} voted for {first} and for {vote} in term {term}"
                         raise Violation(ELECTIONS, text)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from zlib import crc32
 
-from chaos.simulation.judges.applied_log import Chronicle
+from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import CONFIGURATION, HEADER
@@ -45,9 +45,9 @@ class Logs(Observer):
         configurations: (index, term) → the configuration in that entry.
     """
 
-    def __init__(self, chronicle: Chronicle) -> None:
+    def __init__(self, applied_log: AppliedLog) -> None:
         self.configurations: dict[tuple[int, int], Configuration] = {}
-        self._chronicle = chronicle
+        self._applied_log = applied_log
         self._logs: dict[str, _Log] = {}
         self._leads: dict[str, int] = {}
         self._known: dict[tuple[int, int], tuple[int, int]] = {}
@@ -151,7 +151,7 @@ class Logs(Observer):
         log = self._logs.get(member)
         if log is None:
             return
-        applied = self._chronicle.terms
+        applied = self._applied_log.terms
         start = max(log.first, 0)
         # Check earlier terms only: delayed votes can elect a leader when a newer one exists.
         end = max(start, bisect_left(applied, term))
@@ -183,5 +183,5 @@ class Logs(Observer):
 
     def is_applied(self, index: int, term: int) -> bool:
         """Return whether any member has applied this entry."""
-        applied = self._chronicle.terms
+        applied = self._applied_log.terms
         return 0 <= index < len(applied) and applied[index] == term

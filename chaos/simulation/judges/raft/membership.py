@@ -20,8 +20,8 @@ class Membership(Observer):
     def __init__(self, logs: Logs) -> None:
         self._logs = logs
 
-    def looked(self, time: float, world: Any) -> None:
-        booked = [
+    def tick(self, time: float, world: Any) -> None:
+        applied = [
             (at[0], self._logs.configurations[at])
             for at in sorted(self._logs.configurations)
             if self._logs.is_applied(*at)
@@ -31,18 +31,18 @@ class Membership(Observer):
                 continue
             raft = host.node.raft
             index, mine = next(
-                (known for known in reversed(booked) if known[0] <= raft.applied), (0, None)
+                (known for known in reversed(applied) if known[0] <= raft.applied), (0, None)
             )
             held = raft.history.at(raft.applied)
             if mine is not None and held != mine:
                 text = (
-                    f"{name} has applied entry {raft.applied} and goes by {voters_of(held)}; entry"
-                    f" {index} says {voters_of(mine)}"
+                    f"{name} has applied entry {raft.applied} and goes by {format_members(held)}; entry"
+                    f" {index} says {format_members(mine)}"
                 )
                 raise Violation(SAFETY, text)
 
 
-def voters_of(configuration: Any) -> str:
+def format_members(configuration: Any) -> str:
     """Format a configuration for a message."""
     return ", ".join(
         f"{name}{'' if member.voter else ' (learner)'} of {member.incarnation:x}"

@@ -10,25 +10,25 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from chaos.simulation.judges.raft.durable_journal import Platter
+from chaos.simulation.judges.raft.durable_journal import DurableJournal
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.observer import Observer
 from raftcoord.consensus.rules.membership import Configuration
 
-FORMER = 4
+PROCESSES_KEPT = 4
 """Number of processes per member for which journals are kept."""
-KEPT = 256
+ENTRIES_KEPT = 256
 """Number of entries kept before the newest applied one; older ones are never queried."""
 
 
-class Platters(Observer):
+class DurableJournals(Observer):
     """The durable journals of all members. Call `refresh` before a query."""
 
     def __init__(self, logs: Logs) -> None:
         self._logs = logs
         self._world: Any = None
-        self._all: dict[str, deque[Platter]] = {}
-        self._running: dict[str, Platter] = {}
+        self._all: dict[str, deque[DurableJournal]] = {}
+        self._running: dict[str, DurableJournal] = {}
         self._newest = (0, 0)
         self._known = 0
         self._ahead = False
@@ -38,33 +38,33 @@ class Platters(Observer):
         self._world = world
 
     def started(self, time: float, member: str, life: int) -> None:
-        platter = self._running[member] = Platter(self._world.hosts[member].disk)
-        self._all.setdefault(member, deque(maxlen=FORMER)).appendleft(platter)
+        durable = self._running[member] = DurableJournal(self._world.hosts[member].disk)
+        self._all.setdefault(member, deque(maxlen=PROCESSES_KEPT)).appendleft(durable)
 
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
         if operation in ("sync", "sync_dir"):
-            platter = self._running.get(member)
-            if platter is not None:
-                platter.changed(operation)
+            durable = self._running.get(member)
+            if durable is not None:
+                durable.changed(operation)
 
     def fault(self, time: float, name: str, detail: str) -> None:
         """Read the durable records before the fault can corrupt them."""
-        self.look()
+        self.refresh()
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         """Read the process's journal once more; a power cut may have persisted more records."""
-        platter = self._running.pop(member, None)
-        if platter is not None:
-            platter.changed("sync_dir")
-            platter.look()
+        durable = self._running.pop(member, None)
+        if durable is not None:
+            durable.changed("sync_dir")
+            durable.refresh()
 
-    def look(self) -> bool:
+    def refresh(self) -> bool:
         """Read newly durable records. Return whether any journal exists."""
-        for platter in self._running.values():
-            platter.look()
+        for durable in self._running.values():
+            durable.refresh()
         return bool(self._all)
 
-    def lacking(self, index: int, holds: Callable[[Platter], bool]) -> str | None:
+    def lacking(self, index: int, holds: Callable[[DurableJournal], bool]) -> str | None:
         """Return None if a majority satisfies `holds`; otherwise describe the minority that does.
 
         Args:
@@ -92,26 +92,28 @@ class Platters(Observer):
             return [known[newest]] if newest in known else []
         return [known[at] for at in known if at == newest or at[0] > newest[0]]
 
-    def _holders(self, configuration: Configuration, holds: Callable[[Platter], bool]) -> set[str]:
+    def _holders(
+        self, configuration: Configuration, holds: Callable[[DurableJournal], bool]
+    ) -> set[str]:
         return {
             name
             for name, member in configuration.members.items()
             if member.voter
             and any(
                 # The incarnation is unknown if even the header is unreadable.
-                platter.incarnation in (member.incarnation, None) and holds(platter)
-                for platter in self._all.get(name, ())
+                durable.incarnation in (member.incarnation, None) and holds(durable)
+                for durable in self._all.get(name, ())
             )
         }
 
-    def former(self, member: str) -> list[Platter]:
+    def former(self, member: str) -> list[DurableJournal]:
         """Return the journals of a member's processes, newest first."""
         return list(self._all.get(member, ()))
 
     def passed(self, index: int) -> None:
         """Note that all entries up to `index` have been checked."""
-        if index - self._forgotten > 2 * KEPT:
-            self._forgotten = index - KEPT
-            for platters in self._all.values():
-                for platter in platters:
-                    platter.forget(self._forgotten)
+        if index - self._forgotten > 2 * ENTRIES_KEPT:
+            self._forgotten = index - ENTRIES_KEPT
+            for disks in self._all.values():
+                for durable in disks:
+                    durable.forget(self._forgotten)

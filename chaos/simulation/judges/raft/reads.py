@@ -30,7 +30,7 @@ class Reads(Observer):
     def restored(self, time: float, member: str, machine: object) -> None:
         self._at[member] = getattr(machine, "applied", 0)
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         if kind == "applied":
             self._known(time, index)
 

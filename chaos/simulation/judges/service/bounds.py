@@ -14,7 +14,7 @@ from chaos.simulation.profiles import Profile
 from chaos.simulation.violation import Violation
 
 BOUNDS = "bounds"
-USUAL = Profile("usual")
+DEFAULT_PROFILE = Profile("usual")
 
 LIMITS = {
     "queued": 400,
@@ -62,9 +62,11 @@ class Bounds(Observer):
 
     def began(self, world: Any) -> None:
         profile = world.profile
-        self._scale = max(1.0, profile.clients / USUAL.clients, profile.load / USUAL.load)
+        self._scale = max(
+            1.0, profile.clients / DEFAULT_PROFILE.clients, profile.load / DEFAULT_PROFILE.load
+        )
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for name, sizes in sizes_of(world).items():
             for what, size in sizes.items():
                 if size > self.most[what]:

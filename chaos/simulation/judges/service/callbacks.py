@@ -9,22 +9,22 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.models.transactions import DECISIONS, Decisions
+from chaos.simulation.judges.models.transactions import DECISIONS, TransactionModel
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcknowledgeTransaction, BeginTransaction, TransactionAnswer
 from raftcoord.consensus.raft.core import LEADER
 
-LATE = 4_500
+MAX_DELAY = 4_500
 """Allowed delay in ms; covers 3,000 for a hanging participant and 1,000 for batching failures."""
 
 Key = tuple[int, str]
 
 
-class Telling(Observer):
+class Callbacks(Observer):
     """Record of which participants have a callback URL and which have responded."""
 
-    def __init__(self, decisions: Decisions) -> None:
+    def __init__(self, decisions: TransactionModel) -> None:
         self._decisions = decisions
         self._wanted: set[Key] = set()
         self._answered: set[Key] = set()
@@ -45,7 +45,9 @@ class Telling(Observer):
                 text = f"entry {entry.number} acknowledges transaction {command.id} for"
                 raise Violation(DECISIONS, f"{text} {command.participant}, who never said so")
 
-    def heard(self, time: float, member: str, message: dict[str, Any], status: int | None) -> None:
+    def notified(
+        self, time: float, member: str, message: dict[str, Any], status: int | None
+    ) -> None:
         number, decision = message["transaction"], message["decision"]
         if status is not None:
             if 200 <= status < 300:
@@ -63,6 +65,6 @@ class Telling(Observer):
         transactions, now = leader.machine.transactions, leader.node.cluster_time
         for (number, name), callback in transactions.callbacks.table.rows.items():
             decided = transactions.table.rows[number].decision
-            if decided is not None and callback.due + LATE < now:
+            if decided is not None and callback.due + MAX_DELAY < now:
                 text = f"{name} waits since {callback.due} ms to be told of transaction {number}"
                 raise Violation("liveness", f"{text} ({decided}); it is {now} ms now")

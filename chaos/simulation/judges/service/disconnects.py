@@ -21,16 +21,16 @@ from raftcoord.machine.locks.queue import Holder
 from raftcoord.machine.machine import Applied, Machine
 
 ANSWERS = "answers"
-HEARD = 2.0
+NOTICE_DELAY = 2.0
 """Virtual seconds within which a reachable node notices a closed connection."""
-TOLD = 5.0
+OUTCOME_TIMEOUT = 5.0
 """Virtual seconds after which a node reports an unknown outcome. A paused node may do so before it
 notices the disconnect; a later grant then ends only with its lease.
 """
 
 
 @dataclass
-class _Gone:
+class _Abandoned:
     """An acquire abandoned by its client.
 
     Attributes:
@@ -50,7 +50,7 @@ class _Gone:
     was_frozen: bool = False
 
 
-class Waits(Observer):
+class Disconnects(Observer):
     """Tracker of abandoned acquires.
 
     Attributes:
@@ -62,7 +62,7 @@ class Waits(Observer):
         self._open: dict[str, tuple[float, Invoke]] = {}
         self._owners = Counter[str]()
         self._lives: dict[str, int] = {}
-        self._gone: list[_Gone] = []
+        self._abandoned: list[_Abandoned] = []
         self._granted: dict[tuple[str, str], float] = {}
 
     def started(self, time: float, member: str, life: int) -> None:
@@ -70,18 +70,18 @@ class Waits(Observer):
 
     def fault(self, time: float, name: str, detail: str) -> None:
         if name == "late_bytes":
-            self._gone.clear()  # the delayed bytes may include the FIN
+            self._abandoned.clear()  # the delayed bytes may include the FIN
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.kind == "lock.acquire":
             self._open[line.id] = time, line
             self._owners[str(line.arguments["owner"])] += 1
 
-    def answered(self, time: float, line: Result) -> None:
+    def completed(self, time: float, line: Result) -> None:
         found = self._open.pop(line.id, None)
         if found is not None and (line.why or "").startswith("no answer within"):
             since, asked = found
-            self._gone.append(_Gone(since, time, asked, self._lives.get(asked.node, 0)))
+            self._abandoned.append(_Abandoned(since, time, asked, self._lives.get(asked.node, 0)))
 
     def applied(
         self,
@@ -101,14 +101,16 @@ class Waits(Observer):
                 if owner is not None:
                     self._granted.setdefault((reply.name, owner), time)
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for name, member in world.members.items():
             if member.gateway is not None and member.gateway.is_open:
                 self._check_queued(name, member)
-        self._gone = [gone for gone in self._gone if not self._is_over(time, world, gone)]
+        self._abandoned = [
+            abandoned for abandoned in self._abandoned if not self._is_over(time, world, abandoned)
+        ]
 
     def ended(self, time: float, world: Any) -> None:
-        self.looked(time, world)
+        self.tick(time, world)
 
     def _check_queued(self, name: str, member: Any) -> None:
         gateway, queues = member.gateway, member.machine.locks.queues
@@ -124,19 +126,23 @@ class Waits(Observer):
                     text = f"{name} lets {command.owner} wait for {lock}, who is in no queue"
                     raise Violation(ANSWERS, text)
 
-    def _is_over(self, time: float, world: Any, gone: _Gone) -> bool:
+    def _is_over(self, time: float, world: Any, abandoned: _Abandoned) -> bool:
         """Check an abandoned acquire. Return whether tracking it can stop."""
-        line, member = gone.line, world.members.get(gone.line.node)
+        line, member = abandoned.line, world.members.get(abandoned.line.node)
         owner = str(line.arguments["owner"])
-        if member is None or self._lives.get(line.node) != gone.life or self._owners[owner] > 1:
+        if (
+            member is None
+            or self._lives.get(line.node) != abandoned.life
+            or self._owners[owner] > 1
+        ):
             return True
         host = world.loop._hosts.get(line.node)
-        gone.was_frozen |= host is not None and host.blocked
+        abandoned.was_frozen |= host is not None and host.blocked
         if not is_reachable(world, line.node):
-            gone.cut = time
-        if time - max(gone.time, gone.cut) < HEARD:
+            abandoned.cut = time
+        if time - max(abandoned.time, abandoned.cut) < NOTICE_DELAY:
             return False
-        gone.known = gone.known or time
+        abandoned.known = abandoned.known or time
         gateway = member.gateway
         if not gateway.is_open or len(gateway.submissions) or gateway.acquires.giving_back:
             return False
@@ -144,11 +150,11 @@ class Waits(Observer):
         what = _has(member.machine, name, Holder(session, "", owner))
         granted = self._granted.get((name, owner), 0.0)
         at_once = not line.arguments.get("wait")
-        is_late = gone.was_frozen and at_once and granted > gone.asked + TOLD
-        if what == "holds" and (granted < gone.known or is_late):
+        is_late = abandoned.was_frozen and at_once and granted > abandoned.asked + OUTCOME_TIMEOUT
+        if what == "holds" and (granted < abandoned.known or is_late):
             return True
         if what is not None:
-            text = f"{owner} {what} {name} at {line.node}, and went away at {gone.time:.3f}"
+            text = f"{owner} {what} {name} at {line.node}, and went away at {abandoned.time:.3f}"
             raise Violation(ANSWERS, text)
         self.left += 1
         return True

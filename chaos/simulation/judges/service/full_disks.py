@@ -17,15 +17,15 @@ from raftcoord.consensus.transport.peers import peer_node
 
 BOUNDS = "bounds"
 LIVENESS = "liveness"
-HANDED_OVER = 2.0
+TRANSFER_TIMEOUT = 2.0
 """Virtual seconds (twenty heartbeats) within which a full leader must transfer leadership."""
-TOLD = 0.3
+REPORT_DELAY = 0.3
 """Virtual seconds after which a follower's messages reflect its full disk, given a healthy link and
 disk.
 """
 
 
-class Room(Observer):
+class FullDisks(Observer):
     """Tracker of how long a leader's disk, or a majority of disks, has been full."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Room(Observer):
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         for name in list(self._most):
             # A follower that briefly had space fills it again by appending.
-            if not _full_of_most(self._world, name):
+            if not _full_majority(self._world, name):
                 del self._most[name]
         node = self._world.hosts[member].node
         if node is None or command[:1] != REGULAR or node.raft.role != LEADER:
@@ -65,39 +65,39 @@ class Room(Observer):
             text = f"the disk of {member} is full, and as leader it appends entry {index}"
             raise Violation(BOUNDS, text)
         since = self._most.get(member)
-        if since is not None and _knows(self._world, member, time - since - TOLD):
+        if since is not None and _knows(self._world, member, time - since - REPORT_DELAY):
             text = f"{member} leads, most disks are full since {since:.3f}, and it appends entry"
             raise Violation(BOUNDS, f"{text} {index}")
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         could, most = dict[tuple[str, int], float](), dict[str, float]()
         for name, member in world.members.items():
             if member.node is None or member.node.raft.role != LEADER:
                 continue
             raft = member.node.raft
-            if _full_of_most(world, name):
+            if _full_majority(world, name):
                 most[name] = self._most.get(name, time)
-            if raft.log.full and _could_hand_over(world, name, raft):
+            if raft.log.full and _can_transfer(world, name, raft):
                 could[name, raft.term] = since = self._could.get((name, raft.term), time)
-                if time - since > HANDED_OVER:
+                if time - since > TRANSFER_TIMEOUT:
                     text = f"the disk of {name} is full since {since:.3f}, and it leads all the"
                     raise Violation(LIVENESS, f"{text} same, though others have room")
         self._could, self._most = could, most
 
 
-def _full_of_most(world: Any, leader: str) -> list[str]:
+def _full_majority(world: Any, leader: str) -> list[str]:
     """Return the otherwise healthy voters with full disks if they are a majority, else []."""
-    if not _is_well(world, leader) or not world.clocks_honest:
+    if not _is_healthy(world, leader) or not world.clocks_honest:
         return []
     voters = world.members[leader].node.raft.voters
-    full = [n for n in voters if _is_well(world, n) and world.members[n].node.raft.log.full]
+    full = [n for n in voters if _is_healthy(world, n) and world.members[n].node.raft.log.full]
     return full if 2 * len(full) > len(voters) else []
 
 
 def _knows(world: Any, leader: str, seconds: float) -> bool:
     """Return whether the leader heard from every full voter in the last `seconds`."""
     raft = world.members[leader].node.raft
-    full = _full_of_most(world, leader)
+    full = _full_majority(world, leader)
     return bool(full) and all(
         raft.now() - raft.heard.get(peer_node(name), float("-inf")) < seconds
         for name in full
@@ -105,14 +105,16 @@ def _knows(world: Any, leader: str, seconds: float) -> bool:
     )
 
 
-def _could_hand_over(world: Any, leader: str, raft: Any) -> bool:
+def _can_transfer(world: Any, leader: str, raft: Any) -> bool:
     """Return whether a healthy majority has space and one of them is fully caught up."""
-    if not _is_well(world, leader) or not world.clocks_honest:
+    if not _is_healthy(world, leader) or not world.clocks_honest:
         return False
     well = [
         name
         for name in raft.voters
-        if name != leader and _is_well(world, name) and not world.members[name].node.raft.log.full
+        if name != leader
+        and _is_healthy(world, name)
+        and not world.members[name].node.raft.log.full
     ]
     return 2 * len(well) > len(raft.voters) and any(
         world.members[name].node.raft.last() == raft.last() and raft.votes_as(peer_node(name))
@@ -120,11 +122,11 @@ def _could_hand_over(world: Any, leader: str, raft: Any) -> bool:
     )
 
 
-def _is_well(world: Any, name: str) -> bool:
+def _is_healthy(world: Any, name: str) -> bool:
     """Return whether the member is a running voter with healthy links and a fast disk."""
     if not is_reachable(world, name):
         return False
     member = world.members[name]
-    raft, edges = member.node.raft, member.edges
-    fast = edges.sync == world.sync and not edges.is_stalled
+    raft, env = member.node.raft, member.env
+    fast = env.sync == world.sync and not env.is_stalled
     return fast and raft.is_voter() and not raft.log.tail_cut and member.disk.hook is None

@@ -21,11 +21,11 @@ from raftcoord.consensus.raft.core import HEADER, LEADER, REGULAR
 SAFETY = "feature levels"
 TOO_OLD = "upgrade this node"
 """Part of the exit message of a node that does not support the log's level."""
-HEARD = 1.5
+REPORT_LIFETIME = 1.5
 """Virtual seconds for which a leader may rely on a member's last reported level."""
 
 
-class Levels(Observer):
+class FeatureLevels(Observer):
     """Tracker of the level that each member supports now and supported recently."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Levels(Observer):
             text = f"{member} knows feature level {known}, no log has a higher one, and it says"
             raise Violation(SAFETY, f"{text}: {why}")
         at, before = self._ended.get(member, (0.0, 0))
-        self._ended[member] = (time, max(known, before) if time - at < HEARD else known)
+        self._ended[member] = (time, max(known, before) if time - at < REPORT_LIFETIME else known)
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         node = self._world.hosts[member].node
@@ -78,7 +78,7 @@ class Levels(Observer):
         """Return the highest level of the member's current and recently stopped processes."""
         host = self._world.hosts[member]
         at, known = self._ended.get(member, (0.0, 0))
-        recent = known if time - at < HEARD else 0
+        recent = known if time - at < REPORT_LIFETIME else 0
         return max(recent, host.runs.highest if self._world.loop.is_alive(member) else 0)
 
     def ended(self, time: float, world: Any) -> None:

@@ -26,23 +26,23 @@ class Limits(Observer):
         self._world = world
         self._crowded = world.sizes.crowded
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for name in world.members:
-            self._look(name)
+            self._check(name)
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         if self._crowded:
-            self._look(member)
+            self._check(member)
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
         if self._crowded:
-            self._look(member)
+            self._check(member)
 
     def applied(self, time: float, member: str, *_: Any) -> None:
         if self._crowded:
-            self._look(member)
+            self._check(member)
 
-    def _look(self, name: str) -> None:
+    def _check(self, name: str) -> None:
         member = self._world.hosts.get(name)
         gateway = getattr(member, "gateway", None)
         if member is None or gateway is None or not gateway.is_open:

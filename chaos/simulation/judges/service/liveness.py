@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.applied_log import Chronicle
-from chaos.simulation.judges.models.deadlines import LEASES, Due
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.models.deadlines import LEASES, DeadlineModel
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 
@@ -20,19 +20,19 @@ SETTLED = 6.0
 """Virtual seconds allowed for recovery: an election, five seconds for requests in flight, and node
 startup.
 """
-ANSWERED = 3.0
+RESPONSE_TIME = 3.0
 """Virtual seconds within which a healthy cluster responds, excluding the request's `wait`."""
-PROMISED = 1.0
+EXPIRY_DELAY = 1.0
 MARGIN = 0.3
 """Allowance in virtual seconds for a heartbeat, a commit, and a second or two of clock drift."""
 RATE_ERROR = 0.01
 
 
-class Calm(Observer):
+class Liveness(Observer):
     """Tracker of pending requests and of how long the cluster has been healthy."""
 
-    def __init__(self, chronicle: Chronicle, due: Due) -> None:
-        self._chronicle = chronicle
+    def __init__(self, applied_log: AppliedLog, due: DeadlineModel) -> None:
+        self._applied_log = applied_log
         self._due = due
         self._since: float | None = None
         self._open: dict[str, tuple[float, Invoke]] = {}
@@ -45,7 +45,7 @@ class Calm(Observer):
     def invoked(self, time: float, line: Invoke) -> None:
         self._open[line.id] = (time, line)
 
-    def answered(self, time: float, line: Result) -> None:
+    def completed(self, time: float, line: Result) -> None:
         self._open.pop(line.id, None)
 
     def started(self, time: float, member: str, life: int) -> None:
@@ -57,8 +57,8 @@ class Calm(Observer):
     def fault(self, time: float, name: str, detail: str) -> None:
         self._since = None
 
-    def looked(self, time: float, world: Any) -> None:
-        if not is_calm(world):
+    def tick(self, time: float, world: Any) -> None:
+        if not is_healthy(world):
             self._since = None
         elif self._since is None:
             self._since = time
@@ -67,10 +67,10 @@ class Calm(Observer):
         calm = f"the cluster is left alone since {self._since:.3f}"
         leader = world.leader()
         if leader is None:
-            raise Violation(LIVENESS, f"{calm} and has no leader; {world.picture()}")
+            raise Violation(LIVENESS, f"{calm} and has no leader; {world.describe()}")
         for begun, line in self._open.values():
             waits = time - max(begun, self._since + SETTLED)
-            if waits > ANSWERED + float(line.arguments.get("wait", 0)):
+            if waits > RESPONSE_TIME + float(line.arguments.get("wait", 0)):
                 text = f"{calm}, and {line.kind} of {line.client} at {line.node} waits since"
                 raise Violation(LIVENESS, f"{text} {begun:.3f}")
         self._check_leases(time, self._since, world)
@@ -79,27 +79,27 @@ class Calm(Observer):
         """Check that deadlines fire on time under a stable leader."""
         if self._entry is None or self._entry[0] < since + SETTLED or not world.clocks_honest:
             return
-        passed = (time - self._entry[0]) * (1 - RATE_ERROR) - PROMISED - MARGIN
+        passed = (time - self._entry[0]) * (1 - RATE_ERROR) - EXPIRY_DELAY - MARGIN
         first = self._due.first()
         if first is not None and first[1] < self._entry[1] + passed * 1000:
             text = f"{first[0]} was due at {first[1]} ms, and no entry has carried the time"
             raise Violation(LEASES, f"{text} by {time:.3f}")
 
 
-def is_calm(world: Any) -> bool:
+def is_healthy(world: Any) -> bool:
     """Return whether no member, link or disk has an active fault."""
     net = world.loop.net
     if net._cuts or net._slow or net._narrow or net._damage or net.loss or net.loss_reset:
         return False
     for member in world.members.values():
-        disk, edges, node = member.disk, member.edges, member.node
-        if node is None or member.paused or member.stopping or edges is None:
+        disk, env, node = member.disk, member.env, member.node
+        if node is None or member.paused or member.stopping or env is None:
             return False
         if not node.raft.is_voter():
             return False
         if disk.capacity is not None or disk.hook is not None or disk.fail_next_sync:
             return False
-        if disk.failing_reads or disk.fail_next or edges.sync != world.sync:
+        if disk.failing_reads or disk.fail_next or env.sync != world.sync:
             return False
     return True
 

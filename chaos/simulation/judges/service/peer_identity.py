@@ -13,7 +13,7 @@ from chaos.simulation.violation import Violation
 STRANGERS = "strangers"
 
 
-class Strangers(Observer):
+class PeerIdentity(Observer):
     """Comparison of each peer link's claimed identity with its true remote host."""
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class Strangers(Observer):
         if source not in hosts and target in hosts:
             self._check(target)
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for member in world.hosts:
             self._check(member)
 

@@ -11,13 +11,13 @@ from chaos.simulation.violation import Violation
 from chaos.workloads.caller import PATIENCE
 
 ANSWERS = "answers"
-PATIENT = 0.95 * PATIENCE
+MIN_WAIT = 0.95 * PATIENCE
 """A client that disconnects sooner than this has not given the node enough time."""
 CONNECTING = 1.0
 """Extra virtual seconds allowed for connecting."""
 
 
-class _Asked:
+class _Pending:
     __slots__ = ("at", "line", "undisturbed")
 
     def __init__(self, at: float, line: Invoke) -> None:
@@ -26,30 +26,30 @@ class _Asked:
         self.undisturbed = True
 
 
-class Answers(Observer):
+class Responses(Observer):
     """Tracker of all pending client operations."""
 
     def __init__(self) -> None:
-        self._open: dict[str, _Asked] = {}
+        self._open: dict[str, _Pending] = {}
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.id in self._open:
             raise Violation(ANSWERS, f"{line.id} is begun twice")
-        self._open[line.id] = _Asked(time, line)
+        self._open[line.id] = _Pending(time, line)
 
-    def answered(self, time: float, line: Result) -> None:
-        asked = self._open.pop(line.id, None)
-        if asked is None:
+    def completed(self, time: float, line: Result) -> None:
+        pending = self._open.pop(line.id, None)
+        if pending is None:
             raise Violation(ANSWERS, f"{line.id} hears {line.outcome}, and asked nothing any more")
-        took = time - asked.at
-        wait = float(asked.line.arguments.get("wait", 0))
+        took = time - pending.at
+        wait = float(pending.line.arguments.get("wait", 0))
         most = 2 * (PATIENCE + wait) + CONNECTING
         if took > most:
-            text = f"{asked.line.kind} of {asked.line.client} took {took:.3f} s"
+            text = f"{pending.line.kind} of {pending.line.client} took {took:.3f} s"
             raise Violation(ANSWERS, f"{text}, more than {most:.3f}")
         silent = line.outcome == "unknown" and line.status is None
-        if silent and not wait and asked.undisturbed and took >= PATIENT:
-            text = f"{asked.line.node} leaves {asked.line.kind} of {asked.line.client} unanswered"
+        if silent and not wait and pending.undisturbed and took >= MIN_WAIT:
+            text = f"{pending.line.node} leaves {pending.line.kind} of {pending.line.client} unanswered"
             raise Violation(ANSWERS, f"{text} for {took:.3f} s, though nothing is wrong with it")
 
     def started(self, time: float, member: str, life: int) -> None:
@@ -60,19 +60,19 @@ class Answers(Observer):
 
     def fault(self, time: float, name: str, detail: str) -> None:
         """Account for faults that start and end between two ticks."""
-        for asked in self._open.values():
-            if time - asked.at > PATIENCE - 2.0:
-                asked.undisturbed = False
+        for pending in self._open.values():
+            if time - pending.at > PATIENCE - 2.0:
+                pending.undisturbed = False
 
-    def looked(self, time: float, world: Any) -> None:
+    def tick(self, time: float, world: Any) -> None:
         for name in world.hosts:
             if not is_reachable(world, name):
                 self._disturb(name)
 
     def _disturb(self, member: str) -> None:
-        for asked in self._open.values():
-            if asked.line.node == member:
-                asked.undisturbed = False
+        for pending in self._open.values():
+            if pending.line.node == member:
+                pending.undisturbed = False
 
     def ended(self, time: float, world: Any) -> None:
         if self._open:

@@ -20,7 +20,7 @@ from raftcoord.commands.access import (
     Rule,
 )
 from raftcoord.errors import RaftcoordError
-from tests.chaos.judges.harness import Log, broken, with_reply
+from tests.chaos.judges.harness import Log, expect_violation, with_reply
 
 ROOT, ANN = ("root", "r"), ("ann", "a")
 
@@ -30,9 +30,9 @@ def log() -> Log:
     """Return a log in which ann may write locks with the prefix "a"."""
     log = Log()
     log.apply(BeginAccess("root", "r", b""))
-    log.apply(PutRole("some", (Rule("write", "locks", "a"),)), who=ROOT)
-    log.apply(PutIdentity("ann", ("some",)), who=ROOT)
-    log.apply(PutCredential("ann", "a", b""), who=ROOT)
+    log.apply(PutRole("some", (Rule("write", "locks", "a"),)), caller=ROOT)
+    log.apply(PutIdentity("ann", ("some",)), caller=ROOT)
+    log.apply(PutCredential("ann", "a", b""), caller=ROOT)
     return log
 
 
@@ -43,45 +43,45 @@ def acquire(name: str, wait: int = 0) -> AcquireLock:
 def as_if(reply: Any) -> Any:
     """Return a `tamper` function that replaces a rejection with `reply`."""
 
-    def twist(applied: Any) -> Any:
+    def tamper(applied: Any) -> Any:
         assert isinstance(applied.reply, RaftcoordError)
         return with_reply(applied, reply)
 
-    return twist
+    return tamper
 
 
 def test_what_is_allowed_and_what_is_refused(log: Log) -> None:
-    assert isinstance(log.apply(acquire("a1"), who=ANN).reply, Granted)
-    assert isinstance(log.apply(acquire("b"), who=ANN).reply, RaftcoordError)
-    assert isinstance(log.apply(acquire("a1"), who=("ann", "old")).reply, RaftcoordError)
-    assert isinstance(log.apply(acquire("a1", 9_000), who=ROOT).reply, Queued)
-    log.apply(PutIdentity("ann", ()), who=ROOT)
-    log.apply(DeleteCredential("a"), who=(OPERATOR, ""))
+    assert isinstance(log.apply(acquire("a1"), caller=ANN).reply, Granted)
+    assert isinstance(log.apply(acquire("b"), caller=ANN).reply, RaftcoordError)
+    assert isinstance(log.apply(acquire("a1"), caller=("ann", "old")).reply, RaftcoordError)
+    assert isinstance(log.apply(acquire("a1", 9_000), caller=ROOT).reply, Queued)
+    log.apply(PutIdentity("ann", ()), caller=ROOT)
+    log.apply(DeleteCredential("a"), caller=(OPERATOR, ""))
 
 
 @pytest.mark.parametrize(
-    ("who", "name", "words"),
+    ("caller", "name", "words"),
     [
         (ANN, "b", "who may not, to b"),
         (("ann", "old"), "a1", "by a credential that stands for nobody"),
         (("", ""), "a1", "for nobody, by a credential"),
     ],
 )
-def test_what_is_done_all_the_same(log: Log, who: Any, name: str, words: str) -> None:
-    with broken(ACCESS, words):
-        log.apply(acquire(name), who=who, twist=as_if(Granted(name, 1, "w", None, 60_000)))
+def test_what_is_done_all_the_same(log: Log, caller: Any, name: str, words: str) -> None:
+    with expect_violation(ACCESS, words):
+        log.apply(acquire(name), caller=caller, tamper=as_if(Granted(name, 1, "w", None, 60_000)))
 
 
 def test_the_last_admin_goes(log: Log) -> None:
-    with broken(ACCESS, "nobody can change access any more"):
-        log.apply(PutIdentity("root", ()), who=ROOT, twist=as_if(AccessChanged("root")))
+    with expect_violation(ACCESS, "nobody can change access any more"):
+        log.apply(PutIdentity("root", ()), caller=ROOT, tamper=as_if(AccessChanged("root")))
 
 
 def test_a_wait_ends_with_its_right(log: Log) -> None:
-    log.apply(acquire("a1"), who=ROOT)
-    log.apply(acquire("a1", 9_000), who=ANN)
-    log.apply(PutIdentity("ann", ()), who=ROOT)
-    ended = log.apply(acquire("c"), who=ROOT)
+    log.apply(acquire("a1"), caller=ROOT)
+    log.apply(acquire("a1", 9_000), caller=ANN)
+    log.apply(PutIdentity("ann", ()), caller=ROOT)
+    ended = log.apply(acquire("c"), caller=ROOT)
     assert [event.kind for event in ended.events] == ["lock.wait-ended", "lock.granted"]
 
 
@@ -91,10 +91,10 @@ def test_what_a_door_answers(log: Log, name: str, fine: bool) -> None:
     log.judges.invoked(1.0, Invoke(1, "c-1", "c", "n1", "rights.read", asked))
     answer = Result(2, "c-1", "ok", 200, None, log.index, {}, None)
     if fine:
-        log.judges.answered(1.1, answer)
+        log.judges.completed(1.1, answer)
     else:
-        with broken(ACCESS, "the caller may not hear it since"):
-            log.judges.answered(1.1, answer)
+        with expect_violation(ACCESS, "the caller may not hear it since"):
+            log.judges.completed(1.1, answer)
 
 
 def test_before_it_begins_nobody_is_judged() -> None:

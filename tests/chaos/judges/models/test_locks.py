@@ -27,7 +27,7 @@ from raftcoord.commands import (
 from raftcoord.errors import LockHeld, NotHolder
 from raftcoord.machine.events import Event, LockGranted, LockReleased, RequestId
 from raftcoord.machine.machine import Applied
-from tests.chaos.judges.harness import Log, became, broken, with_events, with_reply
+from tests.chaos.judges.harness import Log, expect_violation, with_events, with_reply, with_result
 
 
 def token(applied: Applied) -> int:
@@ -42,7 +42,7 @@ def session(log: Log, ttl: int = 10_000) -> int:
     return reply.id
 
 
-def take(name: str, owner: str, *, ttl: int | None = 1_000, wait: int = 0) -> AcquireLock:
+def acquire(name: str, owner: str, *, ttl: int | None = 1_000, wait: int = 0) -> AcquireLock:
     """Return an acquire command without a session."""
     return AcquireLock(name, owner, None, ttl, wait)
 
@@ -55,9 +55,9 @@ def log() -> Log:
 @pytest.fixture
 def held(log: Log) -> int:
     """Let a acquire x while b and c wait. Return a's token."""
-    held = token(log.apply(take("x", "a")))
-    log.apply(take("x", "b", wait=60_000))
-    log.apply(take("x", "c", wait=60_000))
+    held = token(log.apply(acquire("x", "a")))
+    log.apply(acquire("x", "b", wait=60_000))
+    log.apply(acquire("x", "c", wait=60_000))
     return held
 
 
@@ -74,20 +74,20 @@ def test_all_a_lock_goes_through_is_fine(log: Log, held: int) -> None:
     log.apply(RefreshLock("x", "a", held))
     log.apply(RefreshLock("x", "b", held))
     log.apply(ReleaseLock("x", "a", held))
-    log.apply(take("x", "d"))
+    log.apply(acquire("x", "d"))
     log.idle(1_500)
-    log.apply(take("x", "c", wait=10_000))
-    log.apply(take("x", "e", wait=500))
-    log.apply(take("x", "f", wait=60_000))
+    log.apply(acquire("x", "c", wait=10_000))
+    log.apply(acquire("x", "e", wait=500))
+    log.apply(acquire("x", "f", wait=60_000))
     log.apply(CancelAcquire("x", "f", "n1", 1, log.seq))
     log.apply(CancelAcquire("x", "c", "n1", 1, 3))
     log.idle(700)
-    log.apply(take("y", "a"))
+    log.apply(acquire("y", "a"))
     log.apply(SimpleLock("s", 500, "secret"))
     log.apply(SimpleLock("s", 500, "secret"))
     log.apply(SimpleUnlock("s", "secret"))
     log.apply(SimpleLock("s", 500, "secret"))
-    log.apply(take("s", "b"), after=501)
+    log.apply(acquire("s", "b"), after=501)
 
 
 def test_what_a_session_holds_and_waits_for_is_fine(log: Log) -> None:
@@ -105,9 +105,9 @@ def test_what_a_session_holds_and_waits_for_is_fine(log: Log) -> None:
 
 
 def test_a_place_that_is_over_is_taken_anew_at_the_end(log: Log, held: int) -> None:
-    log.apply(take("x", "e", wait=100))
-    log.apply(take("x", "e", wait=60_000), after=100)
-    log.apply(take("x", "f", wait=60_000))
+    log.apply(acquire("x", "e", wait=100))
+    log.apply(acquire("x", "e", wait=60_000), after=100)
+    log.apply(acquire("x", "f", wait=60_000))
     for owner in ("a", "b", "c", "e"):
         lock = log.machine.locks.table.get("x")
         assert lock is not None
@@ -118,19 +118,19 @@ def test_a_place_that_is_over_is_taken_anew_at_the_end(log: Log, held: int) -> N
 
 
 def test_a_token_that_was_there_before(log: Log, held: int) -> None:
-    with broken("tokens", f"with token {held} after {held}"):
+    with expect_violation("tokens", f"with token {held} after {held}"):
         log.apply(
-            take("y", "a"),
-            twist=lambda it: with_events(it, granted(it.events[0], token=held)),
+            acquire("y", "a"),
+            tamper=lambda it: with_events(it, granted(it.events[0], token=held)),
         )
 
 
 def test_two_hold_a_lock(log: Log) -> None:
-    log.apply(take("x", "a", ttl=60_000))
-    with broken("one holder", r"grants x to b \(token 9\), a holds it"):
+    log.apply(acquire("x", "a", ttl=60_000))
+    with expect_violation("one holder", r"grants x to b \(token 9\), a holds it"):
         log.apply(
-            take("x", "b"),
-            twist=lambda it: with_events(
+            acquire("x", "b"),
+            tamper=lambda it: with_events(
                 it,
                 Event("lock.granted", "x", LockGranted((), Granted("x", 9, "b", None, 1_000))),
             ),
@@ -144,8 +144,8 @@ def test_the_second_of_a_queue_is_granted(log: Log, held: int) -> None:
         data = LockGranted((request,), replace(first.data.reply, owner="c"))
         return with_events(applied, released, Event("lock.granted", "x", data))
 
-    with broken("one holder", "to c, who is not the first"):
-        log.apply(ReleaseLock("x", "a", held), twist=second)
+    with expect_violation("one holder", "to c, who is not the first"):
+        log.apply(ReleaseLock("x", "a", held), tamper=second)
 
 
 def test_somebody_passes_the_queue(log: Log, held: int) -> None:
@@ -154,79 +154,79 @@ def test_somebody_passes_the_queue(log: Log, held: int) -> None:
         mine = RequestId("n1", 1, 99)
         reply = Granted("x", 50, "z", None, 1_000)
         grant = Event("lock.granted", "x", LockGranted((mine,), reply))
-        return became(applied, reply, gone, grant)
+        return with_result(applied, reply, gone, grant)
 
     log.time += 998
-    with broken("one holder", "past its queue"):
-        log.apply(take("x", "z"), seq=99, twist=passed)
+    with expect_violation("one holder", "past its queue"):
+        log.apply(acquire("x", "z"), seq=99, tamper=passed)
 
 
 def test_a_grant_that_nobody_asked_for(log: Log) -> None:
     reply = Granted("x", 50, "z", None, 1_000)
     event = Event("lock.granted", "x", LockGranted((), reply))
-    with broken("one holder", "to z, who did not ask"):
-        log.apply(take("y", "a"), twist=lambda it: with_events(it, *it.events, event))
+    with expect_violation("one holder", "to z, who did not ask"):
+        log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, *it.events, event))
 
 
 def test_a_grant_in_the_answer_alone(log: Log) -> None:
-    with broken("one holder", "a grant that did not happen"):
-        log.apply(take("x", "a"), twist=with_events)
+    with expect_violation("one holder", "a grant that did not happen"):
+        log.apply(acquire("x", "a"), tamper=with_events)
 
 
 def test_a_release_of_what_is_not_held(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held + 7, None, "a", "released"))
-    with broken("one holder", "which does not hold it"):
-        log.apply(take("y", "a"), twist=lambda it: with_events(it, event))
+    with expect_violation("one holder", "which does not hold it"):
+        log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, event))
 
 
 def test_a_release_that_nobody_asked_for(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held, None, "a", "released"))
-    with broken("leases", r"\(released\), and nobody asked"):
-        log.apply(take("y", "a"), twist=lambda it: with_events(it, event))
+    with expect_violation("leases", r"\(released\), and nobody asked"):
+        log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, event))
 
 
 def test_a_lease_that_ends_too_early(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held, None, "a", "expired"))
-    with broken("leases", "97 ms before its time"):
-        log.apply(take("y", "a"), after=900 + 1, twist=lambda it: with_events(it, event))
+    with expect_violation("leases", "97 ms before its time"):
+        log.apply(acquire("y", "a"), after=900 + 1, tamper=lambda it: with_events(it, event))
 
 
 def test_a_lease_that_goes_on_after_its_end(log: Log) -> None:
-    log.apply(take("x", "a"))
-    with broken("leases", "grant 1 ends at 1001 ms and lives"):
-        log.apply(OpenSession(5_000), after=1_000, twist=lambda it: with_events(it, it.events[-1]))
+    log.apply(acquire("x", "a"))
+    with expect_violation("leases", "grant 1 ends at 1001 ms and lives"):
+        log.apply(OpenSession(5_000), after=1_000, tamper=lambda it: with_events(it, it.events[-1]))
 
 
 def test_a_lease_shorter_than_asked_for(log: Log) -> None:
-    with broken("leases", "for 999 ms; it has 1000 ms"):
+    with expect_violation("leases", "for 999 ms; it has 1000 ms"):
         log.apply(
-            take("x", "a"),
-            twist=lambda it: with_events(it, granted(it.events[0], expires_in=999)),
+            acquire("x", "a"),
+            tamper=lambda it: with_events(it, granted(it.events[0], expires_in=999)),
         )
 
 
 def test_a_holder_is_told_that_it_is_none(log: Log, held: int) -> None:
-    with broken("leases", f"whose token {held} lives"):
+    with expect_violation("leases", f"whose token {held} lives"):
         log.apply(
             RefreshLock("x", "a", held),
-            twist=lambda it: with_reply(it, NotHolder("no", name="x", token=held)),
+            tamper=lambda it: with_reply(it, NotHolder("no", name="x", token=held)),
         )
 
 
 def test_a_free_lock_is_refused(log: Log) -> None:
-    with broken("one holder", "refuses x as held; nobody holds"):
-        log.apply(take("x", "a"), twist=lambda it: became(it, LockHeld("no", name="x")))
+    with expect_violation("one holder", "refuses x as held; nobody holds"):
+        log.apply(acquire("x", "a"), tamper=lambda it: with_result(it, LockHeld("no", name="x")))
 
 
 def test_a_wait_that_ends_too_early(log: Log, held: int) -> None:
-    log.apply(take("x", "e", wait=700))
+    log.apply(acquire("x", "e", wait=700))
     sequence = log.machine.locks.table.rows["x"].tail
     log.machine._deadlines.arm(("wait", sequence), log.time + 100)
     waiter = log.machine.locks.queues.waiters.rows[sequence]
     early = tuple(replace(asked, ends=log.time + 100) for asked in waiter.asked)
     log.machine.locks.queues.waiters.rows[sequence] = waiter.with_asked(early)
-    with broken("leases", "ms before its time"):
-        log.apply(take("y", "a"), after=200)
+    with expect_violation("leases", "ms before its time"):
+        log.apply(acquire("y", "a"), after=200)
 
 
 def test_the_tables_say_something_else(log: Log) -> None:
@@ -234,8 +234,8 @@ def test_the_tables_say_something_else(log: Log) -> None:
         del log.machine.locks.table.rows["x"]
         return applied
 
-    with broken("one holder", r"the tables say of x \(taken, waiting\) \(0, 0\)"):
-        log.apply(take("x", "a"), twist=lost)
+    with expect_violation("one holder", r"the tables say of x \(taken, waiting\) \(0, 0\)"):
+        log.apply(acquire("x", "a"), tamper=lost)
 
 
 def only(kind: str) -> Callable[[Applied], Applied]:
@@ -246,15 +246,15 @@ def only(kind: str) -> Callable[[Applied], Applied]:
 def test_a_session_that_is_gone_holds_a_lock(log: Log) -> None:
     number = session(log)
     log.apply(AcquireLock("x", "a", number))
-    with broken("one holder", f"session {number} is gone and holds x"):
-        log.apply(CloseSession(number), twist=only("session.ended"))
+    with expect_violation("one holder", f"session {number} is gone and holds x"):
+        log.apply(CloseSession(number), tamper=only("session.ended"))
 
 
 def test_a_session_that_is_gone_waits_for_a_lock(log: Log, held: int) -> None:
     number = session(log)
     log.apply(AcquireLock("x", "d", number, None, 60_000))
-    with broken("one holder", "a session that is gone waits for x"):
-        log.apply(CloseSession(number), twist=only("session.ended"))
+    with expect_violation("one holder", "a session that is gone waits for x"):
+        log.apply(CloseSession(number), tamper=only("session.ended"))
 
 
 def test_a_member_stays_on_its_ring_without_its_session(log: Log) -> None:
@@ -266,23 +266,23 @@ def test_a_member_stays_on_its_ring_without_its_session(log: Log) -> None:
         return applied
 
     member = log.machine.rings.members.rows["r", "m"]
-    with broken("one holder", "m is on ring r; its session is gone"):
-        log.apply(CloseSession(number), twist=stays)
+    with expect_violation("one holder", "m is on ring r; its session is gone"):
+        log.apply(CloseSession(number), tamper=stays)
 
 
 def test_a_version_of_a_ring_is_passed_over(log: Log) -> None:
     log.apply(PutRing("r", 64))
-    with broken("one holder", "makes version 3 of ring r out of version 1"):
+    with expect_violation("one holder", "makes version 3 of ring r out of version 1"):
         log.apply(
             PutRing("r", 32),
-            twist=lambda it: with_events(it, Event("ring.changed", "r", 3)),
+            tamper=lambda it: with_events(it, Event("ring.changed", "r", 3)),
         )
 
 
 def test_another_version_than_the_rings_is_answered(log: Log) -> None:
     log.apply(PutRing("r", 64))
-    with broken("one holder", "answers version 7 of ring r; it is 1"):
-        log.apply(PutRing("r", 64), twist=lambda it: with_reply(it, RingChanged("r", 7, False)))
+    with expect_violation("one holder", "answers version 7 of ring r; it is 1"):
+        log.apply(PutRing("r", 64), tamper=lambda it: with_reply(it, RingChanged("r", 7, False)))
 
 
 def test_a_ring_made_again_goes_on_above_its_versions(log: Log) -> None:

@@ -22,7 +22,7 @@ from raftcoord.commands import (
 from raftcoord.errors import Deadlock
 from raftcoord.machine.events import AllLocksGranted, Event
 from raftcoord.machine.machine import Applied
-from tests.chaos.judges.harness import Log, broken, with_events, with_reply
+from tests.chaos.judges.harness import Log, expect_violation, with_events, with_reply
 
 LONG = 60_000
 
@@ -32,7 +32,7 @@ def log() -> Log:
     return Log()
 
 
-def take(log: Log, name: str, owner: str, wait: int = 0, mode: str = "exclusive") -> int:
+def acquire(log: Log, name: str, owner: str, wait: int = 0, mode: str = "exclusive") -> int:
     """Acquire one lock. Return the token, or 0 if the request waits."""
     reply = log.apply(AcquireLock(name, owner, None, LONG, wait, mode=mode)).reply  # type: ignore[arg-type]
     return reply.token if isinstance(reply, Granted) else 0
@@ -56,7 +56,7 @@ def test_all_that_several_go_through_is_fine(log: Log) -> None:
     log.apply(both("c", 500))
     log.apply(both("d", LONG))
     log.apply(CancelWait("x", "d"))
-    take(log, "y", "e", LONG)
+    acquire(log, "y", "e", LONG)
     log.idle(600)
     second = log.apply(ReleaseLocks(first.tokens, "a")).events[-1].data.reply
     assert isinstance(second, AllGranted)
@@ -68,16 +68,16 @@ def test_all_that_several_go_through_is_fine(log: Log) -> None:
 
 
 def test_who_has_one_passes_who_waits_for_all(log: Log) -> None:
-    x = take(log, "x", "a", mode="shared")
+    x = acquire(log, "x", "a", mode="shared")
     log.apply(both("b", LONG))
-    assert take(log, "y", "a", mode="shared")
-    assert take(log, "y", "c", LONG) == 0
+    assert acquire(log, "y", "a", mode="shared")
+    assert acquire(log, "y", "c", LONG) == 0
     log.apply(ReleaseLock("x", "a", x))
 
 
 def test_who_gets_all_passes_a_wait_that_is_over_in_the_other_queue(log: Log) -> None:
     log.apply(AcquireLock("x", "a", None, 300))
-    take(log, "y", "b", mode="shared")
+    acquire(log, "y", "b", mode="shared")
     log.apply(AcquireLock("y", "c", None, LONG, 300))
     log.apply(both("d", LONG, "shared"))
     over = log.apply(AdvanceClock(log.term), after=300, seq=0, gateway="")
@@ -86,40 +86,40 @@ def test_who_gets_all_passes_a_wait_that_is_over_in_the_other_queue(log: Log) ->
 
 
 def test_a_circle_is_looked_at(log: Log) -> None:
-    take(log, "x", "a")
-    take(log, "y", "b")
-    take(log, "y", "a", LONG)
+    acquire(log, "x", "a")
+    acquire(log, "y", "b")
+    acquire(log, "y", "a", LONG)
     refused = log.apply(AcquireLock("x", "b", None, LONG, LONG)).reply
     assert isinstance(refused, Deadlock)
-    take(log, "z", "c")
+    acquire(log, "z", "c")
     waits = [
         {"session": None, "owner": "b", "name": "x"},
         {"session": None, "owner": "c", "name": "z"},
     ]
-    with broken("one holder", "for a circle that is none: c neither has nor awaits x"):
+    with expect_violation("one holder", "for a circle that is none: c neither has nor awaits x"):
         log.apply(
             AcquireLock("x", "b", None, LONG, LONG),
-            twist=lambda it: with_reply(it, Deadlock("no", cycle=waits)),
+            tamper=lambda it: with_reply(it, Deadlock("no", cycle=waits)),
         )
 
 
 def test_a_part_of_several_is_given(log: Log) -> None:
-    with broken("one holder", "gives a several locks, and y is not his"):
-        log.apply(both("a"), twist=without("lock.granted", "y"))
+    with expect_violation("one holder", "gives a several locks, and y is not his"):
+        log.apply(both("a"), tamper=without("lock.granted", "y"))
 
 
 def test_a_part_of_several_is_given_to_who_waited(log: Log) -> None:
-    held = take(log, "x", "a")
+    held = acquire(log, "x", "a")
     log.apply(both("b", LONG))
-    with broken("one holder", "answers b with x, y, which is not what he was given"):
-        log.apply(ReleaseLock("x", "a", held), twist=without("lock.granted", "y"))
+    with expect_violation("one holder", "answers b with x, y, which is not what he was given"):
+        log.apply(ReleaseLock("x", "a", held), tamper=without("lock.granted", "y"))
 
 
 def test_who_waited_for_several_is_not_told(log: Log) -> None:
-    held = take(log, "x", "a")
+    held = acquire(log, "x", "a")
     log.apply(both("b", LONG))
-    with broken("one holder", "gives b x, y alone"):
-        log.apply(ReleaseLock("x", "a", held), twist=without("lock.all-granted", "x"))
+    with expect_violation("one holder", "gives b x, y alone"):
+        log.apply(ReleaseLock("x", "a", held), tamper=without("lock.all-granted", "x"))
 
 
 def test_several_are_answered_with_another_ones_token(log: Log) -> None:
@@ -127,16 +127,16 @@ def test_several_are_answered_with_another_ones_token(log: Log) -> None:
         assert isinstance(applied.reply, AllGranted)
         return with_reply(applied, replace(applied.reply, tokens={"x": 1, "y": 1}))
 
-    with broken("one holder", "and y is not his with token 1"):
-        log.apply(both("a"), twist=strange)
+    with expect_violation("one holder", "and y is not his with token 1"):
+        log.apply(both("a"), tamper=strange)
 
 
 def test_several_go_to_somebody_past_one_who_waits(log: Log) -> None:
-    held = take(log, "x", "a")
-    take(log, "x", "b", LONG)
+    held = acquire(log, "x", "a")
+    acquire(log, "x", "b", LONG)
     log.apply(both("c", LONG))
-    with broken("one holder", "grants x to c, who is not the first of its queue"):
-        log.apply(ReleaseLock("x", "a", held), twist=lambda it: _to_all(log, it))
+    with expect_violation("one holder", "grants x to c, who is not the first of its queue"):
+        log.apply(ReleaseLock("x", "a", held), tamper=lambda it: _to_all(log, it))
 
 
 def _to_all(log: Log, applied: Applied) -> Applied:

@@ -15,7 +15,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.events import Event
 from raftcoord.machine.transactions.transactions import Transactions
-from tests.chaos.judges.harness import Log, broken, with_events
+from tests.chaos.judges.harness import Log, expect_violation, with_events
 
 FORGOTTEN = Event("transaction.forgotten", "1", None)
 
@@ -31,14 +31,16 @@ def log() -> Log:
 
 
 def test_a_commit_that_somebody_may_still_ask_for(log: Log) -> None:
-    with broken("decisions", "entry 4 forgets transaction 1, which a did not acknowledge"):
-        log.apply(AdvanceClock(1), seq=0, twist=lambda it: with_events(it, FORGOTTEN))
+    with expect_violation(
+        "decisions", "entry 4 forgets transaction 1, which a did not acknowledge"
+    ):
+        log.apply(AdvanceClock(1), seq=0, tamper=lambda it: with_events(it, FORGOTTEN))
 
 
 def test_one_that_is_forgotten_too_early(log: Log) -> None:
     log.apply(AcknowledgeTransaction(1, "a"))
-    with broken("decisions", "entry 5 forgets transaction 1 .* ms before its time"):
-        log.apply(AdvanceClock(1), after=500, seq=0, twist=lambda it: with_events(it, FORGOTTEN))
+    with expect_violation("decisions", "entry 5 forgets transaction 1 .* ms before its time"):
+        log.apply(AdvanceClock(1), after=500, seq=0, tamper=lambda it: with_events(it, FORGOTTEN))
 
 
 def test_a_world_that_forgets(monkeypatch: pytest.MonkeyPatch) -> None:

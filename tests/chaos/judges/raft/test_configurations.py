@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.judges.applied_log import Chronicle
-from chaos.simulation.judges.dedup import Once
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.raft.configurations import CLUSTER, Configurations
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.observer import Observers
@@ -18,7 +18,7 @@ from raftcoord.consensus.rules.membership import Configuration, Member, encode_c
 from raftcoord.consensus.storage.contents import PLACEHOLDER
 from raftcoord.consensus.storage.snapshot_file import SnapshotMeta, write_all
 from raftcoord.machine.machine import Applied
-from tests.chaos.judges.harness import World, broken
+from tests.chaos.judges.harness import World, expect_violation
 
 
 def voter(incarnation: int = 0) -> Member:
@@ -53,13 +53,13 @@ class Node:
         self.commit = 1
 
 
-class Scene:
+class Harness:
     """Members n1 and n2, each with an applied three-voter configuration as its first entry."""
 
     def __init__(self) -> None:
-        self.chronicle = Chronicle(Once())
-        self.logs = Logs(self.chronicle)
-        self.judges = Observers((self.logs, self.chronicle, Configurations(self.logs)))
+        self.applied_log = AppliedLog(DedupModel())
+        self.logs = Logs(self.applied_log)
+        self.judges = Observers((self.logs, self.applied_log, Configurations(self.logs)))
         self.world = World("n1", "n2")
         for host in self.world.hosts.values():
             host.node = Node()
@@ -113,57 +113,61 @@ def configuration(members: Configuration) -> bytes:
 
 
 @pytest.fixture
-def scene() -> Scene:
-    return Scene()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_changes_one_after_the_other_are_fine(scene: Scene) -> None:
-    scene.lead("n1", 1)
-    scene.commit("n1", 2)
+def test_changes_one_after_the_other_are_fine(harness: Harness) -> None:
+    harness.lead("n1", 1)
+    harness.commit("n1", 2)
     for at, members in enumerate((LEARNER, FOUR, FOUR, FOUR.without("n3"), TWO), 3):
-        scene.change("n1", 1, members)
-        scene.commit("n1", at)
+        harness.change("n1", 1, members)
+        harness.commit("n1", at)
 
 
-def test_a_change_before_the_leader_committed_anything_of_its_own(scene: Scene) -> None:
-    scene.lead("n1", 1)
-    with broken("state machine safety", "with 1 committed: its own first entry, 2, is not"):
-        scene.change("n1", 1, TWO)
+def test_a_change_before_the_leader_committed_anything_of_its_own(harness: Harness) -> None:
+    harness.lead("n1", 1)
+    with expect_violation(
+        "state machine safety", "with 1 committed: its own first entry, 2, is not"
+    ):
+        harness.change("n1", 1, TWO)
 
 
-def test_a_change_while_another_is_under_way(scene: Scene) -> None:
-    scene.lead("n1", 1)
-    scene.commit("n1", 2)
-    scene.change("n1", 1, LEARNER)
-    with broken("state machine safety", "configuration 4 with 2 committed: the one before it, 3"):
-        scene.change("n1", 1, FOUR)
+def test_a_change_while_another_is_under_way(harness: Harness) -> None:
+    harness.lead("n1", 1)
+    harness.commit("n1", 2)
+    harness.change("n1", 1, LEARNER)
+    with expect_violation(
+        "state machine safety", "configuration 4 with 2 committed: the one before it, 3"
+    ):
+        harness.change("n1", 1, FOUR)
 
 
-def test_a_change_while_that_of_another_leader_is_under_way(scene: Scene) -> None:
-    scene.lead("n1", 1)
-    scene.commit("n1", 2)
-    scene.change("n1", 1, LEARNER)
-    scene.append("n2", 1, NO_OP)
-    scene.change("n2", 1, LEARNER)
-    scene.lead("n2", 2)
-    scene.commit("n2", 4)
-    scene.change("n2", 2, FOUR)  # committing its no-op also committed the earlier change
-    assert scene.ends["n2"] == 5
+def test_a_change_while_that_of_another_leader_is_under_way(harness: Harness) -> None:
+    harness.lead("n1", 1)
+    harness.commit("n1", 2)
+    harness.change("n1", 1, LEARNER)
+    harness.append("n2", 1, NO_OP)
+    harness.change("n2", 1, LEARNER)
+    harness.lead("n2", 2)
+    harness.commit("n2", 4)
+    harness.change("n2", 2, FOUR)  # committing its no-op also committed the earlier change
+    assert harness.ends["n2"] == 5
 
 
-def test_followers_take_what_comes(scene: Scene) -> None:
-    scene.change("n2", 1, LEARNER)
-    scene.change("n2", 1, FOUR)
-    scene.change("n2", 1, TWO)
+def test_followers_take_what_comes(harness: Harness) -> None:
+    harness.change("n2", 1, LEARNER)
+    harness.change("n2", 1, FOUR)
+    harness.change("n2", 1, TWO)
 
 
-def test_a_change_that_was_cut_counts_no_more(scene: Scene) -> None:
-    scene.change("n1", 1, FOUR)
-    scene.judges.cut(1, "n1", 2)
-    scene.ends["n1"] = 1
-    scene.lead("n1", 2)
-    scene.commit("n1", 2)
-    scene.change("n1", 2, TWO)
+def test_a_change_that_was_cut_counts_no_more(harness: Harness) -> None:
+    harness.change("n1", 1, FOUR)
+    harness.judges.cut(1, "n1", 2)
+    harness.ends["n1"] = 1
+    harness.lead("n1", 2)
+    harness.commit("n1", 2)
+    harness.change("n1", 2, TWO)
 
 
 @pytest.mark.parametrize(
@@ -175,62 +179,66 @@ def test_a_change_that_was_cut_counts_no_more(scene: Scene) -> None:
         THREE.with_member("n3", voter(9)),
     ],
 )
-def test_a_change_of_more_than_one(scene: Scene, members: Configuration) -> None:
-    scene.lead("n1", 1)
-    scene.commit("n1", 2)
-    with broken("state machine safety", "appends the configuration 3 of .*; 1 has n1 of 0"):
-        scene.change("n1", 1, members)
+def test_a_change_of_more_than_one(harness: Harness, members: Configuration) -> None:
+    harness.lead("n1", 1)
+    harness.commit("n1", 2)
+    with expect_violation(
+        "state machine safety", "appends the configuration 3 of .*; 1 has n1 of 0"
+    ):
+        harness.change("n1", 1, members)
 
 
-def test_a_log_that_begins_with_a_snapshot(scene: Scene) -> None:
-    scene.append("n1", 1, NO_OP)
-    scene.change("n1", 1, FOUR)
-    scene.apply(2, 1)
-    scene.apply(3, 1)
-    scene.judges.reset(2, "n2", 3, 1, False)
-    scene.ends["n2"] = 3
-    scene.lead("n2", 2)
-    scene.commit("n2", 4)
-    with broken("state machine safety", "configuration 5 of n1 of 0, n2 of 0; 3 has"):
-        scene.change("n2", 2, TWO)
+def test_a_log_that_begins_with_a_snapshot(harness: Harness) -> None:
+    harness.append("n1", 1, NO_OP)
+    harness.change("n1", 1, FOUR)
+    harness.apply(2, 1)
+    harness.apply(3, 1)
+    harness.judges.reset(2, "n2", 3, 1, False)
+    harness.ends["n2"] = 3
+    harness.lead("n2", 2)
+    harness.commit("n2", 4)
+    with expect_violation("state machine safety", "configuration 5 of n1 of 0, n2 of 0; 3 has"):
+        harness.change("n2", 2, TWO)
 
 
-def test_a_log_that_is_opened_again(scene: Scene) -> None:
-    scene.judges.stopped(2, "n2", 1, "kill")
+def test_a_log_that_is_opened_again(harness: Harness) -> None:
+    harness.judges.stopped(2, "n2", 1, "kill")
     log = [(1, 0, PLACEHOLDER), (2, 1, configuration(FOUR))]
-    scene.judges.opened(2, "n2", 2, log)
-    scene.ends["n2"] = 2
-    scene.lead("n2", 2)
-    scene.commit("n2", 3)
-    scene.change("n2", 2, FOUR.without("n1"))
+    harness.judges.opened(2, "n2", 2, log)
+    harness.ends["n2"] = 2
+    harness.lead("n2", 2)
+    harness.commit("n2", 3)
+    harness.change("n2", 2, FOUR.without("n1"))
 
 
-def test_snapshots_that_hold_who_the_members_were_are_fine(scene: Scene) -> None:
-    scene.publish(1, THREE)
-    scene.append("n1", 1, NO_OP)
-    scene.change("n1", 1, FOUR)
-    scene.apply(2, 1)
-    scene.publish(2, THREE)
-    scene.apply(3, 1)
-    scene.publish(3, FOUR)
+def test_snapshots_that_hold_who_the_members_were_are_fine(harness: Harness) -> None:
+    harness.publish(1, THREE)
+    harness.append("n1", 1, NO_OP)
+    harness.change("n1", 1, FOUR)
+    harness.apply(2, 1)
+    harness.publish(2, THREE)
+    harness.apply(3, 1)
+    harness.publish(3, FOUR)
 
 
-def test_a_snapshot_of_members_that_are_not_committed(scene: Scene) -> None:
-    scene.append("n1", 1, NO_OP)
-    scene.change("n1", 1, FOUR)
-    scene.apply(2, 1)
-    with broken("state machine safety", "snapshot of entry 2 that says .* n4 of 7; entry 1 says"):
-        scene.publish(2, FOUR)
+def test_a_snapshot_of_members_that_are_not_committed(harness: Harness) -> None:
+    harness.append("n1", 1, NO_OP)
+    harness.change("n1", 1, FOUR)
+    harness.apply(2, 1)
+    with expect_violation(
+        "state machine safety", "snapshot of entry 2 that says .* n4 of 7; entry 1 says"
+    ):
+        harness.publish(2, FOUR)
 
 
-def test_a_snapshot_of_members_that_were_others_before(scene: Scene) -> None:
-    scene.append("n1", 1, NO_OP)
-    scene.change("n1", 1, FOUR)
-    scene.apply(2, 1)
-    scene.apply(3, 1)
-    with broken("state machine safety", "n1 has a snapshot of entry 3"):
-        scene.publish(3, THREE)
+def test_a_snapshot_of_members_that_were_others_before(harness: Harness) -> None:
+    harness.append("n1", 1, NO_OP)
+    harness.change("n1", 1, FOUR)
+    harness.apply(2, 1)
+    harness.apply(3, 1)
+    with expect_violation("state machine safety", "n1 has a snapshot of entry 3"):
+        harness.publish(3, THREE)
 
 
-def test_a_snapshot_whose_head_is_damaged_says_nothing(scene: Scene) -> None:
-    scene.publish(1, TWO, spoil=40)
+def test_a_snapshot_whose_head_is_damaged_says_nothing(harness: Harness) -> None:
+    harness.publish(1, TWO, spoil=40)

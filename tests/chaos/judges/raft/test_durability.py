@@ -8,19 +8,19 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.judges.applied_log import Chronicle, Entry
-from chaos.simulation.judges.dedup import Once
+from chaos.simulation.judges.applied_log import AppliedLog, Entry
+from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.raft.durability import Durability
-from chaos.simulation.judges.raft.durable_journal import Platter
+from chaos.simulation.judges.raft.durable_journal import DurableJournal
 from chaos.simulation.judges.raft.elections import Votes
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import Platters
+from chaos.simulation.judges.raft.quorums import DurableJournals
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.recovery import recover
 from tests.chaos.judges.harness import World as JudgedWorld
-from tests.chaos.judges.harness import broken
+from tests.chaos.judges.harness import expect_violation
 from tests.consensus.journal_world import CLUSTER, FOLDER, NODE, DirectEdges, NothingKept, World
 
 
@@ -32,36 +32,36 @@ def world() -> World:
     return world
 
 
-def watched(disk: SimDisk) -> Platter:
+def watched(disk: SimDisk) -> DurableJournal:
     """Return a reader that is notified of the disk's operations."""
-    platter = Platter(disk)
-    disk.watch = lambda operation, path, size: platter.changed(operation)
-    return platter
+    durable = DurableJournal(disk)
+    disk.watch = lambda operation, path, size: durable.changed(operation)
+    return durable
 
 
 def test_an_entry_is_held_from_its_sync_on(world: World) -> None:
-    platter = watched(world.disk)
+    durable = watched(world.disk)
     world.run([("vote",), ("add", 3)])
-    platter.look()
-    assert platter.holds(0, 0)
-    assert not platter.holds(1, 1)
+    durable.refresh()
+    assert durable.holds(0, 0)
+    assert not durable.holds(1, 1)
     world.sync()
-    platter.look()
-    assert platter.holds(3, 1)
-    assert not platter.holds(3, 2)
-    assert not platter.holds(4, 1)
+    durable.refresh()
+    assert durable.holds(3, 1)
+    assert not durable.holds(3, 2)
+    assert not durable.holds(4, 1)
 
 
 def test_an_entry_that_was_cut_is_held_no_more(world: World) -> None:
-    platter = watched(world.disk)
+    durable = watched(world.disk)
     world.run([("vote",), ("add", 3), ("sync",), ("cut", 1)])
-    platter.look()
-    assert platter.holds(3, 1)
+    durable.refresh()
+    assert durable.holds(3, 1)
     world.run([("vote",), ("add", 1), ("sync",)])
-    platter.look()
-    assert platter.holds(2, 1)
-    assert platter.holds(3, 2)
-    assert not platter.holds(3, 1)
+    durable.refresh()
+    assert durable.holds(2, 1)
+    assert durable.holds(3, 2)
+    assert not durable.holds(3, 1)
 
 
 def worst(disk: SimDisk) -> dict[int, int]:
@@ -76,7 +76,7 @@ def worst(disk: SimDisk) -> dict[int, int]:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_it_reads_what_the_product_would_find(world: World, seed: int) -> None:
-    rng, platter = Random(seed), watched(world.disk)
+    rng, durable = Random(seed), watched(world.disk)
     for _ in range(60):
         step = rng.choice(("add", "add", "add", "cut", "commit", "vote", "sync", "reopen"))
         if step == "add":
@@ -90,86 +90,86 @@ def test_it_reads_what_the_product_would_find(world: World, seed: int) -> None:
             world.model.term = journal.getCurrentTerm()
             world.model.vote = journal.getVotedForNodeId()
             world.model.commit = journal.getRaftCommitIndex()
-            platter = watched(world.disk)
+            durable = watched(world.disk)
         else:
             getattr(world, step)()
         if rng.random() < 0.5:
-            platter.look()
-    platter.look()
-    assert platter.terms == worst(world.disk)
-    assert not platter.damaged
+            durable.refresh()
+    durable.refresh()
+    assert durable.terms == worst(world.disk)
+    assert not durable.damaged
 
 
 def test_a_journal_whose_only_header_is_damaged_hides_all(world: World) -> None:
     world.run([("vote",), ("add", 3), ("sync",)])
     (file,) = (path for path in world.disk._names if path.endswith("1.log"))
     world.disk.flip(file, 0)
-    platter = watched(world.disk)
-    platter.look()
-    assert platter.holds(3, 1)
-    assert Platter(SimDisk()).holds(3, 1) is False
+    durable = watched(world.disk)
+    durable.refresh()
+    assert durable.holds(3, 1)
+    assert DurableJournal(SimDisk()).holds(3, 1) is False
 
 
 @pytest.mark.parametrize("fresh", [True, False], ids=["fresh", "running"])
 def test_a_file_whose_header_is_damaged_hides_what_is_in_it(world: World, fresh: bool) -> None:
-    platter = watched(world.disk)
-    platter.look()
+    durable = watched(world.disk)
+    durable.refresh()
     while len([path for path in world.disk._names if path.endswith(".log")]) < 3:
         world.run([("add", 3), ("sync",)])
-    assert platter.damaged is False
+    assert durable.damaged is False
     world.disk.flip(f"{FOLDER}/journal-00000002.log", 0)
     if fresh:
-        platter = watched(world.disk)
-    platter.look()
-    assert platter.damaged
-    assert platter.holds(10_000, 1)
+        durable = watched(world.disk)
+    durable.refresh()
+    assert durable.damaged
+    assert durable.holds(10_000, 1)
 
 
 def test_what_a_damaged_file_held_in_front_of_a_good_one_is_not_known(world: World) -> None:
     while len([path for path in world.disk._names if path.endswith(".log")]) < 4:
         world.run([("add", 3), ("sync",)])
     world.disk.flip(f"{FOLDER}/journal-00000001.log", 0)
-    platter = watched(world.disk)
-    platter.look()
-    assert not platter.damaged
-    assert 1 not in platter.terms
-    assert platter.holds(1, 1)
+    durable = watched(world.disk)
+    durable.refresh()
+    assert not durable.damaged
+    assert 1 not in durable.terms
+    assert durable.holds(1, 1)
     last = world.model.entries[-1][1]
-    assert platter.holds(last, platter.terms[last])
-    assert not platter.holds(last + 1, 1)
+    assert durable.holds(last, durable.terms[last])
+    assert not durable.holds(last + 1, 1)
 
 
 def test_files_that_came_and_went_between_two_looks_are_passed_over(world: World) -> None:
-    platter = watched(world.disk)
-    platter.look()
-    assert platter.incarnation is not None
+    durable = watched(world.disk)
+    durable.refresh()
+    assert durable.incarnation is not None
     while len([path for path in world.disk._names if path.endswith(".log")]) < 5:
         world.run([("add", 3), ("sync",)])
     world.run([("commit",), ("mark",), ("sync",), ("forget",), ("add", 1), ("sync",)])
     world.run([("hold",), ("go",)])
-    platter.look()
+    durable.refresh()
     _, last, term = world.model.entries[-1]
-    assert not {1, 2} & platter._files.keys()
-    assert platter.terms[last] == term
+    assert not {1, 2} & durable._files.keys()
+    assert durable.terms[last] == term
 
 
 def test_a_damaged_record_hides_what_follows_up_to_the_next_marker(world: World) -> None:
-    platter = watched(world.disk)
+    durable = watched(world.disk)
     world.run([("vote",), ("add", 2), ("sync",)])
-    platter.look()
+    durable.refresh()
     world.run([("add", 3), ("sync",)])
     path = f"{FOLDER}/journal-00000001.log"
     data = world.disk.content(path)
     world.disk.flip(path, data.rindex(bytes([4]) * 20))
-    platter.look()
-    assert platter.damaged
-    assert platter.holds(4, 1)
-    assert platter.holds(99, 1)
+    durable.refresh()
+    assert durable.damaged
+    assert durable.holds(4, 1)
+    assert durable.holds(99, 1)
     world.run([("add", 1), ("sync",)])
-    platter.look()
-    assert not platter.damaged
-    assert platter.holds(6, 1)
-    assert not platter.holds(99, 1)
+    durable.refresh()
+    assert not durable.damaged
+    assert durable.holds(6, 1)
+    assert not durable.holds(99, 1)
 
 
 class Three:
@@ -178,24 +178,22 @@ class Three:
     def __init__(self) -> None:
         names = ("n1", "n2", "n3")
         self.world = JudgedWorld(*names)
-        self.chronicle = Chronicle(Once())
-        logs = self.logs = Logs(self.chronicle)
+        self.applied_log = AppliedLog(DedupModel())
+        logs = self.logs = Logs(self.applied_log)
         members = {name: Member(f"{name}:1", f"{name}:2") for name in names}
         logs.configurations[0, 0] = Configuration(members)
-        self.platters = Platters(logs)
-        self.platters.began(self.world)
-        self.judge = Durability(logs, self.platters)
+        self.disks = DurableJournals(logs)
+        self.disks.began(self.world)
+        self.judge = Durability(logs, self.disks)
         self.journals: dict[str, Journal] = {}
         for name in names:
             self.new(name, 0)
-            self.platters.started(0, name, 1)
+            self.disks.started(0, name, 1)
 
     def new(self, name: str, incarnation: int) -> None:
         """Give the member an empty disk with a new journal."""
         disk = self.world.hosts[name].disk = SimDisk()  # type: ignore[assignment]
-        disk.watch = lambda operation, path, size: self.platters.wrote(
-            0, name, operation, path, size
-        )
+        disk.watch = lambda operation, path, size: self.disks.wrote(0, name, operation, path, size)
         self.journals[name] = Journal.create(
             DirectEdges(disk),
             FOLDER,
@@ -212,14 +210,14 @@ class Three:
         for name, journal in self.journals.items():
             journal.add(b"\0command", index, 1)
             if name in synced:
-                job = journal.take()
+                job = journal.acquire()
                 assert job is not None
                 job()
                 journal.taken(None)
 
     def applied(self, index: int, member: str = "n1") -> None:
         """Report the first application of an entry."""
-        self.chronicle.terms.append(1)
+        self.applied_log.terms.append(1)
         applied = Entry(
             0.0, member, index, index, 1, 0, 0, None, True, None, (), _NO_MACHINE, last=True
         )
@@ -240,7 +238,9 @@ def test_what_a_majority_has_may_be_applied() -> None:
 def test_what_one_has_may_not_be_applied() -> None:
     three = Three()
     three.append(1, "n2")
-    with broken("durability", r"entry 1 of term 1 is applied, and durable on \['n2'\] of"):
+    with expect_violation(
+        "durability", r"entry 1 of term 1 is applied, and durable on \['n2'\] of"
+    ):
         three.applied(1)
 
 
@@ -249,27 +249,27 @@ def test_nobody_knows_whose_a_journal_without_headers_is() -> None:
     three.append(1, "n2", "n3")
     disk: Any = three.world.hosts["n2"].disk
     disk.flip(f"{FOLDER}/journal-00000001.log", 0)
-    three.platters.started(2, "n2", 2)
-    three.platters._all["n2"].pop()
+    three.disks.started(2, "n2", 2)
+    three.disks._all["n2"].pop()
     three.applied(1)
 
 
 def test_who_was_wiped_told_the_truth_before() -> None:
     three = Three()
     three.append(1, "n2", "n3")
-    three.platters.stopped(1, "n2", 1, "kill")
+    three.disks.stopped(1, "n2", 1, "kill")
     three.new("n2", 5)
-    three.platters.started(2, "n2", 2)
+    three.disks.started(2, "n2", 2)
     three.applied(1)
 
 
 def test_a_new_folder_does_not_count_for_the_old_one() -> None:
     three = Three()
-    three.platters.stopped(1, "n2", 1, "kill")
+    three.disks.stopped(1, "n2", 1, "kill")
     three.new("n2", 5)
-    three.platters.started(2, "n2", 2)
+    three.disks.started(2, "n2", 2)
     three.append(1, "n2", "n3")
-    with broken("durability", r"durable on \['n3'\] of the voters"):
+    with expect_violation("durability", r"durable on \['n3'\] of the voters"):
         three.applied(1)
 
 
@@ -280,7 +280,7 @@ def test_who_does_not_vote_does_not_count() -> None:
     members["n3"] = Member("n3:1", "n3:2", voter=False)
     logs.configurations[0, 0] = Configuration(members)
     three.append(1, "n1", "n3")
-    with broken("durability", r"durable on \['n1'\] of the voters \['n1', 'n2'\]"):
+    with expect_violation("durability", r"durable on \['n1'\] of the voters \['n1', 'n2'\]"):
         three.applied(1)
 
 
@@ -299,7 +299,9 @@ def test_older_entries_are_applied_with_the_leaders_own_first_one() -> None:
     three.logs.appended(1, "n1", 1, 1, b"\0command")
     three.logs.appended(1, "n1", 2, 2, b"\1")
     three.logs.role(1, "n1", "leader", 2)
-    with broken("state machine safety", "applies entry 1 of term 1 before its own first one, 2"):
+    with expect_violation(
+        "state machine safety", "applies entry 1 of term 1 before its own first one, 2"
+    ):
         three.applied(1)
     three = Three()
     three.logs.opened(0, "n1", 1, [(0, 0, b"\1")])
@@ -315,7 +317,7 @@ def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) 
     """Record a vote in a member's journal."""
     journal = three.journals[name]
     journal.setCurrentTerm(term, whom)
-    job = journal.take() if synced else None
+    job = journal.acquire() if synced else None
     if job is not None:
         job()
         journal.taken(None)
@@ -323,24 +325,24 @@ def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) 
 
 def test_who_leads_has_durable_votes_of_a_majority() -> None:
     three = Three()
-    judge = Votes(three.logs, three.platters)
+    judge = Votes(three.logs, three.disks)
     vote(three, "n1", 1, "n1")
     vote(three, "n2", 1, "n1")
     judge.role(1, "n1", "leader", 1)
     vote(three, "n1", 2, "n3")
     vote(three, "n3", 2, "n3", synced=False)
-    with broken("election safety", r"n3 leads term 2 by the durable votes of \['n1'\]"):
+    with expect_violation("election safety", r"n3 leads term 2 by the durable votes of \['n1'\]"):
         judge.role(2, "n3", "leader", 2)
 
 
 def test_a_vote_that_is_given_again_in_another_life() -> None:
     three = Three()
-    judge = Votes(three.logs, three.platters)
+    judge = Votes(three.logs, three.disks)
     vote(three, "n1", 1, "n2")
-    judge.looked(1, three.world)
-    three.platters.stopped(2, "n1", 1, "kill")
+    judge.tick(1, three.world)
+    three.disks.stopped(2, "n1", 1, "kill")
     three.new("n1", 0)  # same incarnation, but the vote is lost
-    three.platters.started(3, "n1", 2)
+    three.disks.started(3, "n1", 2)
     vote(three, "n1", 1, "n3")
-    with broken("election safety", "n1 voted for n3 and for n2 in term 1"):
-        judge.looked(4, three.world)
+    with expect_violation("election safety", "n1 voted for n3 and for n2 in term 1"):
+        judge.tick(4, three.world)

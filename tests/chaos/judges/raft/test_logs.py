@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.judges.applied_log import Chronicle
-from chaos.simulation.judges.dedup import Once
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.raft.elections import ElectionSafety
 from chaos.simulation.judges.raft.logs import Logs
 from chaos.simulation.judges.raft.membership import Membership
@@ -16,7 +16,7 @@ from raftcoord.commands import OpenSession
 from raftcoord.consensus.rules.membership import Configuration, ConfigurationHistory, Member
 from raftcoord.consensus.storage.contents import PLACEHOLDER
 from raftcoord.machine.machine import Applied
-from tests.chaos.judges.harness import Log, World, broken
+from tests.chaos.judges.harness import Log, World, expect_violation
 
 
 class Machine:
@@ -73,7 +73,7 @@ def test_leaders_of_different_terms_are_fine() -> None:
 def test_two_lead_one_term() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "leader", 1)
-    with broken("election safety", r"n1 \(life 0\) led term 1, now n2"):
+    with expect_violation("election safety", r"n1 \(life 0\) led term 1, now n2"):
         judge.role(2, "n2", "leader", 1)
 
 
@@ -83,7 +83,7 @@ def test_another_life_leads_the_same_term() -> None:
     judge.role(1, "n1", "leader", 1)
     judge.stopped(2, "n1", 1, "kill")
     judge.started(3, "n1", 2)
-    with broken("election safety", "life 2"):
+    with expect_violation("election safety", "life 2"):
         judge.role(4, "n1", "leader", 1)
 
 
@@ -91,14 +91,14 @@ def test_a_leader_that_stepped_down_leads_its_term_again() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "leader", 1)
     judge.role(2, "n1", "follower", 1)
-    with broken("election safety", "led term 1"):
+    with expect_violation("election safety", "led term 1"):
         judge.role(3, "n1", "leader", 1)
 
 
 def test_a_term_that_falls() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "follower", 3)
-    with broken("election safety", "back from term 3 to 2"):
+    with expect_violation("election safety", "back from term 3 to 2"):
         judge.role(2, "n1", "follower", 2)
 
 
@@ -108,14 +108,14 @@ def test_a_term_that_falls() -> None:
 @pytest.fixture
 def logs() -> Logs:
     """Return a model of two members that hold entries 0 to 3, with 0 to 2 applied."""
-    chronicle = Chronicle(Once())
-    judge = Logs(chronicle)
+    applied_log = AppliedLog(DedupModel())
+    judge = Logs(applied_log)
     for member in ("n1", "n2"):
         judge.opened(0, member, 1, [(0, 0, b"\1"), (1, 1, b"\1")])
         judge.appended(1, member, 2, 1, b"\0two")
         judge.appended(1, member, 3, 1, b"\0three")
-    applied(chronicle, "n1", 1)
-    applied(chronicle, "n1", 2)
+    applied(applied_log, "n1", 1)
+    applied(applied_log, "n1", 2)
     return judge
 
 
@@ -133,7 +133,7 @@ def test_logs_that_match_and_give_way_are_fine(logs: Logs) -> None:
 
 def test_a_leader_cuts_its_log(logs: Logs) -> None:
     logs.role(2, "n1", "leader", 2)
-    with broken("leader append-only", "leads term 2 and cuts its log at entry 3"):
+    with expect_violation("leader append-only", "leads term 2 and cuts its log at entry 3"):
         logs.cut(3, "n1", 3)
 
 
@@ -145,18 +145,18 @@ def test_a_leader_that_stepped_down_may_cut(logs: Logs) -> None:
 
 def test_a_leader_appends_of_another_term(logs: Logs) -> None:
     logs.role(2, "n1", "leader", 2)
-    with broken("leader append-only", "appends entry 4 of term 1"):
+    with expect_violation("leader append-only", "appends entry 4 of term 1"):
         logs.appended(2, "n1", 4, 1, b"\0x")
 
 
 def test_the_same_entry_with_another_command(logs: Logs) -> None:
     logs.appended(2, "n1", 4, 1, b"\0x")
-    with broken("log matching", "another command in the log of n2"):
+    with expect_violation("log matching", "another command in the log of n2"):
         logs.appended(2, "n2", 4, 1, b"\0y")
 
 
 def test_the_same_entry_with_another_command_in_another_life(logs: Logs) -> None:
-    with broken("log matching", "entry 3 of term 1 has another command"):
+    with expect_violation("log matching", "entry 3 of term 1 has another command"):
         logs.opened(5, "n3", 1, [(2, 1, PLACEHOLDER), (3, 1, b"\0other")])
 
 
@@ -164,42 +164,42 @@ def test_the_same_entry_behind_another(logs: Logs) -> None:
     logs.appended(2, "n1", 4, 1, b"\0x")
     logs.appended(2, "n1", 5, 3, b"\0z")
     logs.appended(2, "n2", 4, 2, b"\0w")
-    with broken("log matching", "another predecessor's term"):
+    with expect_violation("log matching", "another predecessor's term"):
         logs.appended(2, "n2", 5, 3, b"\0z")
 
 
 def test_a_gap(logs: Logs) -> None:
-    with broken("log matching", "appends entry 5 to a log that ends at 3"):
+    with expect_violation("log matching", "appends entry 5 to a log that ends at 3"):
         logs.appended(2, "n1", 5, 1, b"\0x")
 
 
 def test_an_applied_entry_is_cut(logs: Logs) -> None:
-    with broken("state machine safety", "cuts entry 2 of term 1, which was applied"):
+    with expect_violation("state machine safety", "cuts entry 2 of term 1, which was applied"):
         logs.cut(2, "n2", 2)
 
 
 def test_a_log_begins_behind_an_entry_nobody_applied(logs: Logs) -> None:
-    with broken("state machine safety", "behind entry 3"):
+    with expect_violation("state machine safety", "behind entry 3"):
         logs.reset(2, "n2", 3, 1, False)
-    with broken("state machine safety", "behind entry 2 of term 7"):
+    with expect_violation("state machine safety", "behind entry 2 of term 7"):
         logs.reset(2, "n2", 2, 7, False)
 
 
 def test_a_snapshot_takes_what_matches_along(logs: Logs) -> None:
-    with broken("log matching", "loses those behind it, up to 3"):
+    with expect_violation("log matching", "loses those behind it, up to 3"):
         logs.reset(2, "n2", 2, 1, False)
 
 
 def test_a_leader_without_an_applied_entry(logs: Logs) -> None:
     logs.opened(2, "n3", 1, [(0, 0, b"\1"), (1, 1, b"\1")])
-    with broken("state machine safety", "leads term 2 without entry 2 of term 1"):
+    with expect_violation("state machine safety", "leads term 2 without entry 2 of term 1"):
         logs.role(3, "n3", "leader", 2)
 
 
 def test_a_leader_with_another_entry_where_one_was_applied(logs: Logs) -> None:
     logs.opened(2, "n3", 1, [(0, 0, b"\1"), (1, 1, b"\1")])
     logs.appended(2, "n3", 2, 2, b"\0mine")
-    with broken("state machine safety", "without entry 2 of term 1"):
+    with expect_violation("state machine safety", "without entry 2 of term 1"):
         logs.role(3, "n3", "leader", 3)
 
 
@@ -225,17 +225,19 @@ def test_a_member_that_goes_by_other_members(logs: Logs) -> None:
     world.hosts["n1"].node = Follower(2, old, new)
     world.hosts["n2"].node = Follower(1, old, new)
     world.hosts["n3"].node = Follower(0)
-    judge.looked(1, world)
+    judge.tick(1, world)
     world.hosts["n2"].node = Follower(2, old)
-    with broken("state machine safety", "n2 has applied entry 2 and goes by n1 of 0; entry 2 says"):
-        judge.looked(2, world)
+    with expect_violation(
+        "state machine safety", "n2 has applied entry 2 and goes by n1 of 0; entry 2 says"
+    ):
+        judge.tick(2, world)
 
 
 # Applied entries.
 
 
 def test_members_that_apply_the_same_are_fine() -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     for member in ("n1", "n2"):
         judge.started(0, member, 1)
         for index in (1, 2, 3):
@@ -244,7 +246,7 @@ def test_members_that_apply_the_same_are_fine() -> None:
     judge.started(5, "n2", 2)
     judge.restored(5, "n2", Machine(2))
     applied(judge, "n2", 3)
-    judge.told(6, "n1", b"", "applied", 3)
+    judge.resolved(6, "n1", b"", "applied", 3)
     judge.ended(7, None)
 
 
@@ -258,25 +260,25 @@ def test_members_that_apply_the_same_are_fine() -> None:
     ],
 )
 def test_another_entry_at_an_index(changed: dict[str, Any], words: str) -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1)
-    with broken("state machine safety", words):
+    with expect_violation("state machine safety", words):
         applied(judge, "n2", 1, **changed)
 
 
 def test_indices_advance_by_one() -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1)
-    with broken("state machine safety", "entry 1 after entry 1"):
+    with expect_violation("state machine safety", "entry 1 after entry 1"):
         applied(judge, "n1", 1)
-    with broken("state machine safety", "entry 3 after entry 1"):
+    with expect_violation("state machine safety", "entry 3 after entry 1"):
         applied(judge, "n1", 3)
 
 
 def test_a_term_that_falls_along_the_log() -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1, 2)
-    with broken("state machine safety", "entry 2 has term 1"):
+    with expect_violation("state machine safety", "entry 2 has term 1"):
         applied(judge, "n1", 2, 1)
 
 
@@ -290,35 +292,35 @@ def test_a_term_that_falls_along_the_log() -> None:
     ],
 )
 def test_a_restored_state_that_is_not_what_others_had(machine: Machine, words: str) -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     for index in (1, 2):
         applied(judge, "n1", index)
         applied(judge, "n2", index)
-    with broken("state machine safety", words):
+    with expect_violation("state machine safety", words):
         judge.restored(3, "n2", machine)
 
 
 def test_a_caller_is_told_of_another_entry() -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1)
-    with broken("state machine safety", "did not apply as told"):
-        judge.told(2, "n1", b"mine", "applied", 1)
-    with broken("state machine safety", "did not apply as told"):
-        judge.told(2, "n1", b"", "applied", 2)
+    with expect_violation("state machine safety", "did not apply as told"):
+        judge.resolved(2, "n1", b"mine", "applied", 1)
+    with expect_violation("state machine safety", "did not apply as told"):
+        judge.resolved(2, "n1", b"", "applied", 2)
 
 
 def test_a_member_ends_without_what_was_acknowledged() -> None:
-    judge = Chronicle(Once())
+    judge = AppliedLog(DedupModel())
     judge.started(0, "n2", 1)
     applied(judge, "n1", 1)
-    judge.told(1, "n1", b"", "applied", 1)
-    with broken("durability", "n2 ends at entry 0, 1 was acknowledged"):
+    judge.resolved(1, "n1", b"", "applied", 1)
+    with expect_violation("durability", "n2 ends at entry 0, 1 was acknowledged"):
         judge.ended(2, None)
 
 
 def test_a_clock_that_goes_another_way() -> None:
-    judge = Chronicle(Once())
-    with broken("state machine safety", "it is 50 ms, a machine says 49"):
+    judge = AppliedLog(DedupModel())
+    with expect_violation("state machine safety", "it is 50 ms, a machine says 49"):
         applied(judge, "n1", 1, stamp=50, machine=Machine(1, 49))
 
 
@@ -326,7 +328,7 @@ def test_an_alarm_is_a_bug() -> None:
     log = Log()
     log.machine.sessions.open = None  # type: ignore[assignment]
     log.machine._handlers[OpenSession] = lambda command, envelope: 1 // 0  # type: ignore[return-value]
-    with broken("crash", "ZeroDivisionError"):
+    with expect_violation("crash", "ZeroDivisionError"):
         log.apply(OpenSession(5000))
 
 
@@ -338,7 +340,7 @@ def test_reads_that_see_what_was_acknowledged_are_fine() -> None:
     for index in (1, 2):
         judge.applied(index, "n1", index)
         judge.applied(index, "n2", index)
-    judge.told(2.0, "n1", b"", "applied", 2)
+    judge.resolved(2.0, "n1", b"", "applied", 2)
     judge.barrier(2.5, "n2", 1.9, 1)
     judge.barrier(2.5, "n2", 2.1, 2)
     judge.barrier(2.5, "n2", 2.1, None)
@@ -347,8 +349,8 @@ def test_reads_that_see_what_was_acknowledged_are_fine() -> None:
 def test_a_read_that_misses_an_acknowledged_write() -> None:
     judge = Reads()
     judge.applied(1, "n1", 2)
-    judge.told(2.0, "n1", b"", "applied", 2)
-    with broken("reads", "answers a read at entry 1 that was asked at 2.1"):
+    judge.resolved(2.0, "n1", b"", "applied", 2)
+    with expect_violation("reads", "answers a read at entry 1 that was asked at 2.1"):
         judge.barrier(2.5, "n1", 2.1, 1)
 
 
@@ -356,12 +358,12 @@ def test_a_read_that_misses_what_an_earlier_read_saw() -> None:
     judge = Reads()
     judge.applied(1, "n1", 5)
     judge.barrier(2.0, "n1", 1.0, 5)
-    with broken("reads", "when entry 5 was acknowledged"):
+    with expect_violation("reads", "when entry 5 was acknowledged"):
         judge.barrier(3.0, "n1", 2.5, 4)
 
 
 def test_a_read_ahead_of_what_is_applied_here() -> None:
     judge = Reads()
     judge.applied(1, "n1", 3)
-    with broken("reads", "answers a read at entry 4, with 3 applied"):
+    with expect_violation("reads", "answers a read at entry 4, with 3 applied"):
         judge.barrier(2.0, "n1", 1.0, 4)

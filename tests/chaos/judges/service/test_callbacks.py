@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.judges.service.callbacks import Telling
+from chaos.simulation.judges.service.callbacks import Callbacks
 from raftcoord.commands import (
     AcknowledgeTransaction,
     BeginTransaction,
@@ -15,12 +15,12 @@ from raftcoord.commands import (
     NoteCallbacks,
 )
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER
-from tests.chaos.judges.harness import Log, World, broken
+from tests.chaos.judges.harness import Log, World, expect_violation
 
 URLS = {"a": "http://receiver.example/a"}
 
 
-class Told:
+class PendingCallback:
     """Committed transaction 1 with a pending callback to participant a; n1 is the leader."""
 
     def __init__(self) -> None:
@@ -28,18 +28,18 @@ class Told:
         self.log.apply(
             BeginTransaction(("a",), 9_000, "auto", votes={"a": "commit"}, callbacks=URLS)
         )
-        self.judge = self.log.judge(Telling)
+        self.judge = self.log.judge(Callbacks)
         self.world: Any = World("n1")
         self.world.hosts["n1"].node = Namespace(raft=Namespace(role=LEADER), cluster_time=0)
         self.world.hosts["n1"].machine = self.log.machine
         self.world.leader = lambda: "n1"
         self.judge.began(self.world)
 
-    def hear(self, decision: str, *answers: int) -> None:
+    def deliver(self, decision: str, *answers: int) -> None:
         """Deliver the decision to a, which responds with these statuses."""
         message = {"transaction": 1, "participant": "a", "decision": decision}
         for status in (None, *answers):
-            self.judge.heard(0.0, "n1", message, status)
+            self.judge.notified(0.0, "n1", message, status)
 
     def end(self, time: int) -> None:
         """End the run at this cluster time."""
@@ -48,36 +48,36 @@ class Told:
 
 
 @pytest.fixture
-def told() -> Told:
-    return Told()
+def pending() -> PendingCallback:
+    return PendingCallback()
 
 
-def test_who_answered_has_acknowledged(told: Told) -> None:
-    told.hear("commit", 500)
-    told.hear("commit", 204)
-    told.log.apply(AcknowledgeTransaction(1, "a"))
-    told.end(60_000)
+def test_who_answered_has_acknowledged(pending: PendingCallback) -> None:
+    pending.deliver("commit", 500)
+    pending.deliver("commit", 204)
+    pending.log.apply(AcknowledgeTransaction(1, "a"))
+    pending.end(60_000)
 
 
-def test_who_answered_no_has_not(told: Told) -> None:
-    told.hear("commit", 500)
-    with broken("decisions", "a, who never said so"):
-        told.log.apply(AcknowledgeTransaction(1, "a"))
+def test_who_answered_no_has_not(pending: PendingCallback) -> None:
+    pending.deliver("commit", 500)
+    with expect_violation("decisions", "a, who never said so"):
+        pending.log.apply(AcknowledgeTransaction(1, "a"))
 
 
-def test_the_contrary_is_told(told: Told) -> None:
-    with broken("decisions", "n1 tells abort of transaction 1; decided is commit"):
-        told.hear("abort")
+def test_the_contrary_is_told(pending: PendingCallback) -> None:
+    with expect_violation("decisions", "n1 tells abort of transaction 1; decided is commit"):
+        pending.deliver("abort")
 
 
-def test_somebody_else_tells(told: Told) -> None:
-    told.world.hosts["n1"].node.raft.role = FOLLOWER
-    with broken("decisions", "and does not lead"):
-        told.hear("commit")
+def test_somebody_else_tells(pending: PendingCallback) -> None:
+    pending.world.hosts["n1"].node.raft.role = FOLLOWER
+    with expect_violation("decisions", "and does not lead"):
+        pending.deliver("commit")
 
 
-def test_nobody_tells(told: Told) -> None:
-    told.log.apply(NoteCallbacks((CallbackNote(1, "a", 3, 4_000, "down"),)))
-    told.end(told.log.time + 8_000)
-    with broken("liveness", "a waits since"):
-        told.end(told.log.time + 9_000)
+def test_nobody_tells(pending: PendingCallback) -> None:
+    pending.log.apply(NoteCallbacks((CallbackNote(1, "a", 3, 4_000, "down"),)))
+    pending.end(pending.log.time + 8_000)
+    with expect_violation("liveness", "a waits since"):
+        pending.end(pending.log.time + 9_000)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.judges.service.full_disks import HANDED_OVER, TOLD, Room
+from chaos.simulation.judges.service.full_disks import REPORT_DELAY, TRANSFER_TIMEOUT, FullDisks
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER, NO_OP, REGULAR
 from raftcoord.consensus.transport.peers import peer_node
@@ -45,27 +45,27 @@ def _member(name: str, full: str, behind: str) -> Any:
         node=SimpleNamespace(raft=raft),
         paused=False,
         stopping=False,
-        edges=SimpleNamespace(sync=(0, 1), is_stalled=False),
+        env=SimpleNamespace(sync=(0, 1), is_stalled=False),
         disk=SimpleNamespace(hook=None),
     )
 
 
-def watch(seen: Any) -> Room:
-    judge = Room()
+def watch(seen: Any) -> FullDisks:
+    judge = FullDisks()
     judge.began(seen)
     return judge
 
 
-def look(judge: Room, seen: Any, seconds: float) -> None:
+def run_ticks(judge: FullDisks, seen: Any, seconds: float) -> None:
     for half in range(int(seconds * 2) + 1):
-        judge.looked(half / 2, seen)
+        judge.tick(half / 2, seen)
 
 
 def test_a_full_leader_that_others_could_follow_hands_over() -> None:
     seen = world(full="n1")
-    look(watch(seen), seen, HANDED_OVER)
+    run_ticks(watch(seen), seen, TRANSFER_TIMEOUT)
     with pytest.raises(Violation, match=r"the disk of n1 is full since .*, and it leads"):
-        look(watch(seen), seen, HANDED_OVER + 1)
+        run_ticks(watch(seen), seen, TRANSFER_TIMEOUT + 1)
 
 
 @pytest.mark.parametrize(
@@ -79,16 +79,16 @@ def test_a_full_leader_that_others_could_follow_hands_over() -> None:
     ],
 )
 def test_who_has_room_or_nobody_to_hand_over_to_leads_on(seen: Any) -> None:
-    look(watch(seen), seen, 10)
+    run_ticks(watch(seen), seen, 10)
 
 
 def test_a_fault_meanwhile_excuses_it() -> None:
     seen = world(full="n1")
     judge = watch(seen)
-    look(judge, seen, HANDED_OVER)
+    run_ticks(judge, seen, TRANSFER_TIMEOUT)
     judge.fault(2.1, "split", "over")
-    judge.looked(2.5, seen)
-    judge.looked(2.5 + HANDED_OVER, seen)
+    judge.tick(2.5, seen)
+    judge.tick(2.5 + TRANSFER_TIMEOUT, seen)
 
 
 def test_a_full_leader_appends_nothing_of_a_client() -> None:
@@ -113,8 +113,8 @@ def test_a_leader_of_full_followers_appends_nothing_of_a_client(
     for name in ("n2", "n3"):
         seen.members["n1"].node.raft.heard[peer_node(name)] = heard
     judge = watch(seen)
-    look(judge, seen, 0.5)
-    judge.appended(TOLD, "n1", 10, 4, CLIENTS)
+    run_ticks(judge, seen, 0.5)
+    judge.appended(REPORT_DELAY, "n1", 10, 4, CLIENTS)
     if (full, far, heard) != ("n2 n3", "", 99.9):
         judge.appended(0.8, "n1", 11, 4, CLIENTS)
         return
@@ -126,7 +126,7 @@ def test_a_follower_that_has_room_for_a_moment_is_counted_anew() -> None:
     seen = world(full="n2 n3")
     seen.members["n1"].node.raft.heard.update({peer_node("n2"): 99.9, peer_node("n3"): 99.9})
     judge = watch(seen)
-    look(judge, seen, 0.5)
+    run_ticks(judge, seen, 0.5)
     log = seen.members["n2"].node.raft.log
     log.full = False
     judge.appended(0.8, "n2", 10, 4, CLIENTS)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
-from chaos.simulation.judges.service.levels import HEARD, Levels
+from chaos.simulation.judges.service.levels import REPORT_LIFETIME, FeatureLevels
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Envelope, RaiseLevel, encode
 from raftcoord.consensus.raft.core import FOLLOWER, LEADER, REGULAR
@@ -44,8 +44,8 @@ def world(*, old: str = "", level: int = LOW, down: str = "") -> Any:
     return SimpleNamespace(hosts=hosts, members=hosts, loop=loop)
 
 
-def judge_of(seen: Any) -> Levels:
-    judge = Levels()
+def judge_of(seen: Any) -> FeatureLevels:
+    judge = FeatureLevels()
     judge.began(seen)
     return judge
 
@@ -83,7 +83,7 @@ def test_a_level_counts_once_it_is_committed() -> None:
 
 
 def test_who_answered_a_moment_ago_counts_as_it_was() -> None:
-    for later, fine in ((HEARD / 2, True), (HEARD * 2, False)):
+    for later, fine in ((REPORT_LIFETIME / 2, True), (REPORT_LIFETIME * 2, False)):
         seen = world()
         judge = judge_of(seen)
         judge.stopped(10.0, "n3", 1, "kill")

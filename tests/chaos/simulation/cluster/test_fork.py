@@ -8,24 +8,24 @@ from chaos.checkers import judge
 from chaos.checkers.counters import FRESH
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.runtime.determinism import stillness
-from chaos.simulation.schedule import Trouble, draw
+from chaos.simulation.runtime.determinism import deterministic
+from chaos.simulation.schedule import Nemesis, draw
 from raftcoord.cli.forcing import fork_cluster
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
 from raftcoord.machine.fork import LEAP
-from tests.chaos.simulation.cluster.test_restore import ALL, FLEETING, judges, played
+from tests.chaos.simulation.cluster.test_restore import ALL, EPHEMERAL, judges, run_under_faults
 
 
 def interrupted(seed: int) -> World:
     """Run a cluster under faults and stop it without a recovery phase."""
-    world = World(seed, profile=FLEETING)
+    world = World(seed, profile=EPHEMERAL)
     for member in world.members.values():
         member.cluster = "former"
-    with stillness(world.loop.time, seed), world.sizes.in_force():
+    with deterministic(world.loop.time, seed), world.sizes.in_force():
         world.begin()
-        trouble = Trouble(world, draw(seed, world.profile))
+        nemesis = Nemesis(world, draw(seed, world.profile))
         world.run(world.profile.seconds)
-        trouble.end()
+        nemesis.end()
     return world
 
 
@@ -44,17 +44,17 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
     first = new.members[left.name]
     first.disk, first.start_as = left.disk, "normal"
     with new.loop.host(first.name):
-        edges = first.edges_for(new.loop, new.sync, pytest.fail)
-        settings = first.make(edges, known, None).node.settings  # type: ignore[arg-type]
-        remains = StoppedNodeData(edges, settings)
+        env = first.create_environment(new.loop, new.sync, pytest.fail)
+        settings = first.make(env, known, None).node.settings  # type: ignore[arg-type]
+        remains = StoppedNodeData(env, settings)
         assert (remains.cluster, remains.votes) == ("former", True)
         revision = fork_cluster(remains)
         first.disk.crash(first.rng, power=True)
-        begun = StoppedNodeData(edges, settings)
+        begun = StoppedNodeData(env, settings)
         first.disk.crash()
     assert (begun.last, [*begun.members.members]) == (remains.last + LEAP, [first.name])
-    new._roll._index, new._roll._newest = begun.last, begun.members
-    played(new, seed + 100)
+    new._membership._index, new._membership._newest = begun.last, begun.members
+    run_under_faults(new, seed + 100)
     history = new.history()
     history.run[FRESH] = False  # counters do not start at 1
     assert not any(judge(history).violations.values())

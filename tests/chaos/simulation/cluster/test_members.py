@@ -67,7 +67,7 @@ def test_what_is_written_during_the_last_look_may_still_be_on_its_way(
         return written.ok
 
     monkeypatch.setattr(recovery, "read_everything", look)
-    monkeypatch.setattr("chaos.simulation.cluster.world.GLANCE", 0.0001)
+    monkeypatch.setattr("chaos.simulation.cluster.world.POLL", 0.0001)
     settle(world)
 
 

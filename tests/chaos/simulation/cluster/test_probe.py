@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from chaos.simulation.cluster.world import World
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, replace
-from chaos.simulation.cluster.world import World
 
 CALM = replace(PROFILES["three"], seconds=5.0)
 
 
-class Notes(Observer):
+class EventLog(Observer):
     """Observer that records all events."""
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class Notes(Observer):
     def applied(self, time: float, member: str, index: int, *rest: Any) -> None:
         self.entries[member].append((index, rest[-1].digest()))
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
         self.outcomes.append((kind, index))
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
@@ -81,47 +81,47 @@ class Notes(Observer):
         self.counts["invoked"] += 1
         assert line.at == round(time * 1e9)
 
-    def answered(self, time: float, line: Any) -> None:
+    def completed(self, time: float, line: Any) -> None:
         self.counts["answered"] += 1
 
-    def looked(self, time: float, world: World) -> None:
+    def tick(self, time: float, world: World) -> None:
         self.counts["looked"] += 1
 
 
 @pytest.fixture(scope="module")
-def notes() -> Notes:
-    notes = Notes()
-    world = World(4, profile=CALM, observers=(notes,))
+def events() -> EventLog:
+    events = EventLog()
+    world = World(4, profile=CALM, observers=(events,))
     world.begin()
     world.run(3)
     world.kill("n1")
     world.run(0.2)
     world.start("n1")
     world.run(2)
-    return notes
+    return events
 
 
-def test_logs_are_those_of_the_members(notes: Notes) -> None:
-    assert notes.world is not None
-    for name, member in notes.world.members.items():
+def test_logs_are_those_of_the_members(events: EventLog) -> None:
+    assert events.world is not None
+    for name, member in events.world.members.items():
         assert member.node is not None
         log = {index: (term, command) for command, index, term in member.node.raft.log[:]}
         assert len(log) > 30
-        assert {index: notes.logs[name][index] for index in log} == log
+        assert {index: events.logs[name][index] for index in log} == log
 
 
-def test_entries_are_applied_one_after_the_other_and_to_the_same_effect(notes: Notes) -> None:
+def test_entries_are_applied_one_after_the_other_and_to_the_same_effect(events: EventLog) -> None:
     digests: dict[int, int] = {}
     for name in ("n2", "n3"):
-        indices = [index for index, _ in notes.entries[name]]
+        indices = [index for index, _ in events.entries[name]]
         assert indices == list(range(indices[0], indices[-1] + 1))
-    for entries in notes.entries.values():
+    for entries in events.entries.values():
         for index, digest in entries:
             assert digests.setdefault(index, digest) == digest
 
 
-def test_lives_are_counted(notes: Notes) -> None:
-    assert [(what, life) for what, member, life in notes.lives if member == "n1"] == [
+def test_lives_are_counted(events: EventLog) -> None:
+    assert [(what, life) for what, member, life in events.lives if member == "n1"] == [
         ("started", 1),
         ("opened", 1),
         ("kill", 1),
@@ -130,32 +130,32 @@ def test_lives_are_counted(notes: Notes) -> None:
     ]
 
 
-def test_a_leader_is_told_when_it_leads(notes: Notes) -> None:
-    assert notes.world is not None
-    terms = [term for _, role, term in notes.roles if role == "leader"]
+def test_a_leader_is_told_when_it_leads(events: EventLog) -> None:
+    assert events.world is not None
+    terms = [term for _, role, term in events.roles if role == "leader"]
     assert terms == sorted(set(terms))
-    leader = notes.world.leader()
+    leader = events.world.leader()
     assert leader is not None
-    node = notes.world.members[leader].node
+    node = events.world.members[leader].node
     assert node is not None
-    assert (leader, "leader", node.raft.term) in notes.roles
-    assert all(a != b for a, b in zip(notes.roles, notes.roles[1:], strict=False))
+    assert (leader, "leader", node.raft.term) in events.roles
+    assert all(a != b for a, b in zip(events.roles, events.roles[1:], strict=False))
 
 
-def test_callers_and_readers_learn_of_theirs_once(notes: Notes) -> None:
-    applied = [index for kind, index in notes.outcomes if kind == "applied"]
+def test_callers_and_readers_learn_of_theirs_once(events: EventLog) -> None:
+    applied = [index for kind, index in events.outcomes if kind == "applied"]
     assert len(applied) == len(set(applied)) > 30
-    assert max(applied) <= max(notes.logs["n2"])
-    assert sum(index is not None for *_, index in notes.reads) > 5
-    assert all(asked <= time for asked, time, _ in notes.reads)
+    assert max(applied) <= max(events.logs["n2"])
+    assert sum(index is not None for *_, index in events.reads) > 5
+    assert all(asked <= time for asked, time, _ in events.reads)
 
 
-def test_messages_disks_and_clients_are_seen(notes: Notes) -> None:
-    assert notes.world is not None
-    assert {("n1", "n2"), ("n2", "n1"), ("c1", "n1"), ("n1", "c1")} <= set(notes.links)
-    assert notes.times == sorted(notes.times)
-    assert notes.operations["sync"] > 50
-    assert notes.operations["write"] > 50
-    open_requests = len(notes.world.clients.waiting)
-    assert notes.counts["invoked"] == notes.counts["answered"] + open_requests > 100
-    assert notes.counts["looked"] == 10
+def test_messages_disks_and_clients_are_seen(events: EventLog) -> None:
+    assert events.world is not None
+    assert {("n1", "n2"), ("n2", "n1"), ("c1", "n1"), ("n1", "c1")} <= set(events.links)
+    assert events.times == sorted(events.times)
+    assert events.operations["sync"] > 50
+    assert events.operations["write"] > 50
+    open_requests = len(events.world.clients.waiting)
+    assert events.counts["invoked"] == events.counts["answered"] + open_requests > 100
+    assert events.counts["looked"] == 10

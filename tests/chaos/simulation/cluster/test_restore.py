@@ -6,37 +6,37 @@ import pytest
 
 from chaos.checkers import judge
 from chaos.checkers.counters import FRESH
+from chaos.simulation.cluster.recovery import settle
+from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
-from chaos.simulation.judges.applied_log import Chronicle
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.dedup import Once
-from chaos.simulation.judges.service.callbacks import Telling
+from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, Profile, replace
-from chaos.simulation.schedule import Trouble, draw
-from chaos.simulation.cluster.recovery import settle
-from chaos.simulation.runtime.determinism import stillness
-from chaos.simulation.cluster.world import World
+from chaos.simulation.runtime.determinism import deterministic
+from chaos.simulation.schedule import Nemesis, draw
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.machine.fork import LEAP, Successor
 
 ALL = replace(PROFILES["three"], seconds=5.0)
-FLEETING = replace(ALL, workloads=("locks", "sessions"))
+EPHEMERAL = replace(ALL, workloads=("locks", "sessions"))
 """Workloads that leave no state in a restored cluster."""
 
 
-def played(world: World, seed: int) -> None:
-    with stillness(world.loop.time, seed), world.sizes.in_force():
+def run_under_faults(world: World, seed: int) -> None:
+    with deterministic(world.loop.time, seed), world.sizes.in_force():
         world.begin()
-        trouble = Trouble(world, draw(seed, world.profile))
+        nemesis = Nemesis(world, draw(seed, world.profile))
         world.run(world.profile.seconds)
-        trouble.end()
+        nemesis.end()
         settle(world)
 
 
 class AppliedEntries(Observer):
-    """Index and term of each applied entry: replaces `Chronicle`, which counts from entry 1."""
+    """Index and term of each applied entry: replaces `AppliedLog`, which counts from entry 1."""
 
     def __init__(self) -> None:
         self._entries: set[tuple[int, int]] = set()
@@ -50,16 +50,18 @@ class AppliedEntries(Observer):
 
 def judges() -> list[Observer]:
     """Return the judges that do not need a cluster's log from its very first entry."""
-    found = [one for one in all_judges() if not isinstance(one, Chronicle | Once | Telling)]
+    found = [
+        one for one in all_judges() if not isinstance(one, AppliedLog | DedupModel | Callbacks)
+    ]
     entries = AppliedEntries()
     next(one for one in found if isinstance(one, Logs)).is_applied = entries.contains
     return [entries, *found]
 
 
-@pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, FLEETING), (3, FLEETING)])
+@pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, EPHEMERAL), (3, EPHEMERAL)])
 def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) -> None:
     old = World(seed, profile=before)
-    played(old, seed)
+    run_under_faults(old, seed)
     leader = old.leader()
     assert leader is not None
     state = old.members[leader].machine
@@ -70,10 +72,10 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) 
         successor.restore(state.pack())
         known = {other.name: other.addresses for other in new.members.values()}
         with new.loop.host(name):
-            edges = member.edges_for(new.loop, new.sync, pytest.fail)
-            settings = member.make(edges, known, None).node.settings  # type: ignore[arg-type]
+            env = member.create_environment(new.loop, new.sync, pytest.fail)
+            settings = member.make(env, known, None).node.settings  # type: ignore[arg-type]
             backups.make_data(
-                edges,
+                env,
                 settings,
                 successor.fork_cluster("old"),
                 index=successor.applied,
@@ -83,9 +85,12 @@ def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) 
         member.disk.crash()
         member.start_as = "normal"
     members = {name: Member(*member.addresses, 7) for name, member in new.members.items()}
-    new._roll._index, new._roll._newest = successor.applied, Configuration(members, origin=7)
-    played(new, seed + 100)
-    if before is FLEETING:  # otherwise the checkers see state from the old cluster's clients
+    new._membership._index, new._membership._newest = (
+        successor.applied,
+        Configuration(members, origin=7),
+    )
+    run_under_faults(new, seed + 100)
+    if before is EPHEMERAL:  # otherwise the checkers see state from the old cluster's clients
         history = new.history()
         history.run[FRESH] = False  # counters do not start at 1
         assert not any(judge(history).violations.values())

@@ -8,7 +8,7 @@ from chaos.simulation.runtime.loop import VirtualLoop
 PORT = 7001
 
 
-class Tape(asyncio.Protocol):
+class Recorder(asyncio.Protocol):
     """Protocol that records received data and events."""
 
     def __init__(self, loop: VirtualLoop) -> None:
@@ -47,7 +47,7 @@ class World:
     def __init__(self, seed: int = 1, **options: Any) -> None:
         self.loop = VirtualLoop(seed, **options)
         self.net = self.loop.net
-        self.served: list[Tape] = []
+        self.served: list[Recorder] = []
         self.listener: Any = None
         self.listen()
 
@@ -57,8 +57,8 @@ class World:
 
         self.on("s", listen())
 
-    def _serve(self) -> Tape:
-        self.served.append(Tape(self.loop))
+    def _serve(self) -> Recorder:
+        self.served.append(Recorder(self.loop))
         return self.served[-1]
 
     def on(self, host: str, coroutine: Any) -> "asyncio.Task[Any]":
@@ -70,10 +70,10 @@ class World:
 
     def dial(self, host: str = "c", port: int = PORT) -> "asyncio.Task[Any]":
         return self.on(
-            host, self.loop.create_connection(lambda: Tape(self.loop), "127.0.0.1", port)
+            host, self.loop.create_connection(lambda: Recorder(self.loop), "127.0.0.1", port)
         )
 
-    def call(self, host: str = "c") -> tuple[Tape, Tape]:
+    def call(self, host: str = "c") -> tuple[Recorder, Recorder]:
         """Connect, and return the client's and the server's protocol."""
         task = self.dial(host)
         self.run(0.1)

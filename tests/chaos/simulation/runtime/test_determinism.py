@@ -26,7 +26,7 @@ SEEDED = {("raftcoord.client.caller", "uniform")}
 
 
 @pytest.fixture
-def looked(monkeypatch: pytest.MonkeyPatch) -> set[tuple[str, str]]:
+def calls(monkeypatch: pytest.MonkeyPatch) -> set[tuple[str, str]]:
     """Record (module, function) for each use of a real clock or random source."""
     seen: set[tuple[str, str]] = set()
 
@@ -42,9 +42,9 @@ def looked(monkeypatch: pytest.MonkeyPatch) -> set[tuple[str, str]]:
     return seen
 
 
-@pytest.mark.parametrize(("seed", "way"), [(20, "desk"), (61, "http"), (21, "stream")])
-def test_nothing_real_is_looked_at(seed: int, way: str, looked: set[tuple[str, str]]) -> None:
+@pytest.mark.parametrize(("seed", "way"), [(20, "direct"), (61, "http"), (21, "stream")])
+def test_nothing_real_is_looked_at(seed: int, way: str, calls: set[tuple[str, str]]) -> None:
     outcome = simulate(seed, replace(PROFILES["three"], seconds=6.0))
     assert outcome.broken is None
     assert outcome.way == way
-    assert looked - SEEDED == OURS
+    assert calls - SEEDED == OURS

@@ -83,7 +83,7 @@ def test_a_timer_cancelled_by_its_equal():
 def test_tasks_sleep_in_virtual_time():
     loop = VirtualLoop(1, start=0.0)
 
-    async def story() -> list[float]:
+    async def scenario() -> list[float]:
         times = []
         for delay in (3600.0, 0.5, 0.0):
             await asyncio.sleep(delay)
@@ -93,16 +93,16 @@ def test_tasks_sleep_in_virtual_time():
                 await asyncio.get_running_loop().create_future()
         return [*times, loop.time()]
 
-    assert loop.run_until_complete(story()) == [3600.0, 3600.5, 3600.5, 3607.5]
+    assert loop.run_until_complete(scenario()) == [3600.0, 3600.5, 3600.5, 3607.5]
 
 
 def test_asyncios_runner_takes_it():
-    async def story() -> str:
+    async def scenario() -> str:
         await asyncio.gather(*(asyncio.sleep(n) for n in range(3)))
         return "done"
 
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(1)) as runner:
-        assert runner.run(story()) == "done"
+        assert runner.run(scenario()) == "done"
 
 
 def test_a_future_that_nothing_will_settle():
@@ -174,7 +174,7 @@ def test_what_callbacks_raise_can_be_looked_at_instead():
 
 
 def test_a_loop_that_never_waits_is_given_up(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("chaos.simulation.runtime.timeline.STANDSTILL", 1000)
+    monkeypatch.setattr("chaos.simulation.runtime.timeline.LIVELOCK_LIMIT", 1000)
     loop = VirtualLoop(1)
 
     def again() -> None:

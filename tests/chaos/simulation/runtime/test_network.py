@@ -6,51 +6,51 @@ import pytest
 
 from chaos.simulation.runtime.endpoint import WINDOW
 from chaos.simulation.runtime.loop import VirtualLoop
-from tests.chaos.simulation.runtime.harness import PORT, Tape, World, failure
+from tests.chaos.simulation.runtime.harness import PORT, Recorder, World, failure
 
 
 def test_bytes_arrive_in_order_after_a_latency():
     world = World(latency=(0.01, 0.02))
-    caller, called = world.call()
+    client, server = world.call()
     for n in range(100):
-        caller.transport.write(bytes([n]) * n)
+        client.transport.write(bytes([n]) * n)
         world.run(0.001)
-    assert called.data != b""
-    assert len(called.data) < 4950
+    assert server.data != b""
+    assert len(server.data) < 4950
     world.run(0.02)
-    assert called.data == b"".join(bytes([n]) * n for n in range(100))
-    called.transport.writelines([b"an", b"swer"])
+    assert server.data == b"".join(bytes([n]) * n for n in range(100))
+    server.transport.writelines([b"an", b"swer"])
     world.run(0.005)
-    assert caller.data == b""
+    assert client.data == b""
     world.run(0.02)
-    assert caller.data == b"answer"
+    assert client.data == b"answer"
 
 
 def test_what_is_written_at_one_instant_travels_together():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     world.net.trace = 0
     for _ in range(50):
-        caller.transport.write(b"x")
+        client.transport.write(b"x")
     world.run(1)
-    assert called.data == b"x" * 50
-    assert len(called.pieces) <= 2
+    assert server.data == b"x" * 50
+    assert len(server.pieces) <= 2
 
 
 def test_pieces_are_cut_anywhere():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     for _ in range(200):
-        caller.transport.write(b"abcdefgh")
+        client.transport.write(b"abcdefgh")
         world.run(0.01)
-    assert called.data == b"abcdefgh" * 200
-    assert {1, 4, 7} <= set(called.pieces)
+    assert server.data == b"abcdefgh" * 200
+    assert {1, 4, 7} <= set(server.pieces)
 
 
 def test_a_buffered_protocol_is_filled_in_place():
     world = World()
 
-    class Small(Tape, asyncio.BufferedProtocol):
+    class Small(Recorder, asyncio.BufferedProtocol):
         room = bytearray(10)
 
         def get_buffer(self, sizehint: int) -> bytearray:
@@ -61,122 +61,122 @@ def test_a_buffered_protocol_is_filled_in_place():
 
     world._serve = lambda: world.served.append(Small(world.loop)) or world.served[-1]
     world.listener.factory = world._serve
-    caller, called = world.call()
-    caller.transport.write(bytes(range(256)))
+    client, server = world.call()
+    client.transport.write(bytes(range(256)))
     world.run(1)
-    assert called.data == bytes(range(256))
-    assert max(called.pieces) == 10
+    assert server.data == bytes(range(256))
+    assert max(server.pieces) == 10
 
 
 def test_a_reader_that_does_not_read_stops_the_writer():
     world = World()
-    caller, called = world.call()
-    called.transport.pause_reading()
-    assert not called.transport.is_reading()
+    client, server = world.call()
+    server.transport.pause_reading()
+    assert not server.transport.is_reading()
     written = 0
-    while "pause" not in caller.events:
-        caller.transport.write(bytes(10_000))
+    while "pause" not in client.events:
+        client.transport.write(bytes(10_000))
         written += 10_000
         world.run(0.01)
         assert written < 2 * WINDOW
-    assert caller.transport.get_write_buffer_size() > 64 << 10
-    assert written - caller.transport.get_write_buffer_size() == WINDOW
-    called.transport.resume_reading()
+    assert client.transport.get_write_buffer_size() > 64 << 10
+    assert written - client.transport.get_write_buffer_size() == WINDOW
+    server.transport.resume_reading()
     world.run(1)
-    assert len(called.data) == written
-    assert caller.events == ["made", "pause", "resume"]
-    assert caller.transport.get_write_buffer_size() == 0
+    assert len(server.data) == written
+    assert client.events == ["made", "pause", "resume"]
+    assert client.transport.get_write_buffer_size() == 0
 
 
 def test_megabytes():
     world = World()
-    caller, called = world.call()
-    caller.transport.write(bytes(3 << 20))
+    client, server = world.call()
+    client.transport.write(bytes(3 << 20))
     world.run(1)
-    assert len(called.data) == 3 << 20
+    assert len(server.data) == 3 << 20
 
 
 def test_close_sends_what_was_written_and_then_the_end():
     world = World()
-    caller, called = world.call()
-    caller.transport.write(bytes(1 << 20))
-    caller.transport.close()
-    assert caller.transport.is_closing()
-    caller.transport.write(b"too late")
+    client, server = world.call()
+    client.transport.write(bytes(1 << 20))
+    client.transport.close()
+    assert client.transport.is_closing()
+    client.transport.write(b"too late")
     world.run(1)
-    assert len(called.data) == 1 << 20
-    assert called.events == ["made", "eof", ("lost", "NoneType")]
-    assert caller.events[-1] == ("lost", "NoneType")
+    assert len(server.data) == 1 << 20
+    assert server.events == ["made", "eof", ("lost", "NoneType")]
+    assert client.events[-1] == ("lost", "NoneType")
     assert world.net._endpoints == {}
 
 
 def test_what_waits_to_be_read_is_not_delivered_after_close():
     world = World()
-    caller, called = world.call()
-    caller.transport.write(b"late")
-    assert world.loop.run_until_condition(lambda: called.transport._read_due, 1)
-    called.transport.close()
+    client, server = world.call()
+    client.transport.write(b"late")
+    assert world.loop.run_until_condition(lambda: server.transport._read_due, 1)
+    server.transport.close()
     world.run(1)
-    assert (called.data, called.events) == (b"", ["made", ("lost", "NoneType")])
+    assert (server.data, server.events) == (b"", ["made", ("lost", "NoneType")])
 
 
 def test_half_closed():
     world = World()
-    caller, called = world.call()
-    called.eof_received = lambda: called.events.append("eof") or True
-    caller.transport.write(b"question")
-    caller.transport.write_eof()
+    client, server = world.call()
+    server.eof_received = lambda: server.events.append("eof") or True
+    client.transport.write(b"question")
+    client.transport.write_eof()
     world.run(1)
-    assert called.events == ["made", "eof"]
-    called.transport.write(b"answer")
-    called.transport.close()
+    assert server.events == ["made", "eof"]
+    server.transport.write(b"answer")
+    server.transport.close()
     world.run(1)
-    assert caller.data == b"answer"
-    assert caller.events == ["made", "eof", ("lost", "NoneType")]
+    assert client.data == b"answer"
+    assert client.events == ["made", "eof", ("lost", "NoneType")]
 
 
 def test_abort_resets_the_other_side():
     world = World(latency=(0.01, 0.02))
-    caller, called = world.call()
+    client, server = world.call()
     began = world.loop.time()
-    caller.transport.abort()
+    client.transport.abort()
     world.run(1)
-    assert caller.events == ["made", ("lost", "NoneType")]
-    assert called.events == ["made", ("lost", "ConnectionResetError")]
-    assert called.ended is not None
-    assert 0.01 <= called.ended - began <= 0.02
+    assert client.events == ["made", ("lost", "NoneType")]
+    assert server.events == ["made", ("lost", "ConnectionResetError")]
+    assert server.ended is not None
+    assert 0.01 <= server.ended - began <= 0.02
 
 
 def test_to_close_with_unread_bytes_is_a_reset():
     world = World()
-    caller, called = world.call()
-    called.transport.pause_reading()
-    caller.transport.write(b"nobody reads this")
+    client, server = world.call()
+    server.transport.pause_reading()
+    client.transport.write(b"nobody reads this")
     world.run(0.1)
-    called.transport.close()
+    server.transport.close()
     world.run(0.1)
-    assert caller.events == ["made", ("lost", "ConnectionResetError")]
+    assert client.events == ["made", ("lost", "ConnectionResetError")]
 
 
 def test_to_write_to_a_closed_socket_is_answered_with_a_reset():
     world = World()
-    caller, called = world.call()
-    called.eof_received = lambda: True
-    caller.transport.close()
+    client, server = world.call()
+    server.eof_received = lambda: True
+    client.transport.close()
     world.run(0.1)
-    called.transport.write(b"are you there?")
+    server.transport.write(b"are you there?")
     world.run(0.1)
-    assert called.events == ["made", ("lost", "ConnectionResetError")]
+    assert server.events == ["made", ("lost", "ConnectionResetError")]
 
 
 def test_an_exception_of_a_protocol_ends_its_connection_and_is_told():
     world = World()
-    caller, called = world.call()
-    called.data_received = lambda data: 1 // 0
-    caller.transport.write(b"x")
+    client, server = world.call()
+    server.data_received = lambda data: 1 // 0
+    client.transport.write(b"x")
     with pytest.raises(ExceptionGroup):
         world.run(1)
-    assert called.events == ["made", ("lost", "ZeroDivisionError")]
+    assert server.events == ["made", ("lost", "ZeroDivisionError")]
 
 
 def test_nobody_listens():
@@ -193,9 +193,9 @@ def test_nobody_listens():
 
 def test_a_port_in_use_and_a_port_of_ones_choice():
     world = World()
-    task = world.on("t", world.loop.create_server(lambda: Tape(world.loop), "127.0.0.1", PORT))
+    task = world.on("t", world.loop.create_server(lambda: Recorder(world.loop), "127.0.0.1", PORT))
     assert failure(task) == "OSError"
-    task = world.on("t", world.loop.create_server(lambda: Tape(world.loop), "127.0.0.1", 0))
+    task = world.on("t", world.loop.create_server(lambda: Recorder(world.loop), "127.0.0.1", 0))
     port = task.result().sockets[0].getsockname()[1]
     dialed = world.dial(port=port)
     world.run(0.1)
@@ -222,7 +222,7 @@ def test_asyncios_streams_run_on_it():
         writer.write((await reader.readline()).upper())
         writer.close()
 
-    async def story() -> bytes:
+    async def scenario() -> bytes:
         await asyncio.start_server(shout, "127.0.0.1", PORT)
         reader, writer = await asyncio.open_connection("127.0.0.1", PORT)
         writer.write(b"hello\n")
@@ -231,5 +231,5 @@ def test_asyncios_streams_run_on_it():
         await writer.wait_closed()
         return answer
 
-    assert loop.run_until_complete(story()) == b"HELLO\n"
+    assert loop.run_until_complete(scenario()) == b"HELLO\n"
     loop.raise_errors()

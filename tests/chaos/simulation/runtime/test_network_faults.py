@@ -3,64 +3,64 @@
 import pytest
 
 from chaos.simulation.runtime.endpoint import WINDOW, Endpoint
-from tests.chaos.simulation.runtime.harness import Tape, World, failure
+from tests.chaos.simulation.runtime.harness import Recorder, World, failure
 
 
 def test_across_a_short_cut_bytes_are_late_and_in_order():
     world = World()
-    caller, called = world.call()
-    caller.transport.write(b"1")
+    client, server = world.call()
+    client.transport.write(b"1")
     world.run(0.1)
     world.net.cut("c", "s")
     for n in b"2345":
-        caller.transport.write(bytes([n]))
+        client.transport.write(bytes([n]))
         world.run(0.5)
-    called.transport.write(b"answer")
+    server.transport.write(b"answer")
     world.run(0.5)
-    assert (called.data, caller.data) == (b"1", b"")
+    assert (server.data, client.data) == (b"1", b"")
     world.net.heal("c", "s")
-    caller.transport.write(b"6")
+    client.transport.write(b"6")
     world.run(1.5)
-    assert (called.data, caller.data) == (b"123456", b"answer")
-    assert caller.events == called.events == ["made"]
+    assert (server.data, client.data) == (b"123456", b"answer")
+    assert client.events == server.events == ["made"]
 
 
 def test_a_cut_of_one_way_lets_the_other_way_through():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     world.net.cut("c", "s", both=False)
-    caller.transport.write(b"question")
-    called.transport.write(b"news")
+    client.transport.write(b"question")
+    server.transport.write(b"news")
     world.run(1)
-    assert (called.data, caller.data) == (b"", b"news")
+    assert (server.data, client.data) == (b"", b"news")
     assert world.net.is_cut("c", "s")
     assert not world.net.is_cut("s", "c")
 
 
 @pytest.mark.parametrize("both", [True, False])
 def test_a_long_cut_breaks_the_connection_at_both_ends(both: bool):
-    world = World(patience=5.0)
-    caller, called = world.call()
+    world = World(tcp_timeout=5.0)
+    client, server = world.call()
     world.net.cut("c", "s", both=both)
-    caller.transport.write(b"lost")
+    client.transport.write(b"lost")
     world.run(4.9)
-    assert caller.events == ["made"]
+    assert client.events == ["made"]
     world.run(2)
-    assert caller.events == called.events == ["made", ("lost", "TimeoutError")]
+    assert client.events == server.events == ["made", ("lost", "TimeoutError")]
     world.net.heal("c", "s")
     world.run(5)
-    assert called.data == b""
+    assert server.data == b""
 
 
 def test_a_cut_that_came_again_is_a_new_one():
-    world = World(patience=5.0)
-    caller, called = world.call()
+    world = World(tcp_timeout=5.0)
+    client, server = world.call()
     world.net.cut("c", "s")
     world.run(4)
     world.net.heal("c", "s")
     world.net.cut("c", "s")
     world.run(4)
-    assert caller.events == called.events == ["made"]
+    assert client.events == server.events == ["made"]
 
 
 def test_a_call_across_a_cut_waits_and_is_made_when_it_heals():
@@ -92,56 +92,56 @@ def test_a_cut_off_host_does_not_refuse_even_when_it_is_dead():
 
 def test_reset_breaks_connections_of_two_hosts_only():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     other, _ = world.call("d")
     assert world.net.connections("c", "s") == 1
     world.net.reset("s", "c")
     world.run(0.1)
-    assert caller.events == called.events == ["made", ("lost", "ConnectionResetError")]
+    assert client.events == server.events == ["made", ("lost", "ConnectionResetError")]
     assert other.events == ["made"]
     assert world.net.connections("c", "s") == 0
 
 
 def test_slow_is_one_way_and_keeps_the_order():
     world = World(latency=(0.001, 0.001))
-    caller, called = world.call()
+    client, server = world.call()
     world.net.slow("c", "s", 2.0)
-    caller.transport.write(b"slow")
+    client.transport.write(b"slow")
     world.run(0.1)
     world.net.slow("c", "s", 0.0)
-    caller.transport.write(b"fast")
-    called.transport.write(b"back")
+    client.transport.write(b"fast")
+    server.transport.write(b"back")
     world.run(0.1)
-    assert (called.data, caller.data) == (b"", b"back")
+    assert (server.data, client.data) == (b"", b"back")
     world.run(2)
-    assert called.data == b"slowfast"
+    assert server.data == b"slowfast"
 
 
 def test_segments_that_break_their_connection():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     world.net.loss_reset = 0.2
     for _ in range(100):
-        caller.transport.write(b"x")
+        client.transport.write(b"x")
         world.run(0.01)
-    assert caller.events == called.events == ["made", ("lost", "ConnectionResetError")]
-    assert 0 < len(called.data) < 60
+    assert client.events == server.events == ["made", ("lost", "ConnectionResetError")]
+    assert 0 < len(server.data) < 60
 
 
 def test_a_paused_host_keeps_its_connections_and_reads_later():
     world = World()
-    caller, called = world.call()
+    client, server = world.call()
     world.loop.pause("s")
-    caller.transport.write(bytes(2 * WINDOW))
+    client.transport.write(bytes(2 * WINDOW))
     late = world.dial()
     world.run(30)
-    assert called.data == b""
-    assert caller.transport.get_write_buffer_size() == WINDOW
+    assert server.data == b""
+    assert client.transport.get_write_buffer_size() == WINDOW
     assert late.result()[1].events == ["made"]  # the kernel accepted the connection
     assert len(world.served) == 1
     world.loop.resume("s")
     world.run(1)
-    assert len(called.data) == 2 * WINDOW
+    assert len(server.data) == 2 * WINDOW
     assert len(world.served) == 2
 
 
@@ -159,8 +159,8 @@ def test_a_paused_host_takes_no_more_calls_than_its_backlog():
 @pytest.mark.parametrize("who", ["s", "c"])
 def test_a_killed_hosts_connections_are_reset_at_their_other_ends(who: str):
     world = World(latency=(0.01, 0.02))
-    caller, called = world.call()
-    dead, alive = (called, caller) if who == "s" else (caller, called)
+    client, server = world.call()
+    dead, alive = (server, client) if who == "s" else (client, server)
     dead.transport.write(b"last words")
     world.loop.kill(who)
     began = world.loop.time()
@@ -175,41 +175,41 @@ def test_a_killed_hosts_connections_are_reset_at_their_other_ends(who: str):
 
 def test_what_a_killed_process_had_not_handed_to_its_kernel_is_lost():
     world = World()
-    caller, called = world.call()
-    called.transport.pause_reading()
-    caller.transport.write(bytes(3 * WINDOW))
+    client, server = world.call()
+    server.transport.pause_reading()
+    client.transport.write(bytes(3 * WINDOW))
     world.run(0.1)
     world.loop.kill("c")
-    called.transport.resume_reading()
+    server.transport.resume_reading()
     world.run(1)
-    assert len(called.data) <= WINDOW
+    assert len(server.data) <= WINDOW
 
 
 def test_a_killed_hosts_port_is_free_and_its_next_life_listens_there():
     world = World()
-    caller, _ = world.call()
+    client, _ = world.call()
     world.loop.kill("s")
     refused = world.dial()
     world.run(0.1)
     assert failure(refused) == "ConnectionRefusedError"
-    assert caller.events[-1] == ("lost", "ConnectionResetError")
+    assert client.events[-1] == ("lost", "ConnectionResetError")
     world.listen()
-    again, called = world.call()
+    again, server = world.call()
     again.transport.write(b"hello")
     world.run(0.1)
-    assert called.data == b"hello"
+    assert server.data == b"hello"
 
 
 def test_a_host_killed_behind_a_cut_is_noticed_after_it():
-    world = World(patience=60.0)
-    caller, _ = world.call()
+    world = World(tcp_timeout=60.0)
+    client, _ = world.call()
     world.net.cut("c", "s")
     world.loop.kill("s")
     world.run(20)
-    assert caller.events == ["made"]
+    assert client.events == ["made"]
     world.net.heal("c", "s")
     world.run(2)
-    assert caller.events == ["made", ("lost", "ConnectionResetError")]
+    assert client.events == ["made", ("lost", "ConnectionResetError")]
 
 
 def test_a_call_of_a_host_that_dies_meanwhile():
@@ -224,8 +224,8 @@ def test_a_call_of_a_host_that_dies_meanwhile():
 def test_the_trace_tells_runs_apart():
     def trace(seed: int, text: bytes) -> int:
         world = World(seed)
-        caller, _ = world.call()
-        caller.transport.write(text)
+        client, _ = world.call()
+        client.transport.write(text)
         world.run(1)
         return world.net.trace
 
@@ -235,12 +235,12 @@ def test_the_trace_tells_runs_apart():
 
 def test_the_faces_of_a_transport():
     world = World()
-    caller, called = world.call()
-    transport: Endpoint = caller.transport
-    assert transport.get_protocol() is caller
-    other = Tape(world.loop)
+    client, server = world.call()
+    transport: Endpoint = client.transport
+    assert transport.get_protocol() is client
+    other = Recorder(world.loop)
     transport.set_protocol(other)
-    called.transport.write(b"to the other")
+    server.transport.write(b"to the other")
     world.run(0.1)
     assert other.data == b"to the other"
     transport.set_write_buffer_limits(high=400)
