@@ -127,7 +127,7 @@ class _Shrinking:
         self._truncate()
         self._drop_parked()
         if not self._has_budget():
-            self._note("the search has reached its bound; there may be a shorter one")
+            self._note("the search budget is exhausted; a smaller run may exist")
         return Shrunk(self._best, self._broken, self._runs - self._left, tuple(self._log))
 
     def _note(self, sentence: str) -> None:
@@ -163,7 +163,7 @@ class _Shrinking:
         if (before, until) != (best.steps, best.until) and self._fails(
             replace(self._only(before), until=until)
         ):
-            self._note(f"cut off behind the violation, at {until:.2f} s: {_faults(before)}")
+            self._note(f"truncated after the violation, at {until:.2f} s: {_faults(before)}")
 
     def _earlier(self, end: float) -> None:
         """Find the shortest prefix of the run in which a history checker finds the violation."""
@@ -196,7 +196,7 @@ class _Shrinking:
             else:
                 parts = min(parts * 2, len(self._best.steps))
         if len(self._best.steps) < before:
-            self._note(f"faults left out: {_faults(self._best.steps)} of {before}")
+            self._note(f"kept {_faults(self._best.steps)} of {before}")
 
     def _without_a_chunk(self, size: int) -> bool:
         """Park the earliest chunk that is not needed. Return whether there was one."""
@@ -214,7 +214,9 @@ class _Shrinking:
     def _drop_parked(self) -> None:
         if self._best.parked and not self._fails(replace(self._best, parked=0)):
             many = _faults((PARKED,) * self._best.parked)
-            self._note(f"{many} stay in the schedule, never done: without them the dice fall anew")
+            self._note(
+                f"{many} stay parked in the schedule: deleting them changes the random draws"
+            )
 
     # Clients.
 
@@ -222,20 +224,20 @@ class _Shrinking:
         before = self._best.profile.clients
         for clients in (1, 2, 3, before // 2):
             if clients < before and self._with(clients=clients):
-                self._note(f"clients left out: {clients} of {before}")
+                self._note(f"kept {clients} of {before} clients")
                 return
 
     def _fewer_workloads(self) -> None:
         before = self._best.profile.workloads or tuple(WORKLOADS)
         for name in before:
             if self._with(workloads=(name,)):
-                self._note(f"loads left out: only {name}")
+                self._note(f"kept only the workload {name}")
                 return
         for name in before:
             kept: Sequence[str] = self._best.profile.workloads or before
             rest = tuple(load for load in kept if load != name)
             if rest and self._with(workloads=rest):
-                self._note(f"load left out: {name}")
+                self._note(f"removed the workload {name}")
 
     def _with(self, **values: object) -> bool:
         return self._fails(replace(self._best, profile=with_values(self._best.profile, **values)))

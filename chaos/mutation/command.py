@@ -28,15 +28,15 @@ def register(
     """
     parser = commands.add_parser(
         "mutate",
-        help="put faults into the product's code, one at a time, and see each of them caught",
-        description="Deliberate faults in the product's code: each has to be caught by a judge.",
+        help="inject bugs one at a time and check that the simulation catches each",
+        description="Mutation testing: the simulation must catch every injected bug.",
         epilog="exit status: 0 all were caught, 1 one was not, 64 usage, 130 Ctrl-C or SIGTERM",
     )
-    parser.add_argument("--only", nargs="+", metavar="NAME", help="these mutations")
-    parser.add_argument("--list", action="store_true", help="say which there are")
-    parser.add_argument("--seeds", type=int, metavar="N", help="give each mutation so many seeds")
+    parser.add_argument("--only", nargs="+", metavar="NAME", help="run only these mutations")
+    parser.add_argument("--list", action="store_true", help="list the mutations and exit")
+    parser.add_argument("--seeds", type=int, metavar="N", help="try up to N seeds per mutation")
     parser.add_argument("--jobs", type=int, default=cores(), help="processes (default %(default)s)")
-    parser.add_argument("--write", type=Path, metavar="FILE", help="write the table to this page")
+    parser.add_argument("--write", type=Path, metavar="FILE", help="save the table as Markdown")
     parser.set_defaults(go=lambda options: _main(options, play))
 
 
@@ -47,12 +47,12 @@ def _main(options: argparse.Namespace, play: Play | None) -> int:
 
     unknown = [name for name in options.only or () if name not in MUTATIONS]
     if unknown:
-        return _usage_error(f"there is no mutation {unknown[0]!r}; --list says which there are")
+        return _usage_error(f"unknown mutation {unknown[0]!r}; see --list")
     for name, number in (("--jobs", options.jobs), ("--seeds", options.seeds)):
         if number is not None and number < 1:
             return _usage_error(f"{name} {number} is below 1")
     if options.write is not None and options.only:
-        return _usage_error("--write is for the table of all mutations; leave --only out")
+        return _usage_error("--write needs all mutations; omit --only")
     chosen = [MUTATIONS[name] for name in options.only or MUTATIONS]
     if options.list:
         for mutation in chosen:
@@ -79,20 +79,18 @@ def _run_search(search: Search, page: Path | None) -> int:
         wrong = search.control(findings)
     except KeyboardInterrupt:
         caught = sum(finding.seed is not None for finding in finished)
-        _echo(
-            f"interrupted: {caught} mutations were caught, {len(finished) - caught} were not, so far"
-        )
+        _echo(f"interrupted: {caught} mutations were caught, {len(finished) - caught} were not")
         return INTERRUPTED if caught == len(finished) else 1
     missed = [finding for finding in findings if finding.seed is None]
     table = format_table(findings)
     _echo(f"\n{table}")
     for attempt, broken in wrong:
         name, seed = attempt.name, attempt.seed
-        _echo(f"NOT MUTATED, and yet: {broken.judge}: {broken.text} (seed {seed}, as for {name})")
+        _echo(f"UNMODIFIED CODE FAILS: {broken.judge}: {broken.text} (seed {seed}, as in {name})")
     _print_summary(findings, missed, bool(wrong))
     if page is not None and not missed:
         page.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
-        _echo(f"the table is in {page}")
+        _echo(f"wrote the table to {page}")
     return int(bool(missed or wrong))
 
 
@@ -123,8 +121,8 @@ def _print_finding(finding: Finding) -> None:
 
 def _print_summary(findings: Sequence[Finding], missed: Sequence[Finding], wrong: bool) -> None:
     caught = len(findings) - len(missed)
-    control = "breaks a rule without them, too" if wrong else "passes the same seeds as it is"
-    _echo(f"{caught} of {len(findings)} mutations were caught; the code {control}")
+    control = "fails too" if wrong else "passes the same seeds"
+    _echo(f"{caught} of {len(findings)} mutations were caught; the unmodified code {control}")
 
 
 def _echo(line: str) -> None:

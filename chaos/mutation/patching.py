@@ -103,7 +103,7 @@ def _function(where: str) -> FunctionType:
         found = found.fget
     found = inspect.unwrap(getattr(found, "__func__", found))
     if not isinstance(found, FunctionType):
-        raise CannotPatch(f"{where} is no function")
+        raise CannotPatch(f"{where} is not a function")
     return found
 
 
@@ -118,7 +118,7 @@ def _changed(where: str, edits: list[Edit]) -> CodeType:
         text = text.replace(edit.old, edit.new)
     code = _compiled(function, text, where)
     if code.co_freevars != function.__code__.co_freevars:
-        raise CannotPatch(f"{where} would close over {code.co_freevars}, as it must not")
+        raise CannotPatch(f"{where} would get a different closure: {code.co_freevars}")
     return code
 
 

@@ -56,7 +56,7 @@ def verdict(ended: Outcome | Lost) -> Failure | None:
     lines = ended.why.strip().splitlines()
     if lines and CannotPatch.__name__ in lines[-1]:
         raise CannotPatch(lines[-1])
-    return Failure(CRASH, lines[-1] if lines else "it ended without a word", 0.0)
+    return Failure(CRASH, lines[-1] if lines else "the worker exited without a message", 0.0)
 
 
 @dataclass

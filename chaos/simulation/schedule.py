@@ -43,7 +43,7 @@ def weights(rng: Random, profile: Profile) -> dict[str, int]:
     """
     unknown = [name for name in {**profile.faults, **profile.extra_faults} if name not in FAULTS]
     if unknown:
-        raise ValueError(f"there is no fault {unknown[0]!r}; there are {', '.join(sorted(FAULTS))}")
+        raise ValueError(f"unknown fault {unknown[0]!r}; choose from {', '.join(sorted(FAULTS))}")
     if profile.faults:
         return {name: weight for name, weight in profile.faults.items() if weight > 0}
     drawn = {
@@ -88,13 +88,13 @@ def read(file: Path) -> tuple[Step, ...]:
 def _reason(step: Step, before: list[Step]) -> str | None:
     """Return why a step is invalid, or None."""
     if not 0 <= step.at <= MAX_STEP_TIME:
-        return f"`at` is seconds, 0 to {MAX_STEP_TIME:g}"
+        return f"`at` must be between 0 and {MAX_STEP_TIME:g}"
     if before and step.at < before[-1].at:
-        return f"`at` {step.at:g} is before the step above, at {before[-1].at:g}"
+        return f"`at` {step.at:g} is before the previous step, at {before[-1].at:g}"
     if step.fault not in FAULTS:
-        return f"there is no fault {step.fault!r}; there are {', '.join(sorted(FAULTS))}"
+        return f"unknown fault {step.fault!r}; choose from {', '.join(sorted(FAULTS))}"
     if step.seed < 0:
-        return "`seed` is a number from 0 on"
+        return "`seed` must not be negative"
     return None
 
 

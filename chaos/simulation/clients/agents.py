@@ -105,7 +105,7 @@ class SimAgent(Caller):
             library.join()
 
     async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
-        assert self._library is not None, "the client library comes by the stream"
+        assert self._library is not None, "the client library requires stream mode"
         return await self._library.grasp(name, self.name, ttl=ttl, wait=wait)
 
     def stop(self) -> None:

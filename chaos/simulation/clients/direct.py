@@ -156,5 +156,5 @@ async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
         handler, names = app._router.resolve(incoming.method, path)
         request = cast(BaseRequest, _Request(incoming))
         return await handler(app.front, Request(request, names, query))
-    except Exception as error:  # noqa: BLE001 - a bug is an answer, as in the door
+    except Exception as error:  # noqa: BLE001 - becomes an error response, as in HttpApp
         return app.failed(error, incoming.method, incoming.target)

@@ -65,7 +65,7 @@ def _guarded(
                 notify(*arguments)
             except Violation as violation:
                 fail(violation)
-            except Exception as error:  # noqa: BLE001 - it is raised where the run ends
+            except Exception as error:  # noqa: BLE001 - re-raised when the run ends
                 bug(error)
 
     return guarded
@@ -147,7 +147,7 @@ class Processes:
             await member.open(process, self.loop, probe)
         except DataDamaged as refusal:
             if not member.damaged:
-                text = f"{member.name} finds damage that nobody did: {refusal}"
+                text = f"{member.name} reports corruption that no fault caused: {refusal}"
                 self.fail(Violation("crash", text))
             self._end(member, str(refusal), kill=True)
             return
@@ -187,7 +187,7 @@ class Processes:
 
         async def leave() -> None:
             await process.stop()
-            self._end(member, "told to stop")
+            self._end(member, "SIGTERM")
             ended()
 
         async def watch() -> None:
@@ -196,7 +196,7 @@ class Processes:
             while left:
                 await asyncio.sleep(1.0)
                 left -= member.env is None or not member.env.is_stalled
-            self.fail(Violation("liveness", f"{name} was told to stop, and runs yet"))
+            self.fail(Violation("liveness", f"{name} is still running after SIGTERM"))
 
         with self.loop.host(name):
             self.loop.create_task(watch())
@@ -244,7 +244,7 @@ class Processes:
             host == name and part in reason and now <= until for host, part, until in self._expected
         )
         if not expected and not self._upgrade(self.hosts[name], reason):
-            self.fail(Violation("crash", f"{name} ended itself: {reason}"))
+            self.fail(Violation("crash", f"{name} exited unexpectedly: {reason}"))
 
     def _upgrade(self, member: Member, reason: str) -> bool:
         """Upgrade and restart an old build that exited as too old. Return whether it did."""

@@ -45,10 +45,10 @@ def settle(world: World) -> None:
         world.start_again(down)
     world.clients.stop()
     _must_write(world, "the whole cluster accepts a write")
-    world.until(lambda: world.clients.done, PATIENCE + RECOVERY, "every caller is answered")
+    world.until(lambda: world.clients.done, PATIENCE + RECOVERY, "all client operations complete")
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state")
     rest = _Quiescence(world)
-    world.until(rest.reached, LONGEST_LEASE, "the cluster comes to rest")
+    world.until(rest.reached, LONGEST_LEASE, "the cluster becomes quiescent")
     _final_reads(world)
     # A deadline may have fired meanwhile, and followers learn of its commit slightly later.
     world.until(lambda: _agree(world), RECOVERY, "all members hold the same state in the end")

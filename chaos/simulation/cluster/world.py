@@ -176,7 +176,7 @@ class World(Processes):
         if self.profile.auth:
             with self.loop.host(SETUP_HOST):
                 task = self.loop.create_task(self._enable_access())
-            self.until(task.done, SETUP_TIMEOUT, "access begins")
+            self.until(task.done, SETUP_TIMEOUT, "access control is enabled")
         self.clients.begin()
         self.loop.later(self.loop.time() + TICK, self._tick)
 

@@ -164,7 +164,7 @@ def late_bytes(ctx: FaultContext) -> bool:
         return False
     gathering, late = rng.uniform(0.01, 0.6), rng.uniform(0.0, 1.5)
     dies, paused = rng.random() < 0.3, rng.random() < 0.3
-    ctx.note(f"{a} > {b}, {late:.2f} s late" + (", from a former life" if dies else ""))
+    ctx.note(f"{a} > {b}, {late:.2f} s late" + (", from a killed process" if dies else ""))
 
     def give_up() -> None:
         if dies:

@@ -65,7 +65,7 @@ class _Changes:
             world.remove(name, partial(may_leave, world, name))
         if leaders:
             gone = " and ".join(self._leaving)
-            self._ctx.note(" ".join(leaders) + (f", to be without {gone}" if gone else ""))
+            self._ctx.note(" ".join(leaders) + (f", removing {gone}" if gone else ""))
         return bool(leaders)
 
     def _request_at(self, node: Node) -> None:

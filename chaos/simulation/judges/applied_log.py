@@ -170,7 +170,7 @@ class AppliedLog(Observer):
                 raise Violation(SAFETY, self._difference(member, index, seen))
             return
         if index > len(self._seen):
-            text = f"{member} applies entry {index}, and nobody applied {len(self._seen)}"
+            text = f"{member} applies entry {index}, but no member applied {len(self._seen)}"
             raise Violation(SAFETY, text)
         if term < self.terms[-1]:
             text = f"entry {index} has term {term}, the one before it {self.terms[-1]}"
@@ -191,7 +191,7 @@ class AppliedLog(Observer):
         commands = list(self._divide(index, applied, seen.term, now))
         self.clock = commands[-1][1]
         if machine.clock != self.clock:
-            text = f"after entry {index} it is {self.clock} ms, a machine says {machine.clock}"
+            text = f"after entry {index} the clock should be {self.clock} ms, not {machine.clock}"
             raise Violation(SAFETY, text)
         for event in applied.events:
             if event.kind == "alarm":
@@ -242,7 +242,7 @@ class AppliedLog(Observer):
             answers = len(reply.replies) if isinstance(reply, BatchDone) else len(parts)
             if answers != len(parts) or len(applied.ends) not in (0, len(parts)):
                 text = f"entry {index} has {len(parts)} commands, of which {len(applied.ends)} were"
-                raise Violation(SAFETY, f"{text} carried out, and {answers} answers")
+                raise Violation(SAFETY, f"{text} executed, and {answers} replies")
             if not applied.ends:
                 now = clock = max(clock, now - _lag(whole.single(parts[0]), term, now))
         for command in applied.each():
@@ -256,9 +256,9 @@ class AppliedLog(Observer):
         expected = list(range(first, self.revision + 1))
         if len(revisions) == len(expected) and revisions != expected:
             text = f"the commands of entry {index} have the revisions {revisions}"
-            raise Violation(SAFETY, f"{text}, and should have {expected}")
+            raise Violation(SAFETY, f"{text}; expected {expected}")
         if machine.revision != self.revision:
-            text = f"after entry {index} the revision is {self.revision}, a machine says"
+            text = f"after entry {index} the revision should be {self.revision}, not"
             raise Violation(SAFETY, f"{text} {machine.revision}")
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
@@ -267,13 +267,13 @@ class AppliedLog(Observer):
             text = f"{member} goes back from entry {self._at[member]} to a snapshot of {index}"
             raise Violation(SAFETY, text)
         if index >= len(self._seen):
-            text = f"{member} takes a snapshot of entry {index}, which nobody applied"
+            text = f"{member} takes a snapshot of entry {index}, which no member applied"
             raise Violation(SAFETY, text)
         had = (self._clocks[index], self._seen[index].digest)
         has = (machine.clock, machine.digest())
         if index and has != had:
             text = (
-                f"{member} restores entry {index} with clock and digest {has}, those who"
+                f"{member} restores entry {index} with clock and digest {has}; the members that"
                 f" applied it had {had}"
             )
             raise Violation(SAFETY, text)
@@ -285,7 +285,7 @@ class AppliedLog(Observer):
         known = self._seen[index] if index < len(self._seen) else None
         here = index <= self._at.get(member, 0)
         if not here or known is None or not self._holds(index, payload, known):
-            text = f"{member} tells its caller of entry {index}, which it did not apply as told"
+            text = f"{member} reports a proposal as entry {index}, but did not apply it there"
             raise Violation(SAFETY, text)
         self._acknowledged = max(self._acknowledged, index)
 
@@ -312,7 +312,7 @@ class AppliedLog(Observer):
             name for name in _Fingerprint._fields if getattr(first, name) != getattr(seen, name)
         ]
         return (
-            f"{member} applies entry {index} as {seen}, another did as {first}:"
+            f"{member} applies entry {index} as {seen}, another member as {first}:"
             f" {' and '.join(names)} differ"
         )
 

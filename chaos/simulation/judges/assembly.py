@@ -43,8 +43,8 @@ def all_judges() -> tuple[Observer, ...]:
     readers = (access, sessions, locks, rings, transactions, callbacks, deadlines)
     applied_log = AppliedLog(dedup, readers)
     logs = Logs(applied_log)
-    disks = DurableJournals(logs)
-    applied_log.add(Durability(logs, disks))
+    journals = DurableJournals(logs)
+    applied_log.add(Durability(logs, journals))
     liveness = Liveness(applied_log, deadlines)
     applied_log.add(liveness)
     applied_log.add(RetentionModel())
@@ -52,8 +52,8 @@ def all_judges() -> tuple[Observer, ...]:
         ElectionSafety(),
         logs,
         Configurations(logs),
-        disks,
-        Votes(logs, disks),
+        journals,
+        Votes(logs, journals),
         applied_log,
         dedup,
         deadlines,

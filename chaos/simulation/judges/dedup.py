@@ -84,9 +84,9 @@ class DedupModel(Observer):
         proposed.applied += 1
         self._check_count(index, proposed, key)
         if first != payload:
-            raise Violation(ONCE, f"request {key} stands for another command at entry {index}")
+            raise Violation(ONCE, f"request {key} is reused for another command at entry {index}")
         if proposed.applied > 1 and changed and not applied.events:
-            text = f"request {key} comes again in entry {index} and changes the state"
+            text = f"request {key} is repeated in entry {index} and changes the state"
             raise Violation(ONCE, text)
         return proposed.applied > 1
 
@@ -104,7 +104,7 @@ class DedupModel(Observer):
             self._settle(applied)  # deadlines fire before the command
         if envelope is None or not envelope.seq:
             if repeated:
-                self._check_events(f"entry {index} came before", applied)
+                self._check_events(f"entry {index} is a duplicate", applied)
             return not repeated
         key = (envelope.gateway, envelope.boot, envelope.seq)
         if repeated or key in self._replies:
@@ -123,12 +123,12 @@ class DedupModel(Observer):
         if proposed.applied > most:
             text = (
                 f"entry {index} holds request {key} for the {proposed.applied}th time, after"
-                f" {proposed.unknown} attempts of unknown outcome and at most one under way"
+                f" {proposed.unknown} attempts of unknown outcome and at most one in flight"
             )
             raise Violation(ONCE, text)
 
     def _check_repeat(self, index: int, key: Key, applied: Applied) -> None:
-        where = f"request {key} comes again in entry {index}"
+        where = f"request {key} is repeated in entry {index}"
         self._check_events(where, applied)
         reply = applied.reply
         if not isinstance(reply, Stale) and not _same(reply, self._replies.get(key)):
@@ -176,13 +176,15 @@ class DedupModel(Observer):
         if proposed is None:
             proposed = self._proposed[payload] = _Proposed()
         if proposed.answered:
-            raise Violation(ANSWERS, f"{member} tells a caller {kind} who was told applied before")
+            raise Violation(
+                ANSWERS, f"{member} reports {kind} for a proposal already reported as applied"
+            )
         self._in[payload] = (member, self._life.get(member, 0))
         proposed.reported += 1
         if kind == "applied":
             proposed.answered = True
             if not proposed.applied and not decode(payload).command.gather:
-                raise Violation(ONCE, f"{member} tells a caller of entry {index}: nobody saw it")
+                raise Violation(ONCE, f"{member} reports a proposal as entry {index}: not applied")
         elif kind == "unknown":
             proposed.unknown += 1
 

@@ -77,7 +77,7 @@ class IdempotencyModel:
         request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
         if isinstance(reply, Replayed):
             if done is None:
-                raise Violation(ONCE, f"{where} is answered as a repeat, and nothing was done")
+                raise Violation(ONCE, f"{where} is replayed but was never executed")
             first = decode_reply(reply.answer)
             if not isinstance(done.reply, Queued) and _stable_fields(first) != _stable_fields(
                 done.reply
@@ -88,7 +88,7 @@ class IdempotencyModel:
         elif isinstance(reply, RaftcoordError):
             same = done is not None and done.command == envelope.key.command
             if done is not None and same and not isinstance(done.reply, (*_ENDING, Queued)):
-                raise Violation(ONCE, f"{where} is refused ({reply.slug}), and was done before")
+                raise Violation(ONCE, f"{where} is refused ({reply.slug}) although it was executed")
             return
         elif done is not None:
             raise Violation(ONCE, f"{where} is executed again: {reply}, after {done.reply}")

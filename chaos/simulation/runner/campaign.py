@@ -113,19 +113,17 @@ class Summary:
     def lines(self, wall: float) -> Iterator[str]:
         """Yield the summary for the terminal. `wall` is the elapsed real time in seconds."""
         from_file = f" ({self.known} from the results file)" if self.known else ""
-        ways = f"{self.ways['http']} of them over HTTP, {self.ways['stream']} by the stream"
+        ways = f"{self.ways['http']} of them over HTTP, {self.ways['stream']} over the stream"
         yield f"{self.runs} runs{from_file} in {wall:.0f} s, {ways}"
         yield f"virtual seconds: {self.seconds:.0f}, {self._speed():.1f} per second and core"
         yield f"operations: {_counted(self.counts)}"
         yield f"faults: {_counted(self.faults)}"
         same = self.traces.total() - len(self.traces)
-        yield f"traces: {len(self.traces)} different ones" + (
-            f", {same} seen before" if same else ""
-        )
+        yield f"traces: {len(self.traces)} distinct" + (f", {same} duplicates" if same else "")
         if self.undecided:
-            yield f"objects that no judge could tell of: {_counted(self.undecided)}"
+            yield f"objects with an unknown verdict: {_counted(self.undecided)}"
         if self.bad == 0:
-            yield "no rule was broken"
+            yield "no violations"
             return
         lost = [f"{self.lost} lost"] if self.lost else []
         found = [f"{judge} {count}" for judge, count in sorted(self.violations.items())]
@@ -208,9 +206,9 @@ def describe(run: Run, options: str = "") -> Iterator[str]:
         where = f"seed {job.seed} ({job.profile.name}), at {broken.at:.3f} s"
         yield f"{where}: {broken.judge}: {broken.text}"
     same = f"--profile {job.profile.name}{options}"
-    yield f"    see it again: python3 -m chaos simulate --seeds {job.seed}..{job.seed} {same}"
+    yield f"    reproduce: python3 -m chaos simulate --seeds {job.seed}..{job.seed} {same}"
     if job.steps is None:
-        yield f"    its story:    python3 -m chaos simulate --explain {job.seed} {same}"
+        yield f"    explain:   python3 -m chaos simulate --explain {job.seed} {same}"
 
 
 class Progress:

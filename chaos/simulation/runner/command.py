@@ -21,10 +21,10 @@ USAGE = 64
 INTERRUPTED = 130
 Echo = Callable[[str], None]
 SEEDS_ONLY_OPTIONS = {
-    "results": "a story plays runs that differ from their seed, and keeps none; leave it out",
-    "jobs": "a story plays one run after the other, in one process; leave it out",
+    "results": "shrunk runs differ from their seed and are not recorded; omit it",
+    "jobs": "shrinking runs in a single process; omit it",
     "trace": "for the trace hash of one seed give --seeds SEED",
-    "schedule": "a story is told of the seed's own faults; for those of a file give --seeds SEED",
+    "schedule": "it uses the seed's own faults; to replay a file give --seeds SEED",
 }
 """Options that conflict with --explain, each with advice for the user."""
 
@@ -49,9 +49,9 @@ def register(
 
     parser = commands.add_parser(
         "simulate",
-        help="play whole clusters in virtual time; a seed is always the same run",
-        description="Whole clusters of the product in virtual time. One seed decides everything.",
-        epilog="exit status: 0 no rule was broken, 1 one was, 64 usage, 65 unreadable,"
+        help="run deterministic simulations of whole clusters",
+        description="Simulate whole clusters in virtual time. The seed determines the entire run.",
+        epilog="exit status: 0 valid, 1 violation found, 64 usage error, 65 unreadable file,"
         " 130 Ctrl-C or SIGTERM",
     )
     parser.add_argument("--seeds", metavar="RANGE", help="7, 1..200, or 1..10,17,30..40")
@@ -59,19 +59,23 @@ def register(
         "--profile",
         choices=campaign.CHOICES,
         default="mixed",
-        help="three or five nodes, both for each seed, or (mixed) five for each fourth seed",
+        help="mixed (default) picks three, five or upgrade by seed; both runs three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(
-        "--results", type=Path, help="keep each run there, and play none again that it holds"
+        "--results", type=Path, help="record runs in this file and skip those already in it"
     )
-    parser.add_argument("--explain", metavar="SEED", help="write the story of a seed as a page")
-    parser.add_argument("--out", type=Path, help="where the story goes (default: seed-SEED.html)")
-    parser.add_argument("--schedule", type=Path, help="faults from this file, not the seed's own")
+    parser.add_argument(
+        "--explain", metavar="SEED", help="shrink a failing seed and write its trace"
+    )
+    parser.add_argument(
+        "--out", type=Path, help="report file; text unless *.html (default: seed-SEED.html)"
+    )
+    parser.add_argument("--schedule", type=Path, help="read the fault schedule from this file")
     parser.add_argument("--trace", action="store_true", help="print the trace hash of every run")
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
-    parser.add_argument("--clients", type=int, help="how many callers there are")
-    parser.add_argument("--workloads", help="what they do, with commas between")
+    parser.add_argument("--clients", type=int, help="number of client hosts")
+    parser.add_argument("--workloads", help="comma-separated workload names")
     parser.set_defaults(
         go=lambda options: _main(options, explain, campaign.play if play is None else play)
     )
@@ -103,7 +107,7 @@ def _problem(options: argparse.Namespace) -> str | None:
         for name, instead in SEEDS_ONLY_OPTIONS.items():
             value = getattr(options, name)
             if value is not None and value is not False:
-                return f"--{name} goes with --seeds, not with --explain: {instead}"
+                return f"--{name} cannot be combined with --explain: {instead}"
     if options.jobs is not None and options.jobs < 1:
         return f"--jobs {options.jobs} is below 1"
     if options.seconds is not None and not 0 < options.seconds <= 3600:
@@ -111,7 +115,7 @@ def _problem(options: argparse.Namespace) -> str | None:
     if options.clients is not None and not 1 <= options.clients <= 1000:
         return f"--clients {options.clients} is not between 1 and 1000"
     if options.out is not None and options.explain is None:
-        return "--out goes with --explain"
+        return "--out requires --explain"
     return None
 
 
@@ -155,7 +159,7 @@ def _explain(
 
     names = profile_of(seed, options.profile)
     if len(names) > 1:
-        return _usage_error("--explain tells one run: give --profile three or --profile five")
+        return _usage_error("--explain describes one run: give --profile three or --profile five")
     out = options.out or Path(f"seed-{seed}.html")
     return explain(seed, profiles[names[0]], out, _echo)
 
@@ -264,7 +268,7 @@ def parse_seeds(text: str) -> list[int]:
         if high < low:
             raise BadSeeds(text, position, f"{part} ends before it begins")
         if high - low >= MAX_SEEDS or len(seeds) + high - low >= MAX_SEEDS:
-            raise BadSeeds(text, position, f"more than {MAX_SEEDS} seeds are not played at once")
+            raise BadSeeds(text, position, f"more than {MAX_SEEDS} seeds; split the range")
         seeds.update(dict.fromkeys(range(low, high + 1)))
         position += len(part) + 1
     return list(seeds)
@@ -275,7 +279,7 @@ def _number(text: str, digits: str, position: int) -> int:
         raise BadSeeds(text, position, "a seed is missing; write 7, 1..200 or 1..10,17")
     for offset, digit in enumerate(digits):
         if not (digit.isascii() and digit.isdigit()):
-            raise BadSeeds(text, position + offset, f"{digit!r} is no digit")
+            raise BadSeeds(text, position + offset, f"{digit!r} is not a digit")
     number = int(digits) if len(digits) <= 19 else MAX_SEED + 1
     if number > MAX_SEED:
         raise BadSeeds(text, position, f"a seed is at most {MAX_SEED}")

@@ -183,7 +183,7 @@ def _signals_blocked() -> Iterator[None]:
 
 def _ending(code: int | None) -> str:
     if code is None:
-        return "nobody knows how"
+        return "unknown cause"
     if code < 0:
         return f"signal {signal.Signals(-code).name}"
     return f"exit status {code}"
@@ -209,7 +209,7 @@ def _serve(
         result: Any
         try:
             result = work(task)
-        except BaseException:  # noqa: BLE001 - whatever it is, the task is lost and says why
+        except BaseException:  # noqa: BLE001 - reported as a lost task
             result = Lost(traceback.format_exc())
         watch.end()
         try:
@@ -247,7 +247,7 @@ class _Watchdog:
     def _give_up(self) -> None:
         frame = sys._current_frames().get(self._thread)
         stack = "".join(traceback.format_stack(frame)) if frame is not None else "unknown\n"
-        why = f"it took longer than {self._cpu_limit:g} s; it stood at\n{stack}"
+        why = f"it took longer than {self._cpu_limit:g} s; stack:\n{stack}"
         self._pipe.send(Lost(why, late=True))
         os._exit(1)
 

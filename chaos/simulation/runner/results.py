@@ -70,7 +70,7 @@ class Results:
         self._fd = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
         try:
             if not stat.S_ISREG(os.fstat(self._fd).st_mode):
-                raise Unreadable(str(file), 1, "this is no regular file")
+                raise Unreadable(str(file), 1, "not a regular file")
             self._read(file, self._fd)
         except BaseException:
             self.close()
@@ -90,7 +90,7 @@ class Results:
                 try:
                     saved = decoder.decode(line)
                 except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                    reason = f"this is no result of a simulated run ({error})"
+                    reason = f"not a simulation result ({error})"
                     raise Unreadable(str(file), number, reason) from error
                 if saved.code == self._code:
                     self._known[saved.kind, saved.outcome.seed] = saved.outcome

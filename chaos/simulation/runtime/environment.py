@@ -95,7 +95,7 @@ class SimEnvironment:
                 result = job()
             except Killed:
                 raise
-            except Exception as error:  # noqa: BLE001 - it is told to whoever asked for the job
+            except Exception as error:  # noqa: BLE001 - passed to `done`
                 failure = error
             done(result, failure)
 

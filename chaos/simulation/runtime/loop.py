@@ -140,7 +140,7 @@ class VirtualLoop(Timeline):
         task = asyncio.ensure_future(cast(Awaitable[_T], future), loop=self)
         self._run(float("inf"), task.done, check=False)
         if not task.done():
-            raise RuntimeError("nothing is left that could happen, and the future is not done")
+            raise RuntimeError("nothing is left to run, but the future is not done")
         return task.result()
 
     def run_forever(self) -> None:

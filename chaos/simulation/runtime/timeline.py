@@ -286,7 +286,7 @@ class Timeline(BareLoop):
                 return not self._stopping
             if ready:
                 if here > LIVELOCK_LIMIT:
-                    raise RuntimeError(f"time stands still at {self.now}: {ready[0]!r}")
+                    raise RuntimeError(f"livelock at {self.now}: {ready[0]!r}")
                 continue
             here = 0
             if not self._advance(until):

@@ -32,7 +32,7 @@ def reads_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ReadRounds, "serve", careless)
 
 
-def test_a_page_that_cannot_be_written_is_refused_before_anything_is_replay(tmp_path: Path) -> None:
+def test_unwritable_report_fails_before_the_run(tmp_path: Path) -> None:
     output: list[str] = []
     with pytest.raises(FileNotFoundError):
         explain(
@@ -41,9 +41,7 @@ def test_a_page_that_cannot_be_written_is_refused_before_anything_is_replay(tmp_
     assert len(output) == 1
 
 
-def test_a_story_that_is_interrupted_leaves_no_empty_page(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupt_leaves_no_empty_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(*arguments: Any, **more: Any) -> None:
         raise KeyboardInterrupt
 
@@ -67,7 +65,7 @@ def first_broken(profile: Profile) -> tuple[int, Failure]:
 
 
 @pytest.mark.usefixtures("reads_without_a_quorum")
-def test_a_seed_that_breaks_a_rule_is_told_as_short_as_can_be(tmp_path: Path) -> None:
+def test_failing_seed_is_shrunk_and_reproducible(tmp_path: Path) -> None:
     seed, broken = first_broken(CUTS)
     code, page, output = report(seed, CUTS, tmp_path / "a")
     assert code == 1

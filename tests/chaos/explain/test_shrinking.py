@@ -79,21 +79,21 @@ def test_only_the_faults_that_are_needed_are_left(needed: set[int]) -> None:
     assert found.runs < 60
 
 
-def test_what_comes_behind_the_violation_is_cut_first() -> None:
+def test_steps_after_the_violation_are_dropped_first() -> None:
     fake = FakeSimulation({3}, at=4.25)
     shrunk(fake, range(1, 20))
     assert [step.seed for step in fake.played[1].steps] == [1, 2, 3, 4]
     assert fake.played[1].until == 7.25
 
 
-def test_a_judge_of_histories_is_asked_for_a_shorter_begin() -> None:
+def test_history_violation_is_bisected() -> None:
     found = shrunk(FakeSimulation({3}, at=4.25, only_history=True), range(1, 20))
     assert [step.seed for step in found.trial.steps] == [3]
     assert found.trial.until is not None
     assert 4.25 <= found.trial.until < 5
 
 
-def test_a_violation_of_the_settling_is_played_to_the_end() -> None:
+def test_recovery_violation_keeps_the_whole_run() -> None:
     found = shrunk(FakeSimulation({3}, at=21.0), range(1, 20))
     assert [step.seed for step in found.trial.steps] == [3]
     assert found.trial.until is None
@@ -105,7 +105,7 @@ def test_clients_and_loads_that_are_needed_stay() -> None:
     assert found.trial.profile.workloads == ("rings",)
 
 
-def test_a_run_that_hangs_on_the_number_of_steps_keeps_them_where_they_do_nothing() -> None:
+def test_steps_stay_parked_if_deleting_them_changes_the_run() -> None:
     found = shrunk(FakeSimulation({3, 5}, at=9.5, min_steps=19), range(1, 20))
     assert [step.seed for step in found.trial.steps] == [3, 5]
     assert len(found.trial.schedule) == 19
@@ -120,11 +120,11 @@ def test_another_judge_does_not_count() -> None:
     assert {step.seed for step in found.trial.steps} == {1, 5}
 
 
-def test_the_search_is_bounded_and_says_so() -> None:
+def test_search_is_bounded_and_says_so() -> None:
     fake = FakeSimulation({2, 4, 6, 8}, at=10.5)
     found = shrunk(fake, range(1, 20), runs=5)
     assert found.runs == 5
-    assert "bound" in found.log[-1]
+    assert "budget" in found.log[-1]
     assert {2, 4, 6, 8} <= {step.seed for step in found.trial.steps}
     ticks = iter(range(1000))
     trial = Trial(PROFILE, steps(*range(1, 20)))

@@ -28,7 +28,7 @@ def test_slow_and_stalled() -> None:
     assert done[0] - began > seconds - 0.01
 
 
-def test_a_full_disk_and_room_again() -> None:
+def test_full_disk_recovers() -> None:
     sim = FaultHarness(load=40.0)
     name = next(
         detail.split()[0]
@@ -54,7 +54,7 @@ def test_most_disks_are_full_and_nothing_is_committed() -> None:
     sim.settle()
 
 
-def test_a_failed_sync_ends_the_process_and_it_comes_back() -> None:
+def test_failed_sync_ends_the_process_and_it_comes_back() -> None:
     sim = FaultHarness(load=40.0)
     name = sim.inject("failed_sync", seed=1)
     sim.run(0.5)
@@ -74,7 +74,7 @@ def test_reads_that_fail_at_the_start() -> None:
     sim.settle()
 
 
-def test_where_the_records_are() -> None:
+def test_record_ranges() -> None:
     sim = FaultHarness()
     disk = sim.world.members["n1"].disk
     votes = record_ranges(disk, Kind.VOTE)
@@ -120,7 +120,7 @@ def test_damage_is_refused_and_the_member_rejoins(fault: str) -> None:
     pytest.fail("no damage was found")
 
 
-def test_a_flip_changes_one_bit_of_one_file_of_one_member() -> None:
+def test_flip_changes_one_bit_of_one_file_of_one_member() -> None:
     sim = FaultHarness()
 
     def journals() -> dict[str, bytes]:
@@ -159,7 +159,7 @@ def test_never_more_than_a_minority_is_lost() -> None:
     assert all(may_lose(sim.world, name) for name in sim.world.members)
 
 
-def test_a_learner_counts_as_the_voter_that_it_will_be() -> None:
+def test_learner_counts_towards_the_cluster_size() -> None:
     sim = FaultHarness("five")
     sim.world.wipe("n1")
     assert may_lose(sim.world, "n2")
@@ -170,7 +170,7 @@ def test_a_learner_counts_as_the_voter_that_it_will_be() -> None:
     sim.run(0.1)
 
 
-def test_five_bear_the_loss_of_two_and_are_not_made_fewer_than_three() -> None:
+def test_five_members_may_lose_two_and_three_may_not_shrink() -> None:
     sim = FaultHarness("five")
     assert may_leave(sim.world, "n5")
     sim.world.wipe("n1")
@@ -183,7 +183,7 @@ def test_five_bear_the_loss_of_two_and_are_not_made_fewer_than_three() -> None:
     assert not may_leave(three.world, "n1")
 
 
-def test_a_wiped_member_comes_back_as_another_folder() -> None:
+def test_wiped_member_returns_as_a_new_incarnation() -> None:
     sim = FaultHarness()
     name = sim.inject("wipe")
     sim.run(3)

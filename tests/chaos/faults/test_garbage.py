@@ -26,7 +26,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("kind", REFUSALS)
-def test_a_stranger_is_refused_and_disturbs_nobody(kind: str) -> None:
+def test_garbage_is_rejected_without_an_election(kind: str) -> None:
     sim = FaultHarness()
     before, leader = counted(sim), sim.world.leader()
     for seed in range(100):
@@ -44,7 +44,7 @@ def test_a_stranger_is_refused_and_disturbs_nobody(kind: str) -> None:
     sim.settle()
 
 
-def test_a_damaged_segment_breaks_its_connection() -> None:
+def test_damaged_segment_breaks_its_connection() -> None:
     reasons = ("broken_checksum", "broken_length", "broken_body")
     broken = 0
     for seed in range(6):
@@ -53,7 +53,7 @@ def test_a_damaged_segment_breaks_its_connection() -> None:
         sim.run(1.0)
         more = sum(counted(sim)[reason] for reason in reasons)
         broken += more
-        assert more == 1 or sim.net._damage, "a damaged segment was taken for a whole one"
+        assert more == 1 or sim.net._damage, "a corrupted segment was accepted"
         assert sim.net.connections(a, b) == 1
     assert broken >= 3
 
@@ -82,7 +82,10 @@ def test_late_bytes_come_when_a_newer_connection_is_there(dies: bool) -> None:
     sim = FaultHarness(load=40.0)
     came = 0
     for seed in range(40):
-        if not sim.try_inject("late_bytes", seed) or ("former life" in sim.reports[-1][1]) != dies:
+        if (
+            not sim.try_inject("late_bytes", seed)
+            or ("killed process" in sim.reports[-1][1]) != dies
+        ):
             sim.end()
             sim.run(1.0)
             continue

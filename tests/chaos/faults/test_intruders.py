@@ -25,7 +25,7 @@ def refused(sim: FaultHarness) -> int:
     )
 
 
-def test_an_intruder_is_refused_for_its_proof_and_moves_nobody() -> None:
+def test_intruder_is_rejected_without_an_election() -> None:
     sim = FaultHarness()
     leader, terms = sim.world.leader(), set()
     for seed in range(8):
@@ -40,7 +40,7 @@ def test_an_intruder_is_refused_for_its_proof_and_moves_nobody() -> None:
     sim.settle()
 
 
-def test_an_intruder_that_is_believed_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_accepted_intruder_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     calm = replace(PROFILES["three"], seconds=4.0, http_every=0)
     steps = [Step(2.0, "intruder", 1)]
     assert simulate(1, calm, steps=steps).broken is None
@@ -60,16 +60,16 @@ def world(name: str, caller: str, *, linked: bool = True) -> Any:
 
 
 @pytest.mark.parametrize(("name", "caller"), [("n2", HOST), ("n2", "n3"), ("n3", "c1")])
-def test_whoever_is_taken_for_another_is_seen(name: str, caller: str) -> None:
+def test_misidentified_peer_is_a_violation(name: str, caller: str) -> None:
     judge, bad = PeerIdentity(), world(name, caller)
     judge.began(bad)
-    with pytest.raises(Violation, match=f"n1 takes {caller} for {name}"):
+    with pytest.raises(Violation, match=f"n1 authenticated {caller} as {name}"):
         judge.tick(1.0, bad)
-    with pytest.raises(Violation, match=f"n1 takes {caller} for {name}"):
+    with pytest.raises(Violation, match=f"n1 authenticated {caller} as {name}"):
         judge.delivered(1.0, HOST, "n1", 0.9, b"x")
 
 
-def test_members_and_those_who_are_not_believed_are_no_strangers() -> None:
+def test_real_peers_and_unauthenticated_connections_are_valid() -> None:
     for good in (world("n2", "n2"), world("n2", HOST, linked=False)):
         judge = PeerIdentity()
         judge.began(good)

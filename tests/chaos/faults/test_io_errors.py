@@ -11,7 +11,7 @@ from chaos.simulation.runtime.disk import SimDisk
 from tests.chaos.faults.harness import FaultHarness
 
 
-def test_a_write_fails_half_done_and_once() -> None:
+def test_write_fails_half_done_and_once() -> None:
     disk = SimDisk()
     file = disk.open("file", create=True)
     disk.fail_next = "write"
@@ -24,7 +24,7 @@ def test_a_write_fails_half_done_and_once() -> None:
 
 
 @pytest.mark.parametrize("operation", ["create", "rename", "remove", "sync_dir"])
-def test_a_folder_is_as_it_was_where_its_change_fails(operation: str) -> None:
+def test_failed_directory_change_has_no_effect(operation: str) -> None:
     disk = SimDisk()
     disk.open("file", create=True).close()
     disk.fail_next = operation
@@ -43,7 +43,7 @@ def test_a_folder_is_as_it_was_where_its_change_fails(operation: str) -> None:
 
 
 @pytest.mark.parametrize("fault", ["failed_write", "failed_folder"])
-def test_a_process_whose_disk_failed_ends_itself_and_comes_back(fault: str) -> None:
+def test_process_exits_on_io_error_and_restarts(fault: str) -> None:
     stopped = set()
     sim = FaultHarness(load=60.0)
     for seed in range(6):
@@ -59,7 +59,7 @@ def test_a_process_whose_disk_failed_ends_itself_and_comes_back(fault: str) -> N
     sim.settle()
 
 
-def test_the_leaders_disk_is_full_and_another_leads() -> None:
+def test_leaders_disk_is_full_and_another_leads() -> None:
     sim = FaultHarness(load=80.0)
     leader = sim.inject("full_disk_of_leader").split()[0]
     assert leader == sim.world.leader()

@@ -24,7 +24,7 @@ def is_cut(member: Member) -> bool:
     return member.node is not None and member.node.raft.log.tail_cut
 
 
-def test_the_tail_is_what_follows_the_last_marker() -> None:
+def test_tail_starts_after_the_last_sync_marker() -> None:
     sim = FaultHarness(load=40.0)
     kinds = set()
     for _ in range(40):
@@ -48,7 +48,7 @@ def test_the_tail_is_what_follows_the_last_marker() -> None:
     assert tail_ranges(SimDisk()) == []
 
 
-def test_a_new_file_is_tail_up_to_its_first_marker() -> None:
+def test_new_file_is_tail_up_to_its_first_marker() -> None:
     sim = FaultHarness(load=80.0)
     disk = sim.world.members["n1"].disk
     for _ in range(4000):
@@ -90,7 +90,7 @@ def corrupt_tail(sim: FaultHarness, fault: str) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("fault", ["flip_tail", "flip_needed_tail"])
-def test_a_member_that_lost_its_tail_knows_it_until_it_holds_it_again(fault: str) -> None:
+def test_member_stays_flagged_until_its_tail_is_restored(fault: str) -> None:
     sim = FaultHarness(load=60.0, seed=2)
     name, _ = corrupt_tail(sim, fault)
     member = sim.world.members[name]
@@ -108,7 +108,7 @@ def test_a_member_that_lost_its_tail_knows_it_until_it_holds_it_again(fault: str
     sim.settle()
 
 
-def test_the_leader_is_away_while_a_majority_lacks_what_was_acknowledged() -> None:
+def test_remaining_majority_lacks_acknowledged_entries() -> None:
     lacking = 0
     for seed in range(6):
         sim = FaultHarness(load=60.0, seed=seed + 1)
@@ -121,7 +121,7 @@ def test_the_leader_is_away_while_a_majority_lacks_what_was_acknowledged() -> No
         assert name != leader
         lacking += len(ends) == 2 and max(ends) < applied
         sim.settle()
-    assert lacking >= 2, "whoever was left had all that was acknowledged"
+    assert lacking >= 2, "the remaining members had all acknowledged entries"
 
 
 def journal(member: Member) -> bytes:
@@ -130,7 +130,7 @@ def journal(member: Member) -> bytes:
 
 
 @pytest.mark.parametrize("fault", ["flip_entry", "flip_vote", "flip_journal"])
-def test_what_is_flipped_is_told_while_it_is_whole(fault: str) -> None:
+def test_bit_flip_is_reported_before_it_happens(fault: str) -> None:
     sim = FaultHarness(load=40.0)
     members = sim.world.members
     whole = {name: journal(member) for name, member in members.items()}
@@ -148,7 +148,7 @@ def test_what_is_flipped_is_told_while_it_is_whole(fault: str) -> None:
     assert all(before != journal(members[victim]) for victim, before in reports.items())
 
 
-def test_the_platters_are_read_before_a_bit_is_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journals_are_read_before_a_bit_flip(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = list[bool]()
     disks = DurableJournals(Logs(AppliedLog(DedupModel(), ())))
     monkeypatch.setattr(disks, "refresh", lambda: calls.append(True))

@@ -11,7 +11,7 @@ def duration(report: str) -> float:
     return float(report.rpartition(" for ")[2].split()[0])
 
 
-def test_two_groups_do_not_hear_each_other_until_it_is_over() -> None:
+def test_split_partitions_two_groups_until_it_ends() -> None:
     sim = FaultHarness("five")
     report = sim.inject("split")
     blocked = sim.blocked()
@@ -26,7 +26,7 @@ def test_two_groups_do_not_hear_each_other_until_it_is_over() -> None:
     assert sim.blocked() == set()
 
 
-def test_the_leader_alone() -> None:
+def test_isolate_leader() -> None:
     sim = FaultHarness()
     leader = sim.world.leader()
     sim.inject("isolate_leader")
@@ -57,7 +57,7 @@ def test_one_direction_and_one_link() -> None:
     assert one == other[::-1]
 
 
-def test_a_direction_that_two_faults_cut_is_whole_when_both_are_over() -> None:
+def test_overlapping_cuts_heal_when_the_last_ends() -> None:
     sim = FaultHarness()
     assert sim.try_inject("isolate_leader", 1, 3)
     first, second = (duration(report) for _, report in sim.reports)
@@ -78,7 +78,7 @@ def test_clients_and_members(seed: int) -> None:
     assert all({a[0], b[0]} == {"n", "c"} for a, b in blocked)
 
 
-def test_a_link_comes_and_goes() -> None:
+def test_flapping() -> None:
     sim = FaultHarness()
     sim.inject("flapping")
     seen = []
@@ -101,7 +101,7 @@ def test_slowness_of_one_direction_and_of_all() -> None:
     assert sim.net.is_healthy
 
 
-def test_a_narrow_link_and_losses_end() -> None:
+def test_narrow_link_and_losses_end() -> None:
     sim = FaultHarness()
     for fault in ("narrow_link", "loss", "loss_with_reset"):
         report = sim.inject(fault)
@@ -116,7 +116,7 @@ def connections(sim: FaultHarness) -> int:
     return sum(node.status().counters["connections"] for node in nodes if node is not None)
 
 
-def test_resets_break_links_that_are_made_anew() -> None:
+def test_reset_links_reconnect() -> None:
     sim = FaultHarness()
     assert connections(sim) == 6
     a, b = sim.inject("reset").split()

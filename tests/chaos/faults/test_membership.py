@@ -55,14 +55,14 @@ def test_one_of_several_changes_is_taken_and_the_others_are_refused(changes: Cou
 def test_three_members_stay_three(changes: Counter[str]) -> None:
     sim = FaultHarness("three")
     for seed in range(4):
-        assert "without" not in sim.inject("changes_at_once", seed)
+        assert "removing" not in sim.inject("changes_at_once", seed)
         sim.run(0.5)
     assert changes["one is under way"] + changes["two"] >= 4
     assert len(sim.world.members) == 3
     sim.settle()
 
 
-def test_a_new_leader_is_asked_before_it_has_committed_anything(changes: Counter[str]) -> None:
+def test_changes_reach_a_new_leader_before_its_first_commit(changes: Counter[str]) -> None:
     sim = FaultHarness("five")
     led = set()
     for seed in range(12):
@@ -76,7 +76,7 @@ def test_a_new_leader_is_asked_before_it_has_committed_anything(changes: Counter
     sim.settle()
 
 
-def test_who_does_not_lead_any_more_is_asked_as_well(changes: Counter[str]) -> None:
+def test_changes_reach_the_deposed_leader(changes: Counter[str]) -> None:
     sim = FaultHarness("five")
     for seed in range(40):
         sim.inject("changes_at_first", seed)
@@ -84,4 +84,4 @@ def test_who_does_not_lead_any_more_is_asked_as_well(changes: Counter[str]) -> N
         asked = [detail.split(",")[0].split() for name, detail in sim.reports if "cut" not in name]
         if any(len(names) > 1 and {*names} <= {*sim.world.hosts} for names in asked):
             return
-    raise AssertionError("no two leaders were asked at once")
+    raise AssertionError("no request reached two leaders at once")

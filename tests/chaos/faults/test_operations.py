@@ -12,7 +12,7 @@ def rate(sim: FaultHarness, name: str) -> float:
     return (env.monotonic() - before) / 0.5
 
 
-def test_a_clock_drifts_by_a_hundredth_at_most() -> None:
+def test_clock_drifts_by_a_hundredth_at_most() -> None:
     sim = FaultHarness()
     for seed in range(5):
         name, _, reported = sim.inject("drift", seed).split()
@@ -21,7 +21,7 @@ def test_a_clock_drifts_by_a_hundredth_at_most() -> None:
     assert sim.world.clocks_honest
 
 
-def test_a_wild_clock_and_a_leap_are_no_honest_clocks() -> None:
+def test_wild_clock_and_leap_mark_clocks_unreliable() -> None:
     sim = FaultHarness()
     name, _, reported = sim.inject("wild_clock").split()
     assert abs(rate(sim, name) - float(reported)) < 1e-4
@@ -59,7 +59,7 @@ def test_timers_follow_the_clock_of_their_host() -> None:
     }
 
 
-def test_a_suspended_machine_does_not_know_of_it() -> None:
+def test_suspend_stops_the_clock() -> None:
     sim = FaultHarness()
     name, _, seconds, _ = sim.inject("suspend").split()
     env = sim.world.members[name].env
@@ -73,7 +73,7 @@ def test_a_suspended_machine_does_not_know_of_it() -> None:
     assert not sim.world.members[name].paused
 
 
-def test_a_snapshot_is_packed() -> None:
+def test_snapshot() -> None:
     sim = FaultHarness()
     name = sim.inject("snapshot")
     sim.run(0.5)
@@ -90,7 +90,7 @@ def test_leadership_is_handed_over() -> None:
         assert sim.world.leader() == target != leader
 
 
-def test_a_spare_joins_and_votes() -> None:
+def test_spare_joins_and_votes() -> None:
     sim = FaultHarness("five")
     assert sim.inject("add_member") == "n6"
     sim.run(3)
@@ -99,7 +99,7 @@ def test_a_spare_joins_and_votes() -> None:
     assert known.voters == {"n1", "n2", "n3", "n4", "n5", "n6"}
 
 
-def test_a_member_and_the_leader_are_taken_out() -> None:
+def test_remove_member_and_leader() -> None:
     sim = FaultHarness("five")
     name = sim.inject("remove_member")
     sim.run(2)
@@ -115,7 +115,7 @@ def test_a_member_and_the_leader_are_taken_out() -> None:
     sim.settle()
 
 
-def test_one_machine_takes_the_place_of_another() -> None:
+def test_replace_member() -> None:
     sim = FaultHarness("five")
     name = sim.inject("replace_member")
     sim.run(12)
@@ -127,7 +127,7 @@ def test_one_machine_takes_the_place_of_another() -> None:
     assert joined[0][1] in (name, "n6")
 
 
-def test_who_asked_in_before_its_process_ended_is_taken_out_again() -> None:
+def test_learner_without_a_process_is_removed() -> None:
     """Seed 1980 with five members: a wiped node is removed before its join request arrives."""
     sim = FaultHarness("five")
     leader = sim.world.leader()

@@ -19,7 +19,7 @@ async def hang(process: Process) -> None:
     await asyncio.sleep(60)
 
 
-def test_a_kill_now_and_a_kill_in_the_midst_of_writing() -> None:
+def test_kill_immediately_and_during_a_write() -> None:
     sim = FaultHarness()
     ways = set()
     for seed in range(30):
@@ -37,7 +37,7 @@ def test_a_kill_now_and_a_kill_in_the_midst_of_writing() -> None:
     sim.settle()
 
 
-def test_a_power_cut_in_the_midst_of_writing_leaves_half_a_record() -> None:
+def test_power_cut_during_a_write_leaves_half_a_record() -> None:
     torn = 0
     for seed in range(30):
         sim = FaultHarness(warmup=1.0)
@@ -52,17 +52,17 @@ def test_a_power_cut_in_the_midst_of_writing_leaves_half_a_record() -> None:
     assert torn == 2
 
 
-def test_one_dies_again_while_it_starts() -> None:
+def test_kill_during_startup() -> None:
     sim = FaultHarness()
     sim.inject("kill_at_start")
     sim.run(4)
     lives = [what for what in sim.seen.lives if what[1] == sim.reports[0][1].partition(",")[0]]
     unopened = [a for a, b in pairwise(lives) if a[0] == "started" and b[0] == "stopped"]
-    assert unopened, "every process came to open its data"
+    assert unopened, "no process was killed during startup"
     assert lives[-1][0] == "opened"
 
 
-def test_all_and_a_majority() -> None:
+def test_kill_and_power_cut_of_several_members() -> None:
     for fault, least in (("kill_all", 3), ("power_cut_of_all", 3), ("power_cut_of_majority", 2)):
         sim = FaultHarness()
         assert len(sim.inject(fault).split()) == least
@@ -72,7 +72,7 @@ def test_all_and_a_majority() -> None:
         assert len(sim.seen.why) == least
 
 
-def test_one_that_was_away_for_long() -> None:
+def test_kill_for_long() -> None:
     sim = FaultHarness()
     sim.inject("kill_for_long")
     sim.run(4.9)  # a kill during a write may take 2 s to trigger
@@ -81,7 +81,7 @@ def test_one_that_was_away_for_long() -> None:
     assert len(sim.world.alive()) == 3
 
 
-def test_a_process_stands_still_and_goes_on() -> None:
+def test_pause_and_resume() -> None:
     sim = FaultHarness()
     leader = sim.world.leader()
     report = sim.inject("pause_leader")
@@ -96,7 +96,7 @@ def test_a_process_stands_still_and_goes_on() -> None:
     assert sim.seen.why == []
 
 
-def test_a_pause_does_not_wake_the_next_life() -> None:
+def test_end_of_pause_does_not_resume_a_restarted_process() -> None:
     sim = FaultHarness()
     name = sim.inject("pause").split()[0]
     sim.world.kill(name)
@@ -121,32 +121,32 @@ def test_all_are_restarted_one_by_one() -> None:
         ways.add(tuple(sim.seen.why))
         if len(ways) == 2:
             break
-    assert ways == {("kill",) * 3, ("told to stop",) * 3}
+    assert ways == {("kill",) * 3, ("SIGTERM",) * 3}
 
 
-def test_one_is_told_to_stop_and_comes_back() -> None:
+def test_graceful_stop_and_restart() -> None:
     sim = FaultHarness(load=40.0)
     leader = sim.world.leader()
     name = sim.inject("stop_leader")
     assert name == leader
     sim.run(5)
-    assert sim.seen.why == ["told to stop"]
+    assert sim.seen.why == ["SIGTERM"]
     assert set(sim.world.alive()) == set(sim.world.members)
     assert sim.inject("stop") in sim.world.members
     sim.settle()
 
 
-def test_one_that_does_not_end_when_it_is_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_shutdown_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Process, "stop", hang)
     sim = FaultHarness()
     name = sim.inject("stop")
-    assert not sim.world.stop(name, lambda: None), "it is told once"
+    assert not sim.world.stop(name, lambda: None), "a second SIGTERM is ignored"
     sim.run(7.5)
-    with pytest.raises(Violation, match=f"liveness: {name} was told to stop, and runs yet"):
+    with pytest.raises(Violation, match=f"liveness: {name} is still running after SIGTERM"):
         sim.run(1)
 
 
-def test_one_that_dies_while_it_stops_is_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kill_during_shutdown_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Process, "stop", hang)
     sim = FaultHarness()
     name = sim.inject("stop")

@@ -12,7 +12,7 @@ BEFORE = {"flip_snapshot": ("snapshot", 0.5), "downgrade": ("upgrade", 2.0)}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_cluster_bears_it(fault: str) -> None:
+def test_cluster_recovers(fault: str) -> None:
     sim = FaultHarness(PROFILES.get(fault, "three"))
     if fault in BEFORE:
         needed, seconds = BEFORE[fault]
@@ -26,7 +26,7 @@ def test_a_cluster_bears_it(fault: str) -> None:
     assert set(sim.world.alive()) == set(sim.world.members)
 
 
-def test_three_members_have_no_spare_and_none_too_many() -> None:
+def test_membership_faults_do_not_apply_to_three_members() -> None:
     sim = FaultHarness("three")
     for fault in sorted(NEEDS_FIVE):
         assert not any(sim.try_inject(fault, seed) for seed in range(10))

@@ -54,7 +54,7 @@ def test_commands_of_one_entry_are_judged_in_their_order(log: Log) -> None:
     assert log.judge(DedupModel).counts() == {"requests": 8, "repeats": 0, "batches": 3}
 
 
-def test_a_batch_that_is_repeated_answers_with_the_end_of_a_wait(log: Log) -> None:
+def test_batch_that_is_repeated_answers_with_the_end_of_a_wait(log: Log) -> None:
     log.apply(ReleaseLock("x", "a", 1))
     report_unknown(log, TAKEN, WAITS, OpenSession(9_000), seq=1)
     again = log.apply_batch(TAKEN, WAITS, OpenSession(9_000), seq=1)
@@ -62,7 +62,7 @@ def test_a_batch_that_is_repeated_answers_with_the_end_of_a_wait(log: Log) -> No
     assert log.judge(DedupModel).counts()["repeats"] == 1
 
 
-def test_a_repeated_batch_lets_a_caller_wait_who_has_the_lock(log: Log) -> None:
+def test_repeated_batch_reports_a_granted_acquire_as_queued(log: Log) -> None:
     log.apply(ReleaseLock("x", "a", 1))
     report_unknown(log, TAKEN, WAITS, OpenSession(9_000), seq=1)
 
@@ -71,21 +71,21 @@ def test_a_repeated_batch_lets_a_caller_wait_who_has_the_lock(log: Log) -> None:
         return with_replies(applied, first, Queued("x", 1, 5_000), last)
 
     with expect_violation(
-        "applied once", r"\('n1', 1, 2\) comes again in entry 3 and is answered Queued"
+        "applied once", r"\('n1', 1, 2\) is repeated in entry 3 and is answered Queued"
     ):
         log.apply_batch(TAKEN, WAITS, OpenSession(9_000), seq=1, tamper=waits)
 
 
-def test_a_command_comes_again_in_another_batch(log: Log) -> None:
+def test_command_comes_again_in_another_batch(log: Log) -> None:
     with expect_violation(
-        "applied once", r"\('n1', 1, 3\) comes again in entry 2 and is executed again"
+        "applied once", r"\('n1', 1, 3\) is repeated in entry 2 and is executed again"
     ):
         log.apply_batch(OpenSession(9_000), KeepAlive((1,)), seq=3)
 
 
-def test_a_command_has_no_answer(log: Log) -> None:
+def test_command_has_no_answer(log: Log) -> None:
     with expect_violation(
-        "state machine safety", "has 2 commands, of which 2 were carried out, and 1 ans"
+        "state machine safety", "has 2 commands, of which 2 were executed, and 1 repl"
     ):
         log.apply_batch(
             KeepAlive((1,)),
@@ -110,19 +110,19 @@ def test_two_commands_have_one_revision(log: Log) -> None:
         return structs.replace(applied, reply=BatchDone(3, replies(applied)))
 
     with expect_violation(
-        "state machine safety", r"have the revisions \[3, 4\], and should have \[4, 5\]"
+        "state machine safety", r"have the revisions \[3, 4\]; expected \[4, 5\]"
     ):
         log.apply_batch(KeepAlive((1,)), OpenSession(9_000), tamper=earlier)
 
 
-def test_what_was_due_within_a_second_outlives_a_release_in_a_batch(log: Log) -> None:
+def test_batched_release_overtakes_a_recent_expiry(log: Log) -> None:
     log.apply_batch(ReleaseLock("x", "a", 1), OpenSession(9_000), after=2_500)
     assert log.machine.locks.table["x"].token == 2, "b waited, and has the lock now"
 
 
-def test_a_lease_ends_before_the_release_in_its_batch(
+def test_lease_ends_before_the_release_in_its_batch(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ReleaseLock, "priority", False)
-    with expect_violation("leases", "ends in entry 2, at 1501 ms, 500 ms before its time"):
+    with expect_violation("leases", "ends in entry 2, at 1501 ms, 500 ms too early"):
         log.apply_batch(ReleaseLock("x", "a", 1), OpenSession(9_000), after=2_500)

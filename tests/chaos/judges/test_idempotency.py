@@ -28,24 +28,24 @@ def keys() -> IdempotencyModel:
     return keys
 
 
-def test_a_repeat_is_answered_as_the_first_time(keys: IdempotencyModel) -> None:
+def test_repeat_is_answered_as_the_first_time(keys: IdempotencyModel) -> None:
     again = entry(1, Replayed(encode_reply(OPENED)), "n2")
     assert keys.execute(2, again, fresh=True)[1:] == (OPENED, False)
     assert keys.repeats == 1
 
 
 @pytest.mark.parametrize("error", [Stale("late"), Overloaded("beyond the window")])
-def test_what_is_said_of_the_request_says_nothing_of_the_key(
+def test_request_level_errors_are_valid_for_a_used_key(
     keys: IdempotencyModel, error: RaftcoordError
 ) -> None:
     keys.execute(2, entry(1, error, "n2"), fresh=True)
 
 
-def test_it_is_done_twice(keys: IdempotencyModel) -> None:
+def test_key_is_executed_twice(keys: IdempotencyModel) -> None:
     with pytest.raises(Violation, match="is executed again"):
         keys.execute(2, entry(2, SessionOpened(2, 2_000)), fresh=True)
 
 
-def test_it_is_refused_behind_its_answer(keys: IdempotencyModel) -> None:
-    with pytest.raises(Violation, match=r"is refused \(limit-reached\), and was done before"):
+def test_retry_is_rejected_after_success(keys: IdempotencyModel) -> None:
+    with pytest.raises(Violation, match=r"is refused \(limit-reached\) although it was executed"):
         keys.execute(2, entry(2, LimitReached("no")), fresh=True)

@@ -45,7 +45,7 @@ def play(seed: int, profile: Profile = THREE, **more: Any) -> Outcome:
     return simulate(seed, profile, **more)
 
 
-def test_a_whole_product_breaks_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_correct_code_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[Observer] = []
     whole = assembly.all_judges
 
@@ -173,14 +173,14 @@ FORGETFUL = replace(THREE, load=80.0, pause=0.4, faults={"kill_leader": 3, "isol
 BROKEN: dict[str, tuple[Callable[[pytest.MonkeyPatch], None], Profile, tuple[str, ...]]] = {
     "acknowledge before the sync": (early(AppendAnswer), THREE, ("durability",)),
     "vote before the sync": (early(Vote), THREE, ("election safety",)),
-    "count what is not synced": (count_unsynced, THREE, ("durability",)),
+    "count unsynced entries": (count_unsynced, THREE, ("durability",)),
     "count a minority": (count_a_minority, THREE, ("durability",)),
     "lead without a majority": (lead_without_a_majority, THREE, ("election safety",)),
     "keep leading": (keep_leading, CUTS, ("liveness",)),
     "read at once": (read_at_once, THREE, ("reads",)),
     "read without a round": (read_without_a_round, CUTS, ("reads",)),
     "repeat a token": (repeat_a_token, THREE, ("tokens",)),
-    "keep locks of the dead": (keep_locks_of_the_dead, THREE, ("one holder",)),
+    "keep locks of ended sessions": (keep_locks_of_the_dead, THREE, ("one holder",)),
     "end sessions early": (end_early, THREE, ("leases",)),
     "leap at a failover": (leap_at_a_failover, FORGETFUL, ("leases",)),
     "commit without a vote": (commit_without_a_vote, THREE, ("decisions",)),
@@ -191,7 +191,7 @@ BROKEN: dict[str, tuple[Callable[[pytest.MonkeyPatch], None], Profile, tuple[str
 
 
 @pytest.mark.parametrize("what", BROKEN)
-def test_a_broken_product_is_found(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_bug_is_caught(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     do, profile, judges = BROKEN[what]
     do(monkeypatch)
     for seed in range(1, 7):
@@ -199,29 +199,29 @@ def test_a_broken_product_is_found(what: str, monkeypatch: pytest.MonkeyPatch) -
         if broken is not None:
             assert broken.judge in judges, broken.text
             return
-    raise AssertionError("nobody noticed in six seeds")
+    raise AssertionError("no judge caught the bug in six seeds")
 
 
-def test_a_larger_load_may_hold_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_larger_load_may_hold_more(monkeypatch: pytest.MonkeyPatch) -> None:
     held = bounds.LIMITS["answers"] * 5
     monkeypatch.setattr(bounds, "sizes_of", lambda world: {"n1": {"answers": held}})
     crowd, usual = Bounds(), Bounds()
     crowd.began(SimpleNamespace(profile=replace(THREE, clients=60)))
     crowd.tick(1.0, None)
     usual.began(SimpleNamespace(profile=THREE))
-    with expect_violation("bounds", "n1 has 5000 answers, and may have 1000"):
+    with expect_violation("bounds", "n1 has 5000 answers; the limit is 1000"):
         usual.tick(1.0, None)
 
 
-def test_a_table_that_grows_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_that_grows_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(bounds.LIMITS, "timers", 2)
     broken = play(1).broken
     assert broken is not None
     assert broken.judge == "bounds"
-    assert "timers, and may have 2" in broken.text
+    assert "timers; the limit is 2" in broken.text
 
 
-def test_the_judges_take_a_quarter_of_a_run_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_judges_take_a_quarter_of_a_run_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
     """Retry a few times, because a busy machine distorts the measurement."""
     spent = Counter[str]()
     whole = assembly.all_judges

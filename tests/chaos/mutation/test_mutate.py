@@ -31,7 +31,7 @@ def vote(mine: int, theirs: int) -> bool:
     )
 
 
-def test_a_patch_reaches_whoever_holds_the_function_and_is_undone() -> None:
+def test_patch_affects_existing_references_and_is_undone() -> None:
     edit = Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "")
     assert not vote(5, 3)
     with patched([edit]):
@@ -42,7 +42,7 @@ def test_a_patch_reaches_whoever_holds_the_function_and_is_undone() -> None:
     assert not vote(5, 3)
 
 
-def test_a_handler_that_stands_in_a_table_is_changed_too() -> None:
+def test_patch_affects_handler_tables() -> None:
     handler = raft._HANDLERS[VoteRequest]
     where = "consensus.raft.elections:Electing.on_vote_request"
     before = handler.__code__
@@ -52,7 +52,7 @@ def test_a_handler_that_stands_in_a_table_is_changed_too() -> None:
     assert handler.__code__ is before
 
 
-def test_a_method_that_calls_its_parents_can_be_changed() -> None:
+def test_method_using_super_can_be_patched() -> None:
     where = "consensus.raft.core:Core.lead_from_here"
     before = core.Core.lead_from_here.__code__
     with patched([Edit(where, "super()._SyncObj__onBecomeLeader()", "super().__class__")]):
@@ -60,7 +60,7 @@ def test_a_method_that_calls_its_parents_can_be_changed() -> None:
     assert core.Core.lead_from_here.__code__ is before
 
 
-def test_a_value_is_changed_and_put_back() -> None:
+def test_value_is_changed_and_put_back() -> None:
     with patched([Value("machine.sessions:ENDING", ("wait",))]):
         assert sessions.ENDING == ("wait",)
     assert sessions.ENDING == ("wait", "transaction", "grant", "member", "former")
@@ -72,23 +72,23 @@ def test_a_value_is_changed_and_put_back() -> None:
         (Edit("consensus.rules.elections:grants_vote", "not there", ""), "0 times instead of once"),
         (Edit("consensus.rules.elections:grants_vote", "term", ""), "times instead of once"),
         (
-            Edit("consensus.rules.elections:nobody", "a", "b"),
-            "there is no consensus.rules.elections:nobody",
+            Edit("consensus.rules.elections:missing", "a", "b"),
+            "there is no consensus.rules.elections:missing",
         ),
         (
             Edit("consensus.raft.core:Core.nothing", "a", "b"),
             "there is no consensus.raft.core:Core.nothing",
         ),
         (
-            Edit("consensus.raft.core:Nobody.last", "a", "b"),
-            "there is no consensus.raft.core:Nobody.last",
+            Edit("consensus.raft.core:Missing.last", "a", "b"),
+            "there is no consensus.raft.core:Missing.last",
         ),
-        (Edit("consensus.raft.core:LEADER", "2", "3"), "is no function"),
+        (Edit("consensus.raft.core:LEADER", "2", "3"), "is not a function"),
         (Edit("consensus.rules.elections:grants_vote", " and theirs >= mine", "("), "be compiled"),
         (Value("machine.sessions:STARTING", ()), "there is no machine.sessions:STARTING"),
     ],
 )
-def test_a_patch_that_does_not_fit_is_refused_and_nothing_is_changed(
+def test_patch_that_does_not_fit_is_refused_and_nothing_is_changed(
     change: Edit | Value, why: str
 ) -> None:
     fits = Edit("consensus.rules.elections:is_quorum", "> len(voters)", "> 0")
@@ -98,7 +98,7 @@ def test_a_patch_that_does_not_fit_is_refused_and_nothing_is_changed(
 
 
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_every_mutation_fits_the_code_and_its_world_exists(name: str) -> None:
+def test_mutation_applies_and_has_a_valid_profile(name: str) -> None:
     mutation = MUTATIONS[name]
     with patched(mutation.changes):
         pass
@@ -109,7 +109,7 @@ def test_every_mutation_fits_the_code_and_its_world_exists(name: str) -> None:
     assert 1 <= mutation.within <= 100
 
 
-def test_there_are_enough_of_them_and_of_each_room() -> None:
+def test_catalogue_covers_the_main_areas() -> None:
     rooms = [mutation.room for mutation in MUTATIONS.values()]
     assert len(rooms) >= 45
     for room in ("elections", "replication", "journal", "snapshots", "transport", "gateway"):
@@ -130,7 +130,7 @@ CATCHERS = {"first": 1, "third": 3, "never": 0}
 def fake_run(attempt: Attempt) -> fake.Outcome:
     """Fake a run: `CATCHERS` gives the first seed that catches each mutation."""
     if attempt.name == "raises":
-        raise AssertionError("the product says no")
+        raise AssertionError("invariant failed")
     at = CATCHERS[attempt.name]
     caught = 0 < at <= attempt.seed and not attempt.control
     return fake.outcome(
@@ -138,7 +138,7 @@ def fake_run(attempt: Attempt) -> fake.Outcome:
     )
 
 
-def test_a_hunt_ends_with_the_lowest_seed_that_catches_or_with_none() -> None:
+def test_search_finds_the_lowest_catching_seed() -> None:
     reported: list[str] = []
     search = Search([mutation("never"), mutation("third"), mutation("first")], 2, play=fake_run)
     findings = {
@@ -152,16 +152,16 @@ def test_a_hunt_ends_with_the_lowest_seed_that_catches_or_with_none() -> None:
     assert search.control(findings.values()) == []
 
 
-def test_an_assertion_of_the_product_counts_as_a_crash() -> None:
+def test_assertion_of_the_product_counts_as_a_crash() -> None:
     (finding,) = Search([mutation("raises")], 1, play=fake_run).run()
     assert finding.broken is not None
     assert finding.broken.judge == "crash"
-    assert finding.broken.text == "AssertionError: the product says no"
+    assert finding.broken.text == "AssertionError: invariant failed"
     assert verdict(Lost("")) is not None
     assert verdict(Lost("it took longer than 60 s", late=True)) is None
 
 
-def test_code_that_breaks_a_rule_as_it_is_is_told() -> None:
+def test_failure_of_unmodified_code_is_reported() -> None:
     search = Search([mutation("raises")], 1, play=fake_run)
     ((attempt, broken),) = search.control(search.run())
     assert attempt.control
@@ -199,7 +199,7 @@ def run(*arguments: str) -> int:
     return int(options.go(options))
 
 
-def test_the_list_names_them_all(capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_names_them_all(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("--list") == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in lines] == list(MUTATIONS)
@@ -208,20 +208,20 @@ def test_the_list_names_them_all(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("--only", "nobody"), "there is no mutation 'nobody'"),
+        (("--only", "missing"), "unknown mutation 'missing'"),
         (("--seeds", "0"), "--seeds 0 is below 1"),
         (("--jobs", "0"), "--jobs 0 is below 1"),
-        (("--only", "two-holders", "--write", "page.md"), "leave --only out"),
+        (("--only", "two-holders", "--write", "page.md"), "omit --only"),
     ],
 )
-def test_what_cannot_be_is_refused_with_64(
+def test_usage_error_exits_with_64(
     capsys: pytest.CaptureFixture[str], arguments: tuple[str, ...], message: str
 ) -> None:
     assert run(*arguments) == 64
     assert message in capsys.readouterr().err
 
 
-def test_a_mutation_that_nobody_catches_ends_with_1(
+def test_uncaught_mutation_exits_with_1(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     chosen = {name: mutation(name, 2) for name in ("first", "never")}
@@ -231,7 +231,7 @@ def test_a_mutation_that_nobody_catches_ends_with_1(
     out = capsys.readouterr().out
     assert "first: tokens, seed 1: a token again" in out
     assert "never: NOT CAUGHT by 2 seeds" in out
-    assert "1 of 2 mutations were caught; the code passes the same seeds as it is" in out
+    assert "1 of 2 mutations were caught; the unmodified code passes the same seeds" in out
     assert not page.exists()
     del chosen["never"]
     assert run("--jobs", "1", "--write", str(page)) == 0
@@ -243,11 +243,11 @@ def test_a_mutation_that_nobody_catches_ends_with_1(
 @pytest.mark.parametrize(
     ("names", "code", "message"),
     [
-        (("first", "third"), 130, "interrupted: 1 mutations were caught, 0 were not, so far"),
-        (("never", "third"), 1, "interrupted: 0 mutations were caught, 1 were not, so far"),
+        (("first", "third"), 130, "interrupted: 1 mutations were caught, 0 were not"),
+        (("never", "third"), 1, "interrupted: 0 mutations were caught, 1 were not"),
     ],
 )
-def test_who_is_interrupted_says_what_was_caught_so_far(
+def test_interrupt_reports_partial_results(
     names: tuple[str, ...],
     code: int,
     message: str,
@@ -265,14 +265,14 @@ def test_who_is_interrupted_says_what_was_caught_so_far(
     assert message in capsys.readouterr().out
 
 
-def test_one_of_them_here_and_now() -> None:
+def test_real_mutation_is_caught_and_its_control_passes() -> None:
     attempt = Attempt("two-holders", 1)
     outcome = play(attempt)
     assert outcome.broken is not None
     assert play(Attempt("two-holders", 1, control=True)).broken is None
 
 
-def test_a_change_that_fits_nowhere_is_no_catch() -> None:
+def test_failed_patch_does_not_count_as_caught() -> None:
     assert verdict(Lost("Traceback\nAssertionError: it is broken", late=False)) is not None
     with pytest.raises(CannotPatch):
         verdict(

@@ -53,19 +53,19 @@ def test_seeds_are_read(text: str, seeds: list[int]) -> None:
         ("1,,3", 3, "a seed is missing"),
         ("1..", 4, "a seed is missing"),
         ("..5", 1, "a seed is missing"),
-        ("1..10,5..x7", 10, "'x' is no digit"),
-        ("12a", 3, "'a' is no digit"),
-        ("-3", 1, "'-' is no digit"),
-        ("1 ..3", 2, "' ' is no digit"),
-        ("٣", 1, "is no digit"),
-        ("1..2..3", 5, "'.' is no digit"),
+        ("1..10,5..x7", 10, "'x' is not a digit"),
+        ("12a", 3, "'a' is not a digit"),
+        ("-3", 1, "'-' is not a digit"),
+        ("1 ..3", 2, "' ' is not a digit"),
+        ("٣", 1, "is not a digit"),
+        ("1..2..3", 5, "'.' is not a digit"),
         ("9..8", 1, "ends before it begins"),
         ("4,9..8", 3, "ends before it begins"),
         ("1..99999999999999999999", 4, "a seed is at most"),
         ("1..9000000,1..9000000000", 12, "more than"),
     ],
 )
-def test_an_unreadable_range_is_refused_with_position_and_reason(
+def test_unreadable_range_is_refused_with_position_and_reason(
     text: str, position: int, reason: str
 ) -> None:
     with pytest.raises(BadSeeds) as refusal:
@@ -75,7 +75,7 @@ def test_an_unreadable_range_is_refused_with_position_and_reason(
     assert f"character {position}" in str(refusal.value)
 
 
-def test_every_seed_is_played_and_summed() -> None:
+def test_every_seed_is_run_and_summed() -> None:
     runs, summary = run_campaign(list(range(20, 30)))
     assert sorted(runs) == list(range(20, 30))
     assert not any(run.bad for run in runs.values())
@@ -86,19 +86,19 @@ def test_every_seed_is_played_and_summed() -> None:
     assert "virtual seconds: 200, 80.0 per second and core" in lines
     assert "ok 100, unknown 10" in lines
     assert "kill 20" in lines
-    assert "10 different ones" in lines
-    assert lines.endswith("no rule was broken")
+    assert "10 distinct" in lines
+    assert lines.endswith("no violations")
 
 
-def test_a_broken_rule_is_told_with_the_command_to_see_it_again() -> None:
+def test_violation_is_reported_with_replay_commands() -> None:
     runs, summary = run_campaign([12, fake.BROKEN])
     assert runs[fake.BROKEN].bad
     assert not runs[12].bad
     lines = list(describe(runs[fake.BROKEN], " --seconds 5"))
     assert lines == [
         "seed 13 (three), at 3.250 s: leases: a lease ended early",
-        "    see it again: python3 -m chaos simulate --seeds 13..13 --profile three --seconds 5",
-        "    its story:    python3 -m chaos simulate --explain 13 --profile three --seconds 5",
+        "    reproduce: python3 -m chaos simulate --seeds 13..13 --profile three --seconds 5",
+        "    explain:   python3 -m chaos simulate --explain 13 --profile three --seconds 5",
     ]
     assert list(summary.lines(1.0))[-1] == "VIOLATIONS in 1 runs: leases 1"
 
@@ -111,9 +111,7 @@ def test_a_broken_rule_is_told_with_the_command_to_see_it_again() -> None:
         (fake.RAISES, "ZeroDivisionError: nothing left"),
     ],
 )
-def test_a_worker_that_dies_is_told_with_its_seed_and_takes_no_other_along(
-    seed: int, why: str
-) -> None:
+def test_dead_worker_loses_only_its_own_seed(seed: int, why: str) -> None:
     runs, summary = run_campaign([1, 2, seed, 3, 4, 5])
     assert sorted(runs) == sorted([1, 2, seed, 3, 4, 5])
     assert [run.job.seed for run in runs.values() if run.bad] == [seed]
@@ -125,7 +123,7 @@ def test_a_worker_that_dies_is_told_with_its_seed_and_takes_no_other_along(
     assert "1 lost" in list(summary.lines(1.0))[-1]
 
 
-def test_a_worker_that_takes_too_long_says_where_it_stands() -> None:
+def test_timed_out_worker_reports_its_stack() -> None:
     runs, _ = run_campaign([1, fake.HANGS, 2], cpu_limit=0.5)
     lost = runs[fake.HANGS].outcome
     assert isinstance(lost, Lost)
@@ -136,7 +134,7 @@ def test_a_worker_that_takes_too_long_says_where_it_stands() -> None:
     assert not runs[2].bad
 
 
-def test_a_worker_that_says_nothing_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_worker_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "GRACE", 0.3)
     monkeypatch.setattr(pool, "WALL_FACTOR", 1.0)
     runs, _ = run_campaign([fake.STUCK, 2], cpu_limit=2.0)
@@ -147,7 +145,7 @@ def test_a_worker_that_says_nothing_is_killed(monkeypatch: pytest.MonkeyPatch) -
     assert not runs[2].bad
 
 
-def test_fresh_work_has_a_process_of_its_own() -> None:
+def test_fresh_pool_uses_one_process_per_task() -> None:
     shared: Pool[int, int] = Pool(fake.process, jobs=1, cpu_limit=10)
     assert len({result for _, result in shared.run(range(3))}) == 1
     fresh: Pool[int, int] = Pool(fake.process, jobs=1, cpu_limit=10, fresh=True)
@@ -156,7 +154,7 @@ def test_fresh_work_has_a_process_of_its_own() -> None:
     assert os.getpid() not in processes
 
 
-def test_what_is_left_early_leaves_no_process() -> None:
+def test_closing_the_pool_stops_its_workers() -> None:
     work: Pool[int, int] = Pool(fake.process, jobs=2, cpu_limit=10)
     ended = work.run(range(100))
     _, process = next(ended)
@@ -166,7 +164,7 @@ def test_what_is_left_early_leaves_no_process() -> None:
         os.kill(process, 0)
 
 
-def test_a_campaign_goes_on_where_it_was_left(tmp_path: Path) -> None:
+def test_campaign_resumes_from_results_file(tmp_path: Path) -> None:
     file = tmp_path / "results.jsonl"
     run_campaign([1, 2, fake.BROKEN], file)
     runs, summary = run_campaign([1, 2, 3, fake.BROKEN], file)
@@ -179,7 +177,7 @@ def test_a_campaign_goes_on_where_it_was_left(tmp_path: Path) -> None:
     assert steps == {1: 0, 2: 0, 3: 0, fake.BROKEN: 1}
 
 
-def test_what_was_lost_is_played_again(tmp_path: Path) -> None:
+def test_lost_run_is_repeated(tmp_path: Path) -> None:
     file = tmp_path / "results.jsonl"
     run_campaign([1, fake.RAISES], file)
     runs, _ = run_campaign([1, fake.RAISES], file)
@@ -187,7 +185,7 @@ def test_what_was_lost_is_played_again(tmp_path: Path) -> None:
     assert not runs[fake.RAISES].known
 
 
-def test_other_code_and_other_worlds_are_played(
+def test_results_of_other_code_or_profiles_are_not_reused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "results.jsonl"
@@ -201,25 +199,25 @@ def test_other_code_and_other_worlds_are_played(
     assert not runs[1].known
 
 
-def test_what_no_judge_could_tell_is_said() -> None:
+def test_summary_shows_unknown_verdicts() -> None:
     summary = Summary()
     unsure = replace(fake.outcome(1), undecided={"linear locks": 2})
     for outcome in (fake.outcome(2), unsure, unsure):
         summary.add(Run(Job(1, THREE), outcome))
-    assert "objects that no judge could tell of: 4 (linear locks 4)" in list(summary.lines(1.0))
+    assert "objects with an unknown verdict: 4 (linear locks 4)" in list(summary.lines(1.0))
 
 
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (b"{not json}\n", "no result of a simulated run"),
-        (b'{"line":"history","version":1}\n', "no result of a simulated run"),
-        (b"\xff\xfe\n", "no result of a simulated run"),
-        (b"\n", "no result of a simulated run"),
-        (b"somebody's own", "no result of a simulated run"),
+        (b"{not json}\n", "not a simulation result"),
+        (b'{"line":"history","version":1}\n', "not a simulation result"),
+        (b"\xff\xfe\n", "not a simulation result"),
+        (b"\n", "not a simulation result"),
+        (b"foreign text", "not a simulation result"),
     ],
 )
-def test_a_damaged_or_foreign_line_is_refused(tmp_path: Path, line: bytes, reason: str) -> None:
+def test_damaged_or_foreign_line_is_refused(tmp_path: Path, line: bytes, reason: str) -> None:
     file = tmp_path / "results.jsonl"
     run_campaign([1, 2], file)
     whole = file.read_bytes() + line
@@ -232,9 +230,7 @@ def test_a_damaged_or_foreign_line_is_refused(tmp_path: Path, line: bytes, reaso
 
 
 @pytest.mark.parametrize("kept", [1, 60, -1])
-def test_a_line_in_the_midst_of_which_a_campaign_was_killed_is_played_again(
-    tmp_path: Path, kept: int
-) -> None:
+def test_truncated_result_line_is_rerun(tmp_path: Path, kept: int) -> None:
     file = tmp_path / "results.jsonl"
     run_campaign([1, 2], file)
     first, second = file.read_bytes().splitlines(keepends=True)
@@ -245,8 +241,8 @@ def test_a_line_in_the_midst_of_which_a_campaign_was_killed_is_played_again(
     assert all(run.known for run in run_campaign([1, 2], file)[0].values())
 
 
-def test_what_is_no_file_is_refused() -> None:
-    with pytest.raises(Unreadable, match="no regular file"):
+def test_results_must_be_a_regular_file() -> None:
+    with pytest.raises(Unreadable, match="not a regular file"):
         run_campaign([1], Path("/dev/null"))
 
 
@@ -257,6 +253,6 @@ def test_of_two_hundred_seeds_fifty_have_five_members_and_ten_are_upgraded() -> 
     assert profile_of(3, "five") == ("five",)
 
 
-def test_an_outcome_travels_and_stays_the_same() -> None:
+def test_outcome_survives_json_round_trip() -> None:
     outcome = fake.outcome(5)
     assert msgspec.json.decode(msgspec.json.encode(outcome), type=Outcome) == outcome

@@ -66,7 +66,7 @@ def sim(request: pytest.FixtureRequest) -> Iterator[Harness]:
     sim.world.loop.close()
 
 
-def test_an_answer_has_status_body_and_revision(sim: Harness) -> None:
+def test_answer_has_status_body_and_revision(sim: Harness) -> None:
     for node in sim.world.members:
         taken = sim.ask("lock.acquire", node=node, name=node, owner="a", ttl=30.0)
         assert (taken.outcome, taken.status) == ("ok", 200)
@@ -83,7 +83,7 @@ def test_requests_of_one_connection_follow_each_other(sim: Harness) -> None:
     assert sim.world.loop.net.connections("c1", "n1") == 1
 
 
-def test_a_node_that_does_not_run_was_never_asked(sim: Harness) -> None:
+def test_request_to_a_dead_node_is_never_sent(sim: Harness) -> None:
     down = sim.follower()
     sim.ask("lock.read", node=down, name="a")
     sim.world.kill(down)
@@ -91,7 +91,7 @@ def test_a_node_that_does_not_run_was_never_asked(sim: Harness) -> None:
     assert sim.ask("lock.read", node=down, name="a").outcome == "never-sent"
 
 
-def test_a_node_killed_under_a_request_leaves_its_outcome_unknown(sim: Harness) -> None:
+def test_node_killed_under_a_request_leaves_its_outcome_unknown(sim: Harness) -> None:
     node = sim.follower()
     sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
     task = sim.begin(
@@ -99,13 +99,13 @@ def test_a_node_killed_under_a_request_leaves_its_outcome_unknown(sim: Harness) 
     )
     sim.world.until(lambda: sim.queue("a") == (1, 1), 5, "it waits")
     sim.world.kill(node)
-    sim.world.until(task.done, 1, "the caller hears of it")
+    sim.world.until(task.done, 1, "the operation completes")
     result: Operation = task.result()
     assert result.outcome == "unknown"
     assert result.status is None
 
 
-def test_a_paused_node_is_waited_for_until_patience_ends(sim: Harness) -> None:
+def test_request_to_a_paused_node_times_out(sim: Harness) -> None:
     node = sim.follower()
     sim.world.pause(node)
     result = sim.ask("lock.read", node=node, name="a")
@@ -114,7 +114,7 @@ def test_a_paused_node_is_waited_for_until_patience_ends(sim: Harness) -> None:
     assert result.end - result.begin == pytest.approx(PATIENCE * 1e9, rel=0.01)
 
 
-def test_a_node_that_is_cut_off_from_a_client_does_not_hear_it(sim: Harness) -> None:
+def test_node_that_is_cut_off_from_a_client_does_not_hear_it(sim: Harness) -> None:
     sim.world.loop.net.cut("c1", "n1")
     assert sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).outcome == (
         "never-sent"
@@ -123,16 +123,16 @@ def test_a_node_that_is_cut_off_from_a_client_does_not_hear_it(sim: Harness) -> 
     assert sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0).ok
 
 
-def test_who_hangs_up_gives_back_the_place_in_the_queue(sim: Harness) -> None:
+def test_disconnect_cancels_the_wait(sim: Harness) -> None:
     sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
     hasty = sim.caller("c1.hasty", impatient=1.0)
     task = sim.begin(hasty.ask("lock.acquire", name="a", owner="y", ttl=1.0, wait=20.0))
-    sim.world.until(task.done, 1, "it hangs up")
+    sim.world.until(task.done, 1, "the client disconnects")
     assert task.result().outcome == "unknown"
-    sim.world.until(lambda: sim.queue("a") == (1, 0), 2, "nobody waits any more")
+    sim.world.until(lambda: sim.queue("a") == (1, 0), 2, "the queue is empty")
 
 
-def test_who_hangs_up_gives_back_the_grant_too(sim: Harness) -> None:
+def test_disconnect_releases_the_grant(sim: Harness) -> None:
     holder = sim.ask("lock.acquire", name="a", owner="x", ttl=30.0)
     task = sim.begin(sim.agent.ask("lock.acquire", name="a", owner="y", ttl=30.0, wait=20.0))
     sim.world.until(lambda: sim.queue("a") == (1, 1), 5, "it waits")
@@ -142,11 +142,11 @@ def test_who_hangs_up_gives_back_the_grant_too(sim: Harness) -> None:
     )
     with sim.world.loop.host("c1"):
         sim.world.loop.call_soon(sim.agent.close)
-    sim.world.until(task.done, 1, "it heard")
-    sim.world.until(lambda: sim.queue("a") == (0, 0), 3, "the grant is given back")
+    sim.world.until(task.done, 1, "the operation completes")
+    sim.world.until(lambda: sim.queue("a") == (0, 0), 3, "the grant is released")
 
 
-def test_the_hot_path_is_in_play_where_clients_speak_http() -> None:
+def test_http_clients_use_the_fast_path() -> None:
     sim = Harness("http")
     sim.ask("lock.acquire", node="n1", name="a", owner="x", ttl=1.0)
     process = sim.world.members["n1"].process
@@ -155,7 +155,7 @@ def test_the_hot_path_is_in_play_where_clients_speak_http() -> None:
     assert process.manager.hot.taken == 1
 
 
-def test_a_load_is_as_heavy_as_it_should_be() -> None:
+def test_operation_rate_matches_the_profile() -> None:
     world = World(2, profile=replace(PROFILES["three"], load=80.0))
     world.begin()
     world.run(10)

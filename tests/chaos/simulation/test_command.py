@@ -39,7 +39,7 @@ def test_good_seeds_end_with_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert "trace 0000" not in out
 
 
-def test_a_violation_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
     kind = ("--profile", "three", "--seconds", "5", "--clients", "2", "--workloads", "locks,rings")
     assert run("--seeds", "12..13", "--jobs", "1", *kind) == 1
     out = capsys.readouterr().out
@@ -48,7 +48,7 @@ def test_a_violation_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
     assert f"simulate --explain 13 {' '.join(kind)}\n" in out
 
 
-def test_a_single_seed_shows_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_seed_shows_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("--seeds", "7", "--profile", "both", "--jobs", "1") == 0
     out = capsys.readouterr().out
     assert "seed 7 (three): trace 00000007" in out
@@ -57,7 +57,7 @@ def test_a_single_seed_shows_its_trace(capsys: pytest.CaptureFixture[str]) -> No
     assert "trace 00000019" in capsys.readouterr().out
 
 
-def test_a_story_is_handed_on(tmp_path: Path) -> None:
+def test_explain_receives_seed_profile_and_path(tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     reports: Reports = []
     assert run("--explain", "17", "--out", str(page), reports=reports) == 0
@@ -68,25 +68,25 @@ def test_a_story_is_handed_on(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("--seeds", "1..x"), "character 4: 'x' is no digit"),
+        (("--seeds", "1..x"), "character 4: 'x' is not a digit"),
         ((), "give either --seeds RANGE or --explain SEED"),
         (("--seeds", "1", "--explain", "1"), "give either"),
         (("--explain", "1..2"), "one seed"),
         (("--explain", "1", "--profile", "both"), "one run"),
-        (("--explain", "1", "--results", "kept.jsonl"), "keeps none; leave it out"),
-        (("--explain", "1", "--jobs", "2"), "--jobs goes with --seeds, not with --explain"),
-        (("--explain", "1", "--jobs", "0"), "--jobs goes with --seeds, not with --explain"),
+        (("--explain", "1", "--results", "kept.jsonl"), "not recorded; omit it"),
+        (("--explain", "1", "--jobs", "2"), "--jobs cannot be combined with --explain"),
+        (("--explain", "1", "--jobs", "0"), "--jobs cannot be combined with --explain"),
         (("--explain", "1", "--trace"), "give --seeds SEED"),
         (("--explain", "1", "--schedule", "faults.jsonl"), "the seed's own faults"),
         (("--seeds", "1", "--jobs", "0"), "below 1"),
         (("--seeds", "1", "--seconds", "0"), "not between"),
         (("--seeds", "1", "--seconds", "nan"), "not between"),
-        (("--seeds", "1", "--out", "page.html"), "--out goes with --explain"),
+        (("--seeds", "1", "--out", "page.html"), "--out requires --explain"),
         (("--seeds", "1", "--clients", "0"), "not between"),
         (("--seeds", "1", "--workloads", "locks,sleep"), "sleep"),
     ],
 )
-def test_what_cannot_be_is_refused_with_64(
+def test_usage_error_exits_with_64(
     capsys: pytest.CaptureFixture[str],
     arguments: tuple[str, ...],
     message: str,
@@ -109,7 +109,7 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("seeds", ["1..12,17", "1..13,17"])
-def test_a_signal_ends_it_with_what_is_known(
+def test_signal_stops_the_campaign_with_a_summary(
     tmp_path: Path, number: signal.Signals, seeds: str
 ) -> None:
     script = tmp_path / "interrupted.py"
@@ -134,7 +134,7 @@ def test_a_signal_ends_it_with_what_is_known(
     assert f"interrupted after {last} of {int(last) + 1} runs" in out
     assert f"{last} runs" in out
     assert "Traceback" not in err
-    assert process.returncode == (1 if "13" in seeds else 130), "a broken rule is told first"
+    assert process.returncode == (1 if "13" in seeds else 130), "a violation takes precedence"
     while time.monotonic() < limit and _has_processes(process.pid):
         time.sleep(0.02)
     assert not _has_processes(process.pid)

@@ -9,7 +9,7 @@ def quiet_world(members: int) -> World:
     """Start a cluster without faults or clients."""
     world = World(1, profile=replace(PROFILES["five"], members=members, spares=0, clients=0))
     world.begin()
-    world.until(lambda: _settled(world), 10, "a leader whose first entry is everywhere")
+    world.until(lambda: _settled(world), 10, "all members apply the leader's first entry")
     return world
 
 
@@ -40,7 +40,7 @@ def knows(world: World, name: str, learner: str) -> bool:
     return learner in members and members[learner].incarnation != 0
 
 
-def test_a_wiped_member_whose_taking_in_was_not_committed_asks_again() -> None:
+def test_wiped_member_retries_an_uncommitted_join() -> None:
     world = quiet_world(5)
     leader = world.leader()
     assert leader is not None
@@ -52,7 +52,9 @@ def test_a_wiped_member_whose_taking_in_was_not_committed_asks_again() -> None:
     world.until(lambda: world.members[wiped].node is not None, 5, "the wiped member runs")
     cut(world, [leader], others)
     cut(world, [wiped], others)
-    world.until(lambda: knows(world, wiped, wiped), 5, "the wiped member sees itself taken in")
+    world.until(
+        lambda: knows(world, wiped, wiped), 5, "the wiped member sees the entry that adds it"
+    )
     assert not any(knows(world, name, wiped) for name in others)
     cut(world, [leader], [wiped])
     world.until(lambda: world.leader() in others, 10, "the others have a leader")
@@ -63,7 +65,7 @@ def test_a_wiped_member_whose_taking_in_was_not_committed_asks_again() -> None:
     world.loop.close()
 
 
-def test_a_keepalive_that_was_answered_counts_from_when_it_was_asked() -> None:
+def test_keepalive_counts_from_its_request_while_commits_stall() -> None:
     """While commits stall, an overdue lease must not hold back the timestamps of keepalives.
 
     Otherwise a session expires up to seconds earlier than its keepalives promised.
@@ -109,7 +111,7 @@ def test_a_keepalive_that_was_answered_counts_from_when_it_was_asked() -> None:
     world.loop.close()
 
 
-def test_a_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
+def test_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
     """The member holds the entry that added it, but does not know that it is committed."""
     world = quiet_world(5)
     leader = world.leader()
@@ -119,7 +121,7 @@ def test_a_member_that_was_removed_while_it_was_cut_off_stays_out() -> None:
     world.wipe(removed)
     world.start(removed)
     world.until(lambda: world.members[removed].node is not None, 5, "the wiped member runs")
-    world.until(lambda: knows(world, removed, removed), 5, "it sees itself taken in")
+    world.until(lambda: knows(world, removed, removed), 5, "it sees the entry that adds it")
     cut(world, [removed], others)
     world.run(1.0)
     world.kill(removed)

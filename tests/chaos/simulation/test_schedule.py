@@ -18,7 +18,7 @@ from chaos.simulation.schedule import Nemesis, draw, read, write
 THREE = PROFILES["three"]
 
 
-def test_a_seed_is_one_schedule() -> None:
+def test_seed_is_one_schedule() -> None:
     assert draw(7, THREE) == draw(7, THREE)
     assert draw(7, THREE) != draw(8, THREE)
     for seed in range(50):
@@ -29,7 +29,7 @@ def test_a_seed_is_one_schedule() -> None:
         assert {step.fault for step in steps} <= FAULTS.keys()
 
 
-def test_seeds_are_gentle_in_some_regards_and_hard_in_others() -> None:
+def test_fault_mix_varies_between_seeds() -> None:
     counts = [Counter(step.fault for step in draw(seed, THREE)) for seed in range(300)]
     totals = sorted(count.total() for count in counts)
     assert totals[30] * 3 < totals[270]
@@ -40,7 +40,7 @@ def test_seeds_are_gentle_in_some_regards_and_hard_in_others() -> None:
     assert max(most) > 0.25
 
 
-def test_the_weights_of_a_profile_are_kept() -> None:
+def test_weights_of_a_profile_are_kept() -> None:
     profile = replace(THREE, seconds=2000.0, faults={"kill": 3, "split": 1, "wipe": 0})
     count = Counter(step.fault for step in draw(1, profile))
     assert count.keys() == {"kill", "split"}
@@ -50,12 +50,12 @@ def test_the_weights_of_a_profile_are_kept() -> None:
     assert draw(1, replace(THREE, faults={"kill": 0})) == ()
 
 
-def test_a_profile_with_a_fault_that_there_is_not() -> None:
-    with pytest.raises(ValueError, match="there is no fault 'rain'"):
+def test_profile_with_an_unknown_fault() -> None:
+    with pytest.raises(ValueError, match="unknown fault 'rain'"):
         draw(1, Profile("wet", faults={"rain": 1}))
 
 
-def test_a_saved_schedule_is_read_as_it_was(tmp_path: Path) -> None:
+def test_saved_schedule_is_read_as_it_was(tmp_path: Path) -> None:
     steps = draw(3, THREE)
     assert len(steps) > 5
     file = tmp_path / "schedule"
@@ -72,15 +72,15 @@ def test_a_saved_schedule_is_read_as_it_was(tmp_path: Path) -> None:
     [
         ('{"at": 2.0, "fault": "kill"}', "missing required field `seed`"),
         ('{"at": 2.0, "fault": "kill", "seed": 1, "victim": "n1"}', "unknown field `victim`"),
-        ('{"at": 2.0, "fault": "rain", "seed": 1}', "there is no fault 'rain'; there are"),
-        ('{"at": -1.0, "fault": "kill", "seed": 1}', "`at` is seconds, 0 to 86400"),
-        ('{"at": 0.5, "fault": "kill", "seed": 1}', "before the step above, at 1"),
-        ('{"at": 2.0, "fault": "kill", "seed": -1}', "`seed` is a number from 0 on"),
+        ('{"at": 2.0, "fault": "rain", "seed": 1}', "unknown fault 'rain'; choose from"),
+        ('{"at": -1.0, "fault": "kill", "seed": 1}', "`at` must be between 0 and 86400"),
+        ('{"at": 0.5, "fault": "kill", "seed": 1}', "before the previous step, at 1"),
+        ('{"at": 2.0, "fault": "kill", "seed": -1}', "`seed` must not be negative"),
         ("kill n1", "JSON is malformed"),
         ('{"at": 2.0, "fault": "\udcff", "seed": 1}', "utf-8"),
     ],
 )
-def test_an_unreadable_schedule_is_refused_with_line_and_reason(
+def test_unreadable_schedule_is_refused_with_line_and_reason(
     tmp_path: Path, line: str, reason: str
 ) -> None:
     file = tmp_path / "schedule"
@@ -145,7 +145,7 @@ def test_steps_are_done_at_their_times_each_with_its_own_draws(stub: _StubWorld)
     assert len(stub.log) == 6
 
 
-def test_in_the_end_all_is_undone_at_once_and_nothing_begins(stub: _StubWorld) -> None:
+def test_stopping_the_nemesis_undoes_faults_and_starts_no_more(stub: _StubWorld) -> None:
     steps = (Step(1.0, "begins", 5), Step(1.2, "begins", 6), Step(3.0, "begins", 7))
     nemesis = Nemesis(cast(World, stub), steps)
     stub.loop.run_until(1001.5)

@@ -22,7 +22,7 @@ CALM = replace(THREE, seconds=4.0)
 def assert_valid(outcome: Outcome) -> Outcome:
     """Assert that the run is valid and not trivial."""
     assert outcome.broken is None, outcome.broken
-    assert outcome.counts["ok"] > 100, "the run says nothing: hardly anything was acknowledged"
+    assert outcome.counts["ok"] > 100, "too few operations were acknowledged"
     assert sum(outcome.done.values()) > 5
     return outcome
 
@@ -38,12 +38,12 @@ def test_five_members_and_a_spare_under_all_faults(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("seed", "way"), [(61, "http"), (21, "stream")])
-def test_clients_that_come_by_the_door(seed: int, way: str) -> None:
+def test_http_and_stream_clients(seed: int, way: str) -> None:
     assert assert_valid(simulate(seed, THREE)).way == way
 
 
 @pytest.mark.parametrize("way", ["http", "stream"])
-def test_both_profiles_have_their_share_of_clients_that_come_by_the_door(way: str) -> None:
+def test_http_and_stream_seeds_are_spread_over_both_profiles(way: str) -> None:
     coming = [seed for seed in range(1, 401) if client_mode(seed, THREE) == way]
     assert len(coming) == 200 // THREE.http_every
     played = [profile_of(seed, "mixed") for seed in coming]
@@ -51,7 +51,7 @@ def test_both_profiles_have_their_share_of_clients_that_come_by_the_door(way: st
     assert {client_mode(seed, replace(THREE, http_every=0)) for seed in range(100)} == {"direct"}
 
 
-def test_what_no_judge_could_tell_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_verdicts_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "AT_ONCE", 0)
     outcome = simulate(1, CALM, steps=())
     assert sum(outcome.undecided.values()) > 5
@@ -65,13 +65,13 @@ def test_without_faults_nearly_everything_is_answered() -> None:
     assert outcome.counts.get("never-sent", 0) < 0.02 * sum(outcome.counts.values())
 
 
-def test_a_run_that_is_cut_off_does_not_settle() -> None:
+def test_run_that_is_cut_off_does_not_settle() -> None:
     outcome = simulate(1, THREE, until=2.5)
     assert outcome.broken is None
     assert outcome.seconds == pytest.approx(2.5)
 
 
-def test_nothing_is_left_of_a_run_when_it_is_over() -> None:
+def test_run_leaks_no_objects() -> None:
     simulate(1, CALM)
     gc.collect()
     gc.freeze()  # objects of earlier tests are neither counted nor collected
@@ -83,7 +83,7 @@ def test_nothing_is_left_of_a_run_when_it_is_over() -> None:
         gc.unfreeze()
 
 
-def test_an_observer_ends_a_run_at_once() -> None:
+def test_observer_ends_a_run_at_once() -> None:
     class Strict(Observer):
         def tick(self, time: float, world: World) -> None:
             if time - world.began > 1.9:
@@ -95,7 +95,7 @@ def test_an_observer_ends_a_run_at_once() -> None:
     assert outcome.broken.at == pytest.approx(2.0)
 
 
-def test_a_bug_of_an_observer_is_no_violation() -> None:
+def test_bug_of_an_observer_is_no_violation() -> None:
     class Wrong(Observer):
         def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
             raise KeyError("wrong")

@@ -45,12 +45,12 @@ def here() -> list[str]:
     return traces_of(sys.executable, "0")
 
 
-def test_the_runs_say_something(here: list[str]) -> None:
+def test_runs_are_valid_distinct_and_repeatable(here: list[str]) -> None:
     assert len(here) == 5
     assert all(line.endswith("None") and "('ok', " in line for line in here), here
     assert [line.split()[3] for line in here] == ["direct", "stream", "direct", "http", "direct"]
     assert len({line.split()[2] for line in here}) == 4
-    assert here[0] == here[4], "a run depends on what the process did before"
+    assert here[0] == here[4], "a run depends on earlier runs in the process"
 
 
 def test_hash_seeds_do_not_matter(here: list[str]) -> None:
@@ -60,7 +60,7 @@ def test_hash_seeds_do_not_matter(here: list[str]) -> None:
 @pytest.mark.parametrize("minor", [11, 12, 13, 14, 15])
 def test_other_pythons_play_the_same_run(here: list[str], minor: int) -> None:
     if sys.version_info[1] == minor:
-        pytest.skip("it is this one")
+        pytest.skip("this is the current interpreter")
     for python in candidates(minor):
         if is_equipped(python, minor):
             assert traces_of(python, "7") == here

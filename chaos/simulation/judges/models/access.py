@@ -111,7 +111,7 @@ class AccessModel(Observer):
         if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
             return
         tables, command = self._history[-1], envelope.command
-        assert not isinstance(command, Batch), "the chronicle divides it"
+        assert not isinstance(command, Batch), "AppliedLog splits batches"
         if tables.credentials and not isinstance(command, _BY_NODES):
             self._judge(entry, tables, envelope.identity, envelope.credential, command)
         if isinstance(entry.reply, Queued):
@@ -123,7 +123,7 @@ class AccessModel(Observer):
             if after.credentials and not any(
                 after.allows(owner, "admin", "") for owner in after.credentials.values()
             ):
-                text = f"after entry {entry.number} nobody can change access any more"
+                text = f"after entry {entry.number} no administrator is left"
                 raise Violation(ACCESS, text)
 
     def _judge(
@@ -131,12 +131,12 @@ class AccessModel(Observer):
     ) -> None:
         if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
             return
-        text = f"entry {entry.number} does {type(command).__name__} for {identity or 'nobody'}"
+        text = f"entry {entry.number} runs {type(command).__name__} as {identity or 'anonymous'}"
         if tables.credentials.get(credential) != identity:
-            raise Violation(ACCESS, f"{text}, by a credential that stands for nobody")
+            raise Violation(ACCESS, f"{text} with an invalid credential")
         for name in _names(command):
             if not tables.allows(identity, "write", name):
-                raise Violation(ACCESS, f"{text}, who may not, to {name or 'everything'}")
+                raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
 
     def _judge_waits(self, entry: Entry) -> None:
         """Check ended waits against the old tables: deadlines fire before the entry's command."""
@@ -153,10 +153,10 @@ class AccessModel(Observer):
                 may = tables.allows(identity, "write", event.key)
                 if forbidden and may:
                     text = f"entry {entry.number} ends {identity}'s wait for {event.key}"
-                    raise Violation(ACCESS, f"{text}, who may have it")
+                    raise Violation(ACCESS, f"{text} as forbidden, although it is permitted")
                 if error is None and not may:
-                    text = f"entry {entry.number} grants {event.key} to {identity}, who waited"
-                    raise Violation(ACCESS, f"{text} and may not have it any more")
+                    text = f"entry {entry.number} grants {event.key} to the waiter {identity}"
+                    raise Violation(ACCESS, f"{text} after its permission was revoked")
 
     # Responses to clients.
 
@@ -181,7 +181,7 @@ class AccessModel(Observer):
             if owner is not None and tables.allows(owner, verb, name):
                 return
         text = f"{request.node} answers {request.kind} of {name} with {line.status} at revision"
-        raise Violation(ACCESS, f"{text} {line.revision}, and the caller may not hear it since")
+        raise Violation(ACCESS, f"{text} {line.revision}, but the caller lacks permission")
 
 
 def _names(command: AnyCommand) -> tuple[str, ...]:

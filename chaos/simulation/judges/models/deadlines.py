@@ -54,14 +54,16 @@ class DeadlineModel(Observer):
         """Record an expiry. Raises Violation if it is too early or too late."""
         deadline = self._ends.pop(key, None)
         if deadline is None:
-            raise Violation(LEASES, f"{_name(key)} ends in entry {entry.number} and did not live")
+            raise Violation(
+                LEASES, f"{_name(key)} ends in entry {entry.number} but had no deadline"
+            )
         if deadline > entry.clock:
             text = f"{_name(key)} ends in entry {entry.number}, at {entry.clock} ms,"
-            raise Violation(LEASES, f"{text} {deadline - entry.clock} ms before its time")
+            raise Violation(LEASES, f"{text} {deadline - entry.clock} ms too early")
         terms = entry.term - self._term
         if entry.clock - deadline > LATE + PER_TERM * terms and not self._was_full(entry):
             text = (
-                f"{_name(key)} was due at {deadline} ms; the first entry that carries the time,"
+                f"{_name(key)} was due at {deadline} ms; the first entry after that,"
                 f" {entry.number}, says {entry.clock} ms"
             )
             raise Violation(LEASES, text)
@@ -97,7 +99,7 @@ class DeadlineModel(Observer):
             if self._ends.get(key) == deadline:
                 if len(entry.events) >= AT_ONCE:
                     return
-                text = f"{_name(key)} ends at {deadline} ms and lives after entry {entry.number}"
+                text = f"{_name(key)} ends at {deadline} ms but survives entry {entry.number}"
                 raise Violation(LEASES, f"{text}, at {clock} ms")
             heappop(heap)
 

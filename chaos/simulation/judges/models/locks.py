@@ -171,7 +171,7 @@ class LockModel:
             ends.append(self._sessions.expires(reply.session))
         left = max(min(ends) - entry.now, 0)
         if reply.expires_in != left:
-            text = f"entry {entry.number} grants {name} for {reply.expires_in} ms; it has"
+            text = f"entry {entry.number} grants {name} for {reply.expires_in} ms; expected"
             raise Violation(LEASES, f"{text} {left} ms")
 
     def _occupying(self, entry: Entry, name: str) -> list[_Grant]:
@@ -196,9 +196,9 @@ class LockModel:
         permits, limit = (1, held.wish.limit) if wish is None else (wish.permits, wish.limit)
         text = f"entry {entry.number} grants {name} to {reply.owner} (token {reply.token}),"
         if limit != held.wish.limit:
-            raise Violation(ONE_HOLDER, f"{text} who wants it of another kind than it is")
+            raise Violation(ONE_HOLDER, f"{text} but with a different permit limit")
         if sum(other.wish.permits for other in others) + permits > limit:
-            what = "holds it" if held.closed is None else f"keeps it closed until {held.closed}"
+            what = "holds it" if held.closed is None else f"blocks it until {held.closed}"
             raise Violation(ONE_HOLDER, f"{text} {held.owner} {what} (token {held.token})")
 
     def _taken(self, entry: Entry, name: str, data: LockGranted) -> AcquireOptions:
@@ -213,11 +213,11 @@ class LockModel:
             and data.requests == (request_of(envelope),)
             and (command.key if isinstance(command, SimpleLock) else command.name) == name
         ):
-            text = f"entry {entry.number} grants {name} to {data.reply.owner}, who did not ask"
+            text = f"entry {entry.number} grants {name} to {data.reply.owner} without a request"
             raise Violation(ONE_HOLDER, text)
         assert isinstance(command, AcquireLock | AcquireLocks | SimpleLock)
         if not self._waiting.passes(entry, name, (client[0], envelope.identity, client[1])):
-            text = f"entry {entry.number} grants {name} to {data.reply.owner} past its queue"
+            text = f"entry {entry.number} grants {name} to {data.reply.owner} ahead of its queue"
             raise Violation(ONE_HOLDER, text)
         return AcquireOptions.of(command)
 
@@ -232,13 +232,13 @@ class LockModel:
         elif data.reason == "session-gone":
             if grant.session is None or self._sessions.lives(grant.session, entry.clock):
                 text = f"entry {entry.number} releases {name}: session {grant.session} is gone"
-                raise Violation(LEASES, f"{text}, but it lives")
+                raise Violation(LEASES, f"{text}, but it is open")
         elif data.reason == "released" and grant.times > 1:
             text = f"entry {entry.number} ends {name} of token {data.token} with one release"
             raise Violation(ONE_HOLDER, f"{text}, and {grant.owner} has it {grant.times} times")
         elif not self._was_requested(entry, name, data):
             text = f"entry {entry.number} releases {name} of token {data.token} ({data.reason})"
-            raise Violation(LEASES, f"{text}, and nobody asked")
+            raise Violation(LEASES, f"{text} without a request")
         self._due.drop(key)
         grant.closed = grant.opens(entry.now, data.reason)
         if grant.closed <= entry.now:
@@ -265,13 +265,13 @@ class LockModel:
             grant = self._grants.get(command.name, {}).get(command.token)
             if grant is not None and self._holds(entry, command, grant):
                 text = f"entry {entry.number} says {command.owner} does not hold {command.name}"
-                raise Violation(LEASES, f"{text}, whose token {grant.token} lives")
+                raise Violation(LEASES, f"{text}, but token {grant.token} is valid")
         elif isinstance(command, RefreshLock) and isinstance(reply, Refreshed):
             self._refreshed(entry, command)
         elif isinstance(command, AcquireLock | SimpleLock) and isinstance(reply, LockHeld):
             name = command.key if isinstance(command, SimpleLock) else command.name
             if not self._occupying(entry, name) and not self._waiting.queue(name):
-                text = f"entry {entry.number} refuses {name} as held; nobody holds or awaits it"
+                text = f"entry {entry.number} refuses {name} as held; it is free with no waiters"
                 raise Violation(ONE_HOLDER, text)
         elif isinstance(reply, AcquireCancelled):
             for grant in self._grants.get(reply.name, {}).values():
@@ -297,7 +297,7 @@ class LockModel:
         grant = self._grants.get(reply.name, {}).get(reply.token)
         client = (reply.session, reply.owner) if isinstance(reply, Granted) else None
         if grant is None or client not in (None, (grant.session, grant.owner)):
-            text = f"entry {entry.number} says {reply.name} is held {count} times, by one who"
+            text = f"entry {entry.number} says {reply.name} is held {count} times, by a client that"
             raise Violation(ONE_HOLDER, f"{text} does not have it with token {reply.token}")
         grant.times = count
 
@@ -306,7 +306,7 @@ class LockModel:
             grant = self._grants.get(name, {}).get(token)
             if grant is None or (grant.session, grant.owner) != (reply.session, reply.owner):
                 text = f"entry {entry.number} gives {reply.owner} several locks, and {name}"
-                raise Violation(ONE_HOLDER, f"{text} is not his with token {token}")
+                raise Violation(ONE_HOLDER, f"{text} is not granted with token {token}")
 
     def _check_cycle(self, entry: Entry, waits: list[dict[str, Any]]) -> None:
         """Check a reported deadlock: each client waits for a lock that the next holds or awaits."""
@@ -316,7 +316,7 @@ class LockModel:
             has = any((grant.session, grant.owner) == client for grant in grants)
             queue = self._waiting.queue(name)
             if not has and client not in [(holder[0], holder[2]) for holder in queue.holders()]:
-                text = f"entry {entry.number} refuses a wait for a circle that is none: {client[1]}"
+                text = f"entry {entry.number} refuses a wait for a false deadlock: {client[1]}"
                 raise Violation(ONE_HOLDER, f"{text} neither has nor awaits {name}")
 
     def _holds(self, entry: Entry, command: RefreshLock | ReleaseLock, grant: _Grant) -> bool:
@@ -348,13 +348,15 @@ class LockModel:
         if row is not None:
             theirs = (ALL_PERMITS if row.token else row.taken, row.waiting)
         if mine != theirs:
-            text = f"after entry {entry.number} the tables say of {name} (taken, waiting) {theirs},"
-            raise Violation(ONE_HOLDER, f"{text} it is {mine}")
+            text = (
+                f"after entry {entry.number} the machine has {name} at (taken, waiting) {theirs},"
+            )
+            raise Violation(ONE_HOLDER, f"{text} expected {mine}")
         first = self._waiting.queue(name).head()
         if first is not None and self._fits(entry, first) and len(entry.events) < AT_ONCE:
             due = entry.machine.next_deadline()
             if due is None or due > entry.clock:  # otherwise the next entry will serve it
-                text = f"after entry {entry.number} there is room in {name}, and somebody waits"
+                text = f"after entry {entry.number} {name} has free permits but an unserved waiter"
                 raise Violation(ONE_HOLDER, text)
         self._waiting.tidy(name)
 

@@ -70,4 +70,4 @@ class RetentionModel:
             raise Violation(DECISIONS, f"{text}, which {names} did not acknowledge")
         early = known.since + known.retention - entry.clock
         if early > 0:
-            raise Violation(DECISIONS, f"{text} {early} ms before its time")
+            raise Violation(DECISIONS, f"{text} {early} ms too early")

@@ -36,7 +36,7 @@ class RingModel:
                 before = self._versions.get(event.key)
                 if before is not None and event.data != before + 1:
                     text = f"entry {entry.number} makes version {event.data} of ring {event.key}"
-                    raise Violation(RINGS, f"{text} out of version {before}")
+                    raise Violation(RINGS, f"{text} directly after version {before}")
                 self._versions[event.key] = event.data
             elif event.kind == "ring.deleted":
                 self._versions.pop(event.key, None)

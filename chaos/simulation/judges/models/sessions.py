@@ -46,7 +46,7 @@ class SessionModel:
         elif isinstance(reply, SessionGone | UnknownSession):
             gone = reply.fields.get("session", reply.fields.get("id"))
             if isinstance(gone, int) and self.lives(gone, entry.clock):
-                text = f"entry {entry.number} takes session {gone} for gone, which ends at"
+                text = f"entry {entry.number} reports session {gone} as gone, but it ends at"
                 raise Violation(LEASES, f"{text} {self._expires[gone]} ms: {entry.clock} ms now")
 
     def _open(self, entry: Entry, number: int, ttl: int) -> None:
@@ -59,7 +59,7 @@ class SessionModel:
     def _kept(self, entry: Entry, number: int | str, left: int | None) -> None:
         lives = isinstance(number, int) and self.lives(number, entry.clock)
         if lives != (left is not None):
-            state = "lives" if lives else "is over"
+            state = "is open" if lives else "has ended"
             text = f"entry {entry.number} answers {left} for session {number}, which {state}"
             raise Violation(LEASES, text)
         if not lives or not isinstance(number, int):
@@ -75,14 +75,16 @@ class SessionModel:
 
     def _end(self, entry: Entry, number: int, reason: str) -> None:
         if number not in self._expires:
-            raise Violation(LEASES, f"entry {entry.number} ends session {number}: there is none")
+            raise Violation(
+                LEASES, f"entry {entry.number} ends session {number}, which is not open"
+            )
         if reason == "expired":
             self._due.over(entry, ("session", number))
         else:
             command = None if entry.envelope is None else entry.envelope.command
             asked = isinstance(command, CloseSession) and command.id == number
             if not asked or not entry.fresh:
-                text = f"entry {entry.number} ends session {number} ({reason}), and nobody asked"
+                text = f"entry {entry.number} ends session {number} ({reason}) without a request"
                 raise Violation(LEASES, text)
             self._due.drop(("session", number))
         del self._expires[number]

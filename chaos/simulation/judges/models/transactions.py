@@ -130,23 +130,27 @@ class TransactionModel:
         known = self._known(entry, command.id)
         for name in command.votes:
             if name in known.rolled_back:
-                text = f"entry {entry.number} takes a vote of {name} in transaction {command.id},"
+                text = f"entry {entry.number} accepts a vote of {name} in transaction {command.id},"
                 raise Violation(DECISIONS, f"{text} which it has rolled back")
         if all(known.votes.get(name, "") == vote for name, vote in command.votes.items()):
             return
         if not self._is_open(entry, known):
-            text = f"entry {entry.number} takes a vote of transaction {command.id}, which is over"
+            text = (
+                f"entry {entry.number} accepts a vote of transaction {command.id}, which has ended"
+            )
             raise Violation(DECISIONS, text)
         for name, vote in command.votes.items():
             if known.votes.get(name, "") not in (None, vote):
-                text = f"entry {entry.number} takes the vote {vote} of {name} in transaction"
-                raise Violation(DECISIONS, f"{text} {command.id}, who voted otherwise or has none")
+                text = f"entry {entry.number} accepts the vote {vote} of {name} in transaction"
+                raise Violation(
+                    DECISIONS, f"{text} {command.id}: conflicting vote or unknown voter"
+                )
             known.votes[name] = vote
 
     def _known(self, entry: Entry, number: int) -> _Transaction:
         known = self._all.get(number)
         if known is None:
-            text = f"entry {entry.number} speaks of transaction {number}, which was never begun"
+            text = f"entry {entry.number} refers to transaction {number}, which was never begun"
             raise Violation(DECISIONS, text)
         return known
 
@@ -170,7 +174,7 @@ class TransactionModel:
         if missing:
             return f"without the votes of {', '.join(missing)}"
         if not self._is_open(entry, known):
-            return f"its time was over at {known.deadline} ms, or its session is"
+            return f"it timed out at {known.deadline} ms, or its session ended"
         failed = self._failed(entry, known, unsure=True)
         if failed is not None:
             return f"the guard on {failed.words()} did not hold"
@@ -183,7 +187,7 @@ class TransactionModel:
             return None
         if isinstance(command, BeginTransaction) and number == self._newest and known.auto:
             return None
-        return "nobody asked for it"
+        return "no command requested it"
 
     def _failed(self, entry: Entry, known: _Transaction, *, unsure: bool) -> Guard | None:
         """Return the first guard that fails in the model after this entry's events.
@@ -219,21 +223,21 @@ class TransactionModel:
         if reason == "session-gone":
             session = known.session
             gone = session is not None and not self._sessions.lives(session, entry.clock)
-            return None if gone else "its session lives"
+            return None if gone else "its session is open"
         if reason == "guard":
             if any(vote != "commit" for vote in known.votes.values()):
-                return "it was not to be committed yet"
+                return "not all participants have voted commit"
             failed = self._failed(entry, known, unsure=False)
             return None if failed is not None else "all guards held"
         if reason == "vote":
-            return None if "abort" in known.votes.values() else "nobody voted so"
+            return None if "abort" in known.votes.values() else "no participant voted abort"
         if reason == "rollback":
             if isinstance(command, RollbackTransaction) and command.id == number:
                 return None
             named = known.named or ("", "")
             if isinstance(command, SimpleRollback) and command.key == named[0]:
-                return None if command.prepared in (None, named[1]) else "not of this value"
-            return "nobody asked for it"
+                return None if command.prepared in (None, named[1]) else "the value differs"
+            return "no command requested it"
         return "no cause"
 
     def _check_reply(self, entry: Entry) -> None:

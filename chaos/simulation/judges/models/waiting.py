@@ -178,7 +178,9 @@ class WaitQueues:
     def serve(self, entry: Entry, name: str, place: Waiter, data: LockGranted) -> None:
         """Check and record a grant to a waiter."""
         if not self.passes(entry, name, place.holder, place):
-            text = f"entry {entry.number} grants {name} to {data.reply.owner}, who is not the first"
+            text = (
+                f"entry {entry.number} grants {name} to {data.reply.owner}, which is not the head"
+            )
             raise Violation(ONE_HOLDER, f"{text} of its queue")
         if place.together:
             self._served.setdefault(place, set()).add(name)
@@ -194,7 +196,7 @@ class WaitQueues:
         if place is None or self._served.pop(place) != data.reply.tokens.keys():
             names = ", ".join(data.reply.tokens)
             text = f"entry {entry.number} answers {data.reply.owner} with {names}, which is not"
-            raise Violation(ONE_HOLDER, f"{text} what he was given")
+            raise Violation(ONE_HOLDER, f"{text} the set of granted locks")
         self._answer(entry, place, data.requests)
 
     def check_whole(self, entry: Entry) -> None:
@@ -206,12 +208,12 @@ class WaitQueues:
     def _answer(self, entry: Entry, place: Waiter, requests: tuple[RequestId, ...]) -> None:
         client, names = place.holder[2], ", ".join(place.names)
         if tuple(place.asked) != requests:
-            text = f"entry {entry.number} grants {names} to {requests}, not all that wait there"
+            text = f"entry {entry.number} grants {names} to {requests}, not to all joined requests"
             raise Violation(ONE_HOLDER, text)
         for request in requests:
             ends = self._due.deadline(_key(place, request))
             if ends is None or ends <= entry.clock:
-                text = f"entry {entry.number} grants {names} to {client}, whose wait was over"
+                text = f"entry {entry.number} grants {names} to {client} after its wait expired"
                 raise Violation(LEASES, text)
             self._due.drop(_key(place, request))
 

@@ -57,5 +57,5 @@ class CheckQuorum(Observer):
                 if voter == member or self._heard.get((voter, member), since) > time - timeout
             ]
             if 2 * len(heard) <= len(voters):
-                text = f"{member} leads and heard nothing of a majority for {timeout:.1f} s"
+                text = f"{member} still leads without contact to a majority for {timeout:.1f} s"
                 raise Violation(LIVENESS, text)

@@ -108,7 +108,7 @@ class ClusterTime(Observer):
             most = max(ran, 0.0) * 1000 * (1 + RATE_ERROR) + MAX_STEP + SLACK
             if stamp - leadership.newest[1] > most:
                 text = (
-                    f"{leader} was stopped and lets {stamp - leadership.newest[1]} ms pass at once"
+                    f"{leader} was paused and lets {stamp - leadership.newest[1]} ms pass at once"
                 )
                 raise Violation(LEASES, text)
         leadership.newest, leadership.stopped, leadership.stretches = (time, stamp), 0, 0

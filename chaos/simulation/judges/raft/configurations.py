@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.raft.membership import format_members
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import CONFIGURATION
@@ -84,7 +85,8 @@ class Configurations(Observer):
             raise Violation(SAFETY, text)
         known = self._logs.configurations
         if len(_voter_incarnations(known[before]) ^ _voter_incarnations(known[at])) > 1:
-            text = f"{leads} of {format_members(known[at])}; {before[0]} has {format_members(known[before])}"
+            new, old = format_members(known[at]), format_members(known[before])
+            text = f"{leads} of {new}; {before[0]} has {old}"
             raise Violation(SAFETY, text)
 
     def _before(self, member: str) -> _EntryId | None:
@@ -107,7 +109,8 @@ class Configurations(Observer):
         at = self._applied(index)
         if at is not None and configuration != self._logs.configurations[at]:
             text = (
-                f"{member} has a snapshot of entry {index} that says {format_members(configuration)};"
+                f"{member} has a snapshot of entry {index} that says"
+                f" {format_members(configuration)};"
                 f" entry {at[0]} says {format_members(self._logs.configurations[at])}"
             )
             raise Violation(SAFETY, text)

@@ -18,30 +18,30 @@ SAFETY = "state machine safety"
 class Durability:
     """Reader that checks each entry when it is first applied."""
 
-    def __init__(self, logs: Logs, disks: DurableJournals) -> None:
+    def __init__(self, logs: Logs, journals: DurableJournals) -> None:
         self._logs = logs
-        self._disks = disks
+        self._journals = journals
 
     def read(self, entry: Entry) -> None:
         index, term = entry.number, entry.term
-        if not entry.last or not self._disks.refresh():
+        if not entry.last or not self._journals.refresh():
             return
-        lacking = self._disks.lacking(index, lambda durable: durable.holds(index, term))
+        lacking = self._journals.lacking(index, lambda durable: durable.holds(index, term))
         if lacking is not None:
-            text = f"entry {index} of term {term} is applied, and durable on {lacking} only"
+            text = f"entry {index} of term {term} is applied but durable on {lacking} only"
             raise Violation(DURABILITY, text)
         own = self._logs.first_led(entry.member)
         if own is not None and own[1] > term:
             self._check_own(entry, own)
-        self._disks.passed(index)
+        self._journals.passed(index)
 
     def _check_own(self, entry: Entry, own: tuple[int, int]) -> None:
-        """Check that older entries commit only with the leader's own first one (Raft, §5.4.2)."""
-        lacking = self._disks.lacking(own[0], lambda durable: durable.holds(*own))
+        """Check that older entries commit only with the leader's own first entry (Raft, §5.4.2)."""
+        lacking = self._journals.lacking(own[0], lambda durable: durable.holds(*own))
         if lacking is not None:
             text = (
                 f"{entry.member} leads term {own[1]} and applies entry {entry.number} of term"
-                f" {entry.term} before its own first one, {own[0]}, is durable on more than"
+                f" {entry.term} before its own first entry, {own[0]}, is durable on more than"
                 f" {lacking}"
             )
             raise Violation(SAFETY, text)

@@ -42,8 +42,10 @@ class ElectionSafety(Observer):
         life = self._lives.get(member, 0)
         led = self._leaders.get(term)
         if led is not None:
-            other = f"{led[0]} (life {led[1]})"
-            raise Violation(ELECTIONS, f"{other} led term {term}, now {member} (life {life}) does")
+            other = f"{led[0]} (process {led[1]})"
+            raise Violation(
+                ELECTIONS, f"{other} led term {term}, now {member} (process {life}) does"
+            )
         self._leaders[term] = (member, life)
 
 
@@ -53,29 +55,29 @@ class Votes(Observer):
     Must receive each event after `DurableJournals`.
     """
 
-    def __init__(self, logs: Logs, disks: DurableJournals) -> None:
+    def __init__(self, logs: Logs, journals: DurableJournals) -> None:
         self._logs = logs
-        self._disks = disks
+        self._journals = journals
         self._leaders: set[tuple[str, int]] = set()
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
-        if role != "leader" or (member, term) in self._leaders or not self._disks.refresh():
+        if role != "leader" or (member, term) in self._leaders or not self._journals.refresh():
             return
         self._leaders.add((member, term))
 
         def voted(durable: DurableJournal) -> bool:
             return durable.damaged or durable.votes.get(term) == member
 
-        lacking = self._disks.lacking(self._logs.last(member), voted)
+        lacking = self._journals.lacking(self._logs.last(member), voted)
         if lacking is not None:
             text = f"{member} leads term {term} by the durable votes of {lacking}"
             raise Violation(ELECTIONS, text)
 
     def tick(self, time: float, world: Any) -> None:
-        self._disks.refresh()
+        self._journals.refresh()
         for member in world.hosts:
             given: dict[tuple[int | None, int], str] = {}
-            for durable in self._disks.former(member):
+            for durable in self._journals.former(member):
                 for term, vote in durable.votes.items():
                     first = given.setdefault((durable.incarnation, term), vote)
                     if first != vote:

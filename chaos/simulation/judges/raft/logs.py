@@ -87,7 +87,7 @@ class Logs(Observer):
             raise Violation(MATCHING, text)
         before = log.terms[-1]
         if term < before:
-            text = f"{member} appends entry {index} of term {term} behind one of term {before}"
+            text = f"{member} appends entry {index} of term {term} after one of term {before}"
             raise Violation(MATCHING, text)
         self._match(member, index, term, command, before)
         log.terms.append(term)
@@ -102,8 +102,8 @@ class Logs(Observer):
             if command[:1] == CONFIGURATION:
                 self._configured(index, term, command)
             return
-        what = "command" if known[0] != mine[0] else "predecessor's term"
-        text = f"entry {index} of term {term} has another {what} in the log of {member}"
+        what = "command" if known[0] != mine[0] else "previous term"
+        text = f"entry {index} of term {term} has a different {what} in the log of {member}"
         raise Violation(MATCHING, text)
 
     def _configured(self, index: int, term: int, command: bytes) -> None:
@@ -112,14 +112,14 @@ class Logs(Observer):
     def cut(self, time: float, member: str, index: int) -> None:
         leads = self._leads.get(member)
         if leads is not None:
-            text = f"{member} leads term {leads} and cuts its log at entry {index}"
+            text = f"{member} leads term {leads} and truncates its log at entry {index}"
             raise Violation(APPEND_ONLY, text)
         log = self._logs.get(member)
         if log is None:
             return
         term = log.term_at(index)
         if term is not None and self.is_applied(index, term):
-            text = f"{member} cuts entry {index} of term {term}, which was applied"
+            text = f"{member} truncates entry {index} of term {term}, which was applied"
             raise Violation(SAFETY, text)
         if index <= log.first:
             del self._logs[member]
@@ -128,13 +128,13 @@ class Logs(Observer):
 
     def reset(self, time: float, member: str, index: int, term: int, kept: bool) -> None:
         if not self.is_applied(index, term):
-            text = f"{member} begins its log behind entry {index} of term {term}: nobody applied it"
+            text = f"{member} resets its log to unapplied entry {index} of term {term}"
             raise Violation(SAFETY, text)
         log = self._logs.get(member)
         held = log is not None and log.term_at(index) == term
         if log is not None and held and not kept and log.last > index:
             text = (
-                f"{member} has entry {index} of term {term} and loses those behind it, up to"
+                f"{member} has entry {index} of term {term} and loses the later ones, up to"
                 f" {log.last}, at a snapshot"
             )
             raise Violation(MATCHING, text)

@@ -36,8 +36,8 @@ class Membership(Observer):
             held = raft.history.at(raft.applied)
             if mine is not None and held != mine:
                 text = (
-                    f"{name} has applied entry {raft.applied} and goes by {format_members(held)}; entry"
-                    f" {index} says {format_members(mine)}"
+                    f"{name} has applied entry {raft.applied} and uses {format_members(held)};"
+                    f" entry {index} says {format_members(mine)}"
                 )
                 raise Violation(SAFETY, text)
 

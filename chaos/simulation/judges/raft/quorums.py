@@ -114,6 +114,6 @@ class DurableJournals(Observer):
         """Note that all entries up to `index` have been checked."""
         if index - self._forgotten > 2 * ENTRIES_KEPT:
             self._forgotten = index - ENTRIES_KEPT
-            for disks in self._all.values():
-                for durable in disks:
+            for journals in self._all.values():
+                for durable in journals:
                     durable.forget(self._forgotten)

@@ -41,12 +41,12 @@ class Reads(Observer):
         floor = self._newest[before - 1] if before else 0
         if index < floor:
             text = (
-                f"{member} answers a read at entry {index} that was asked at {asked:.6f}, when"
+                f"{member} serves a read at entry {index} that started at {asked:.6f}, when"
                 f" entry {floor} was acknowledged"
             )
             raise Violation(READS, text)
         if index > self._at.get(member, 0):
-            text = f"{member} answers a read at entry {index}, with {self._at.get(member)} applied"
+            text = f"{member} serves a read at entry {index}, with {self._at.get(member)} applied"
             raise Violation(READS, text)
         self._known(time, index)
 

@@ -73,7 +73,7 @@ class Bounds(Observer):
                     self.most[what] = size
                     limit = round(LIMITS[what] * self._scale)
                     if size > limit:
-                        text = f"{name} has {size} {what}, and may have {limit}"
+                        text = f"{name} has {size} {what}; the limit is {limit}"
                         raise Violation(BOUNDS, text)
 
     def ended(self, time: float, world: Any) -> None:
@@ -85,7 +85,7 @@ class Bounds(Observer):
                 if sizes[what] > most * self._scale
             }
             if left:
-                text = f"{name} is at rest, and has still {left}"
+                text = f"{name} is idle but still holds {left}"
                 raise Violation(BOUNDS, text)
 
 

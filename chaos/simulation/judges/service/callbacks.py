@@ -43,7 +43,7 @@ class Callbacks(Observer):
             key = (command.id, command.participant)
             if key in self._wanted and key not in self._answered:
                 text = f"entry {entry.number} acknowledges transaction {command.id} for"
-                raise Violation(DECISIONS, f"{text} {command.participant}, who never said so")
+                raise Violation(DECISIONS, f"{text} {command.participant} without a 2xx response")
 
     def notified(
         self, time: float, member: str, message: dict[str, Any], status: int | None
@@ -54,10 +54,10 @@ class Callbacks(Observer):
                 self._answered.add((number, message["participant"]))
             return
         if decision != self._decisions.decided(number):
-            text = f"{member} tells {decision} of transaction {number}; decided is"
+            text = f"{member} sends {decision} for transaction {number}; the decision is"
             raise Violation(DECISIONS, f"{text} {self._decisions.decided(number)}")
         if self._world.hosts[member].node.raft.role != LEADER:
-            text = f"{member} tells what was decided of transaction {number}, and does not lead"
+            text = f"{member} sends the decision of transaction {number} but is not the leader"
             raise Violation(DECISIONS, text)
 
     def ended(self, time: float, world: Any) -> None:
@@ -66,5 +66,6 @@ class Callbacks(Observer):
         for (number, name), callback in transactions.callbacks.table.rows.items():
             decided = transactions.table.rows[number].decision
             if decided is not None and callback.due + MAX_DELAY < now:
-                text = f"{name} waits since {callback.due} ms to be told of transaction {number}"
-                raise Violation("liveness", f"{text} ({decided}); it is {now} ms now")
+                text = f"{name} has waited since {callback.due} ms for the callback of"
+                text += f" transaction {number} ({decided})"
+                raise Violation("liveness", f"{text}; it is {now} ms now")

@@ -123,7 +123,7 @@ class Disconnects(Observer):
             for lock in getattr(command, "names", None) or (command.name,):
                 place = queues.place(lock, holder)
                 if place is None or request not in place[1].requests():
-                    text = f"{name} lets {command.owner} wait for {lock}, who is in no queue"
+                    text = f"{name} lets {command.owner} wait for {lock} outside any queue"
                     raise Violation(ANSWERS, text)
 
     def _is_over(self, time: float, world: Any, abandoned: _Abandoned) -> bool:
@@ -154,7 +154,9 @@ class Disconnects(Observer):
         if what == "holds" and (granted < abandoned.known or is_late):
             return True
         if what is not None:
-            text = f"{owner} {what} {name} at {line.node}, and went away at {abandoned.time:.3f}"
+            text = (
+                f"{owner} {what} {name} at {line.node} after disconnecting at {abandoned.time:.3f}"
+            )
             raise Violation(ANSWERS, text)
         self.left += 1
         return True

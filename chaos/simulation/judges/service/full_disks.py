@@ -66,7 +66,9 @@ class FullDisks(Observer):
             raise Violation(BOUNDS, text)
         since = self._most.get(member)
         if since is not None and _knows(self._world, member, time - since - REPORT_DELAY):
-            text = f"{member} leads, most disks are full since {since:.3f}, and it appends entry"
+            text = (
+                f"{member} leads, most disks have been full since {since:.3f}, and it appends entry"
+            )
             raise Violation(BOUNDS, f"{text} {index}")
 
     def tick(self, time: float, world: Any) -> None:
@@ -80,8 +82,8 @@ class FullDisks(Observer):
             if raft.log.full and _can_transfer(world, name, raft):
                 could[name, raft.term] = since = self._could.get((name, raft.term), time)
                 if time - since > TRANSFER_TIMEOUT:
-                    text = f"the disk of {name} is full since {since:.3f}, and it leads all the"
-                    raise Violation(LIVENESS, f"{text} same, though others have room")
+                    text = f"the disk of {name} has been full since {since:.3f}, but it still leads"
+                    raise Violation(LIVENESS, f"{text} although others have space")
         self._could, self._most = could, most
 
 

@@ -40,7 +40,7 @@ class FeatureLevels(Observer):
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
         known = self._world.hosts[member].runs.highest
         if TOO_OLD in why and known >= self._risen:
-            text = f"{member} knows feature level {known}, no log has a higher one, and it says"
+            text = f"{member} supports feature level {known}, which no log exceeds, but exits"
             raise Violation(SAFETY, f"{text}: {why}")
         at, before = self._ended.get(member, (0.0, 0))
         self._ended[member] = (time, max(known, before) if time - at < REPORT_LIFETIME else known)
@@ -60,7 +60,9 @@ class FeatureLevels(Observer):
             raise Violation(SAFETY, f"{says}, which needs {needed}")
         for name in sorted(node.raft.history.current.members):
             if self._knew(time, name) < needed:
-                raise Violation(SAFETY, f"{says}, which raises it to {needed}: {name} knows less")
+                raise Violation(
+                    SAFETY, f"{says}, which raises it to {needed}: {name} lacks support"
+                )
         self._risen = max(self._risen, needed)
         self._raises[index, term] = needed
 
@@ -85,5 +87,5 @@ class FeatureLevels(Observer):
         known = min(member.runs.highest for member in world.members.values())
         for name, member in world.members.items():
             if member.machine.level != known:
-                text = f"every member knows feature level {known}, and {name} has a log of level"
+                text = f"every member supports feature level {known}, and {name} has a log of level"
                 raise Violation(SAFETY, f"{text} {member.machine.level}")

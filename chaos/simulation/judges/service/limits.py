@@ -53,17 +53,17 @@ class Limits(Observer):
         given = sizes.window + sum(load)  # a batch takes a number after those of its commands
         short, long = member.node.raft._queue._queues
         for what, size, limit in (
-            ("commands without an outcome", load[0], sizes.in_flight),
-            ("urgent commands without an outcome", load[1], sizes.in_flight),
-            ("numbers given out", window if load[0] or load[1] else 0, given),
+            ("pending commands", load[0], sizes.in_flight),
+            ("pending priority commands", load[1], sizes.in_flight),
+            ("request numbers in use", window if load[0] or load[1] else 0, given),
             ("acquires", len(gateway.acquires), sizes.waiting),
             ("reads", gateway.reading._asking, sizes.waiting),
             ("waits for a revision", gateway.reading._waiting, sizes.waiting),
             ("proposals", len(long), sizes.queue),
-            ("urgent proposals", len(short), sizes.queue),
+            ("priority proposals", len(short), sizes.queue),
         ):
             if size >= limit:
                 self.met.add(what)
                 if size > limit:
-                    text = f"{name} has {size} {what}, and may have {limit}"
+                    text = f"{name} has {size} {what}; the limit is {limit}"
                     raise Violation(BOUNDS, text)

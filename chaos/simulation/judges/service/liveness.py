@@ -64,14 +64,14 @@ class Liveness(Observer):
             self._since = time
         if self._since is None or time - self._since < SETTLED:
             return
-        calm = f"the cluster is left alone since {self._since:.3f}"
+        calm = f"the cluster has been healthy since {self._since:.3f}"
         leader = world.leader()
         if leader is None:
             raise Violation(LIVENESS, f"{calm} and has no leader; {world.describe()}")
         for begun, line in self._open.values():
             waits = time - max(begun, self._since + SETTLED)
             if waits > RESPONSE_TIME + float(line.arguments.get("wait", 0)):
-                text = f"{calm}, and {line.kind} of {line.client} at {line.node} waits since"
+                text = f"{calm}, and {line.kind} of {line.client} at {line.node} has waited since"
                 raise Violation(LIVENESS, f"{text} {begun:.3f}")
         self._check_leases(time, self._since, world)
 
@@ -82,7 +82,7 @@ class Liveness(Observer):
         passed = (time - self._entry[0]) * (1 - RATE_ERROR) - EXPIRY_DELAY - MARGIN
         first = self._due.first()
         if first is not None and first[1] < self._entry[1] + passed * 1000:
-            text = f"{first[0]} was due at {first[1]} ms, and no entry has carried the time"
+            text = f"{first[0]} was due at {first[1]} ms, but no entry has fired it"
             raise Violation(LEASES, f"{text} by {time:.3f}")
 
 

@@ -35,4 +35,4 @@ class PeerIdentity(Observer):
         node = self._world.hosts[member].node
         for name, link in ({} if node is None else node._net._links).items():
             if link.is_linked and (caller := link._transport.peer.host.name) != name:
-                raise Violation(STRANGERS, f"{member} takes {caller} for {name}")
+                raise Violation(STRANGERS, f"{member} authenticated {caller} as {name}")

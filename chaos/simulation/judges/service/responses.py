@@ -34,13 +34,13 @@ class Responses(Observer):
 
     def invoked(self, time: float, line: Invoke) -> None:
         if line.id in self._open:
-            raise Violation(ANSWERS, f"{line.id} is begun twice")
+            raise Violation(ANSWERS, f"{line.id} is invoked twice")
         self._open[line.id] = _Pending(time, line)
 
     def completed(self, time: float, line: Result) -> None:
         pending = self._open.pop(line.id, None)
         if pending is None:
-            raise Violation(ANSWERS, f"{line.id} hears {line.outcome}, and asked nothing any more")
+            raise Violation(ANSWERS, f"{line.id} completes as {line.outcome} but is not pending")
         took = time - pending.at
         wait = float(pending.line.arguments.get("wait", 0))
         most = 2 * (PATIENCE + wait) + CONNECTING
@@ -49,8 +49,9 @@ class Responses(Observer):
             raise Violation(ANSWERS, f"{text}, more than {most:.3f}")
         silent = line.outcome == "unknown" and line.status is None
         if silent and not wait and pending.undisturbed and took >= MIN_WAIT:
-            text = f"{pending.line.node} leaves {pending.line.kind} of {pending.line.client} unanswered"
-            raise Violation(ANSWERS, f"{text} for {took:.3f} s, though nothing is wrong with it")
+            request = pending.line
+            text = f"{request.node} leaves {request.kind} of {request.client} unanswered"
+            raise Violation(ANSWERS, f"{text} for {took:.3f} s, although it is healthy")
 
     def started(self, time: float, member: str, life: int) -> None:
         self._disturb(member)
@@ -77,4 +78,4 @@ class Responses(Observer):
     def ended(self, time: float, world: Any) -> None:
         if self._open:
             names = ", ".join(sorted(self._open)[:5])
-            raise Violation(ANSWERS, f"{len(self._open)} requests have no answer: {names}")
+            raise Violation(ANSWERS, f"{len(self._open)} requests have no response: {names}")

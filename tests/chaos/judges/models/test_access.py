@@ -50,7 +50,7 @@ def as_if(reply: Any) -> Any:
     return tamper
 
 
-def test_what_is_allowed_and_what_is_refused(log: Log) -> None:
+def test_correct_access_decisions_are_valid(log: Log) -> None:
     assert isinstance(log.apply(acquire("a1"), caller=ANN).reply, Granted)
     assert isinstance(log.apply(acquire("b"), caller=ANN).reply, RaftcoordError)
     assert isinstance(log.apply(acquire("a1"), caller=("ann", "old")).reply, RaftcoordError)
@@ -62,22 +62,22 @@ def test_what_is_allowed_and_what_is_refused(log: Log) -> None:
 @pytest.mark.parametrize(
     ("caller", "name", "words"),
     [
-        (ANN, "b", "who may not, to b"),
-        (("ann", "old"), "a1", "by a credential that stands for nobody"),
-        (("", ""), "a1", "for nobody, by a credential"),
+        (ANN, "b", "without permission for b"),
+        (("ann", "old"), "a1", "with an invalid credential"),
+        (("", ""), "a1", "as anonymous with an invalid"),
     ],
 )
-def test_what_is_done_all_the_same(log: Log, caller: Any, name: str, words: str) -> None:
+def test_forbidden_command_is_executed(log: Log, caller: Any, name: str, words: str) -> None:
     with expect_violation(ACCESS, words):
         log.apply(acquire(name), caller=caller, tamper=as_if(Granted(name, 1, "w", None, 60_000)))
 
 
-def test_the_last_admin_goes(log: Log) -> None:
-    with expect_violation(ACCESS, "nobody can change access any more"):
+def test_last_admin_is_removed(log: Log) -> None:
+    with expect_violation(ACCESS, "no administrator is left"):
         log.apply(PutIdentity("root", ()), caller=ROOT, tamper=as_if(AccessChanged("root")))
 
 
-def test_a_wait_ends_with_its_right(log: Log) -> None:
+def test_wait_ends_with_its_right(log: Log) -> None:
     log.apply(acquire("a1"), caller=ROOT)
     log.apply(acquire("a1", 9_000), caller=ANN)
     log.apply(PutIdentity("ann", ()), caller=ROOT)
@@ -86,18 +86,18 @@ def test_a_wait_ends_with_its_right(log: Log) -> None:
 
 
 @pytest.mark.parametrize(("name", "fine"), [("a1", True), ("b", False)])
-def test_what_a_door_answers(log: Log, name: str, fine: bool) -> None:
+def test_responses_are_checked_against_permissions(log: Log, name: str, fine: bool) -> None:
     asked = {"name": name, "credential": "a.secret"}
     log.judges.invoked(1.0, Invoke(1, "c-1", "c", "n1", "rights.read", asked))
     answer = Result(2, "c-1", "ok", 200, None, log.index, {}, None)
     if fine:
         log.judges.completed(1.1, answer)
     else:
-        with expect_violation(ACCESS, "the caller may not hear it since"):
+        with expect_violation(ACCESS, "the caller lacks permission"):
             log.judges.completed(1.1, answer)
 
 
-def test_before_it_begins_nobody_is_judged() -> None:
+def test_everything_is_allowed_until_access_is_enabled() -> None:
     log = Log()
     log.apply(PutRole("some", ()))
     assert isinstance(log.apply(acquire("b")).reply, Granted)

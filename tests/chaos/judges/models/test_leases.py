@@ -31,7 +31,7 @@ def log() -> Log:
 # Sessions.
 
 
-def test_sessions_that_live_and_end_are_fine(log: Log) -> None:
+def test_sessions_that_live_and_end_are_valid(log: Log) -> None:
     log.apply(OpenSession(2_000))
     log.apply(KeepAlive((1, 2, 9, "?")))
     log.idle(2_500)
@@ -42,23 +42,19 @@ def test_sessions_that_live_and_end_are_fine(log: Log) -> None:
     log.idle(5_000)
 
 
-def test_a_session_that_expires_too_early(log: Log) -> None:
+def test_session_that_expires_too_early(log: Log) -> None:
     event = Event("session.ended", "1", SessionEvent("expired"))
-    with expect_violation(
-        "leases", "session 1 ends in entry 2, at 500 ms, 2501 ms before its time"
-    ):
+    with expect_violation("leases", "session 1 ends in entry 2, at 500 ms, 2501 ms too early"):
         log.apply(AdvanceClock(1), after=499, seq=0, tamper=lambda it: with_events(it, event))
 
 
-def test_a_session_that_does_not_expire(log: Log) -> None:
+def test_session_that_does_not_expire(log: Log) -> None:
     log.idle(2_500)
-    with expect_violation(
-        "leases", "session 1 ends at 3001 ms and lives after entry 7, at 3001 ms"
-    ):
+    with expect_violation("leases", "session 1 ends at 3001 ms but survives entry 7, at 3001 ms"):
         log.apply(AdvanceClock(1), after=500, seq=0, tamper=with_events)
 
 
-def test_a_session_that_expires_too_late_for_want_of_an_entry(log: Log) -> None:
+def test_expiring_entry_comes_too_late(log: Log) -> None:
     log.apply(AdvanceClock(1), after=2_200, seq=0)
     with expect_violation(
         "leases", "session 1 was due at 3001 ms; the first entry .* says 4701 ms"
@@ -66,56 +62,56 @@ def test_a_session_that_expires_too_late_for_want_of_an_entry(log: Log) -> None:
         log.apply(AdvanceClock(1), after=2_500, seq=0)
 
 
-def test_a_leader_without_room_may_be_late(log: Log) -> None:
+def test_full_disk_excuses_late_expiry(log: Log) -> None:
     world = World("n1")
     world.hosts["n1"].disk.capacity = 0
     log.judge(DeadlineModel).began(world)
     log.apply(AdvanceClock(1), after=4_500, seq=0)
 
 
-def test_a_new_leader_may_be_later(log: Log) -> None:
+def test_new_leader_may_be_later(log: Log) -> None:
     log.term = 2
     log.apply(OpenSession(2_000), after=5_000)
 
 
-def test_a_session_that_ends_unasked(log: Log) -> None:
+def test_session_that_ends_unasked(log: Log) -> None:
     event = Event("session.ended", "1", SessionEvent("closed"))
-    with expect_violation("leases", r"ends session 1 \(closed\), and nobody asked"):
+    with expect_violation("leases", r"ends session 1 \(closed\) without a request"):
         log.apply(CloseSession(2), tamper=lambda it: with_events(it, event))
 
 
-def test_a_session_that_ends_twice(log: Log) -> None:
+def test_session_that_ends_twice(log: Log) -> None:
     log.apply(CloseSession(1))
     event = Event("session.ended", "1", SessionEvent("closed"))
-    with expect_violation("leases", "ends session 1: there is none"):
+    with expect_violation("leases", "ends session 1, which is not open"):
         log.apply(CloseSession(1), tamper=lambda it: with_events(it, event))
 
 
 @pytest.mark.parametrize(
     ("answer", "words"),
     [
-        ((None, None), "answers None for session 1, which lives"),
-        ((3_000, 5), "answers 5 for session 2, which is over"),
+        ((None, None), "answers None for session 1, which is open"),
+        ((3_000, 5), "answers 5 for session 2, which has ended"),
         ((2_999, None), "renews session 1 for 2999 ms of 3000 ms"),
     ],
 )
-def test_keepalives_that_are_answered_otherwise(
+def test_keepalives_that_are_answered_differently(
     log: Log, answer: tuple[int | None, ...], words: str
 ) -> None:
     with expect_violation("leases", words):
         log.apply(KeepAlive((1, 2)), tamper=lambda it: with_reply(it, KeptAlive(answer)))
 
 
-def test_a_living_session_is_taken_for_gone(log: Log) -> None:
+def test_open_session_is_reported_as_gone(log: Log) -> None:
     gone = SessionGone("gone", session=1)
-    with expect_violation("leases", "takes session 1 for gone"):
+    with expect_violation("leases", "reports session 1 as gone"):
         log.apply(
             AcquireLock("x", "a", 1),
             tamper=lambda it: with_reply(with_events(it), gone),
         )
 
 
-def test_an_id_that_is_given_again(log: Log) -> None:
+def test_id_that_is_reused(log: Log) -> None:
     with expect_violation("leases", "opens session 1 again"):
         log.apply(
             OpenSession(3_000),
@@ -141,7 +137,7 @@ def clocks() -> ClusterTime:
     return judge
 
 
-def test_time_that_keeps_pace_is_fine(clocks: ClusterTime) -> None:
+def test_time_that_keeps_pace_is_valid(clocks: ClusterTime) -> None:
     clocks.appended(10.5, "n1", 2, 1, b"\2" + bytes(8) + b"members, of the time before")
     clocks.appended(10.5, "n1", 3, 1, entry(1_500))
     clocks.appended(10.6, "n2", 3, 1, entry(1_500))
@@ -161,7 +157,7 @@ def test_time_that_leaps_with_a_new_leader(clocks: ClusterTime) -> None:
         clocks.appended(12.0, "n2", 2, 2, entry(4_000))
 
 
-def test_a_new_leader_need_not_count_the_time_without_one(clocks: ClusterTime) -> None:
+def test_new_leader_need_not_count_the_time_without_one(clocks: ClusterTime) -> None:
     clocks.role(11, "n2", "leader", 2)
     clocks.appended(20.0, "n2", 2, 2, entry(1_000))
     clocks.appended(21.0, "n2", 3, 2, entry(2_000))
@@ -172,15 +168,15 @@ def test_time_that_stands_still(clocks: ClusterTime) -> None:
         clocks.appended(11.0, "n1", 2, 1, entry(1_100))
 
 
-def test_a_leader_that_was_stopped_goes_on_with_one_step(clocks: ClusterTime) -> None:
+def test_pause_may_add_one_clock_step(clocks: ClusterTime) -> None:
     _stop(clocks, 10.1, 13.0)
     clocks.appended(13.1, "n1", 2, 1, entry(1_580))
     clocks.appended(14.1, "n1", 3, 1, entry(2_580))
 
 
-def test_a_leader_that_was_stopped_makes_up_for_it(clocks: ClusterTime) -> None:
+def test_pause_is_counted_in_full(clocks: ClusterTime) -> None:
     _stop(clocks, 10.1, 13.0)
-    with expect_violation("leases", "was stopped and lets 3100 ms pass at once"):
+    with expect_violation("leases", "was paused and lets 3100 ms pass at once"):
         clocks.appended(13.1, "n1", 2, 1, entry(4_100))
 
 

@@ -70,7 +70,7 @@ def granted(event: Event, **changed: object) -> Event:
 # Valid behaviour.
 
 
-def test_all_a_lock_goes_through_is_fine(log: Log, held: int) -> None:
+def test_lock_lifecycle_is_valid(log: Log, held: int) -> None:
     log.apply(RefreshLock("x", "a", held))
     log.apply(RefreshLock("x", "b", held))
     log.apply(ReleaseLock("x", "a", held))
@@ -90,7 +90,7 @@ def test_all_a_lock_goes_through_is_fine(log: Log, held: int) -> None:
     log.apply(acquire("s", "b"), after=501)
 
 
-def test_what_a_session_holds_and_waits_for_is_fine(log: Log) -> None:
+def test_session_locks_and_waits_are_valid(log: Log) -> None:
     first, second = session(log, 3_000), session(log)
     log.apply(AcquireLock("x", "a", first))
     log.apply(AcquireLock("x", "b", second, 400, 5_000))
@@ -104,7 +104,7 @@ def test_what_a_session_holds_and_waits_for_is_fine(log: Log) -> None:
     log.apply(LeaveRing("r", "m"))
 
 
-def test_a_place_that_is_over_is_taken_anew_at_the_end(log: Log, held: int) -> None:
+def test_expired_waiter_rejoins_at_the_tail(log: Log, held: int) -> None:
     log.apply(acquire("x", "e", wait=100))
     log.apply(acquire("x", "e", wait=60_000), after=100)
     log.apply(acquire("x", "f", wait=60_000))
@@ -117,7 +117,7 @@ def test_a_place_that_is_over_is_taken_anew_at_the_end(log: Log, held: int) -> N
 # Violations.
 
 
-def test_a_token_that_was_there_before(log: Log, held: int) -> None:
+def test_token_is_reused(log: Log, held: int) -> None:
     with expect_violation("tokens", f"with token {held} after {held}"):
         log.apply(
             acquire("y", "a"),
@@ -137,18 +137,18 @@ def test_two_hold_a_lock(log: Log) -> None:
         )
 
 
-def test_the_second_of_a_queue_is_granted(log: Log, held: int) -> None:
+def test_second_of_a_queue_is_granted(log: Log, held: int) -> None:
     def second(applied: Applied) -> Applied:
         released, first = applied.events
         request = replace(first.data.requests[0], seq=3)
         data = LockGranted((request,), replace(first.data.reply, owner="c"))
         return with_events(applied, released, Event("lock.granted", "x", data))
 
-    with expect_violation("one holder", "to c, who is not the first"):
+    with expect_violation("one holder", "to c, which is not the head"):
         log.apply(ReleaseLock("x", "a", held), tamper=second)
 
 
-def test_somebody_passes_the_queue(log: Log, held: int) -> None:
+def test_client_overtakes_the_queue(log: Log, held: int) -> None:
     def passed(applied: Applied) -> Applied:
         gone = Event("lock.released", "x", LockReleased(held, None, "a", "expired"))
         mine = RequestId("n1", 1, 99)
@@ -157,84 +157,84 @@ def test_somebody_passes_the_queue(log: Log, held: int) -> None:
         return with_result(applied, reply, gone, grant)
 
     log.time += 998
-    with expect_violation("one holder", "past its queue"):
+    with expect_violation("one holder", "ahead of its queue"):
         log.apply(acquire("x", "z"), seq=99, tamper=passed)
 
 
-def test_a_grant_that_nobody_asked_for(log: Log) -> None:
+def test_unrequested_grant(log: Log) -> None:
     reply = Granted("x", 50, "z", None, 1_000)
     event = Event("lock.granted", "x", LockGranted((), reply))
-    with expect_violation("one holder", "to z, who did not ask"):
+    with expect_violation("one holder", "to z without a request"):
         log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, *it.events, event))
 
 
-def test_a_grant_in_the_answer_alone(log: Log) -> None:
+def test_grant_reply_without_an_event(log: Log) -> None:
     with expect_violation("one holder", "a grant that did not happen"):
         log.apply(acquire("x", "a"), tamper=with_events)
 
 
-def test_a_release_of_what_is_not_held(log: Log, held: int) -> None:
+def test_release_of_an_unknown_token(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held + 7, None, "a", "released"))
     with expect_violation("one holder", "which does not hold it"):
         log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, event))
 
 
-def test_a_release_that_nobody_asked_for(log: Log, held: int) -> None:
+def test_unrequested_release(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held, None, "a", "released"))
-    with expect_violation("leases", r"\(released\), and nobody asked"):
+    with expect_violation("leases", r"\(released\) without a request"):
         log.apply(acquire("y", "a"), tamper=lambda it: with_events(it, event))
 
 
-def test_a_lease_that_ends_too_early(log: Log, held: int) -> None:
+def test_lease_that_ends_too_early(log: Log, held: int) -> None:
     event = Event("lock.released", "x", LockReleased(held, None, "a", "expired"))
-    with expect_violation("leases", "97 ms before its time"):
+    with expect_violation("leases", "97 ms too early"):
         log.apply(acquire("y", "a"), after=900 + 1, tamper=lambda it: with_events(it, event))
 
 
-def test_a_lease_that_goes_on_after_its_end(log: Log) -> None:
+def test_lease_that_goes_on_after_its_end(log: Log) -> None:
     log.apply(acquire("x", "a"))
-    with expect_violation("leases", "grant 1 ends at 1001 ms and lives"):
+    with expect_violation("leases", "grant 1 ends at 1001 ms but survives"):
         log.apply(OpenSession(5_000), after=1_000, tamper=lambda it: with_events(it, it.events[-1]))
 
 
-def test_a_lease_shorter_than_asked_for(log: Log) -> None:
-    with expect_violation("leases", "for 999 ms; it has 1000 ms"):
+def test_lease_shorter_than_asked_for(log: Log) -> None:
+    with expect_violation("leases", "for 999 ms; expected 1000 ms"):
         log.apply(
             acquire("x", "a"),
             tamper=lambda it: with_events(it, granted(it.events[0], expires_in=999)),
         )
 
 
-def test_a_holder_is_told_that_it_is_none(log: Log, held: int) -> None:
-    with expect_violation("leases", f"whose token {held} lives"):
+def test_valid_holder_is_rejected(log: Log, held: int) -> None:
+    with expect_violation("leases", f"token {held} is valid"):
         log.apply(
             RefreshLock("x", "a", held),
             tamper=lambda it: with_reply(it, NotHolder("no", name="x", token=held)),
         )
 
 
-def test_a_free_lock_is_refused(log: Log) -> None:
-    with expect_violation("one holder", "refuses x as held; nobody holds"):
+def test_free_lock_is_refused(log: Log) -> None:
+    with expect_violation("one holder", "refuses x as held; it is free"):
         log.apply(acquire("x", "a"), tamper=lambda it: with_result(it, LockHeld("no", name="x")))
 
 
-def test_a_wait_that_ends_too_early(log: Log, held: int) -> None:
+def test_wait_that_ends_too_early(log: Log, held: int) -> None:
     log.apply(acquire("x", "e", wait=700))
     sequence = log.machine.locks.table.rows["x"].tail
     log.machine._deadlines.arm(("wait", sequence), log.time + 100)
     waiter = log.machine.locks.queues.waiters.rows[sequence]
     early = tuple(replace(asked, ends=log.time + 100) for asked in waiter.asked)
     log.machine.locks.queues.waiters.rows[sequence] = waiter.with_asked(early)
-    with expect_violation("leases", "ms before its time"):
+    with expect_violation("leases", "ms too early"):
         log.apply(acquire("y", "a"), after=200)
 
 
-def test_the_tables_say_something_else(log: Log) -> None:
+def test_machine_tables_differ_from_the_model(log: Log) -> None:
     def lost(applied: Applied) -> Applied:
         del log.machine.locks.table.rows["x"]
         return applied
 
-    with expect_violation("one holder", r"the tables say of x \(taken, waiting\) \(0, 0\)"):
+    with expect_violation("one holder", r"the machine has x at \(taken, waiting\) \(0, 0\)"):
         log.apply(acquire("x", "a"), tamper=lost)
 
 
@@ -243,21 +243,21 @@ def only(kind: str) -> Callable[[Applied], Applied]:
     return lambda it: with_events(it, *[event for event in it.events if event.kind == kind])
 
 
-def test_a_session_that_is_gone_holds_a_lock(log: Log) -> None:
+def test_session_that_is_gone_holds_a_lock(log: Log) -> None:
     number = session(log)
     log.apply(AcquireLock("x", "a", number))
     with expect_violation("one holder", f"session {number} is gone and holds x"):
         log.apply(CloseSession(number), tamper=only("session.ended"))
 
 
-def test_a_session_that_is_gone_waits_for_a_lock(log: Log, held: int) -> None:
+def test_session_that_is_gone_waits_for_a_lock(log: Log, held: int) -> None:
     number = session(log)
     log.apply(AcquireLock("x", "d", number, None, 60_000))
     with expect_violation("one holder", "a session that is gone waits for x"):
         log.apply(CloseSession(number), tamper=only("session.ended"))
 
 
-def test_a_member_stays_on_its_ring_without_its_session(log: Log) -> None:
+def test_member_stays_on_its_ring_without_its_session(log: Log) -> None:
     number = session(log)
     log.apply(JoinRing("r", "m", session=number))
 
@@ -270,22 +270,22 @@ def test_a_member_stays_on_its_ring_without_its_session(log: Log) -> None:
         log.apply(CloseSession(number), tamper=stays)
 
 
-def test_a_version_of_a_ring_is_passed_over(log: Log) -> None:
+def test_ring_version_is_skipped(log: Log) -> None:
     log.apply(PutRing("r", 64))
-    with expect_violation("one holder", "makes version 3 of ring r out of version 1"):
+    with expect_violation("one holder", "makes version 3 of ring r directly after version 1"):
         log.apply(
             PutRing("r", 32),
             tamper=lambda it: with_events(it, Event("ring.changed", "r", 3)),
         )
 
 
-def test_another_version_than_the_rings_is_answered(log: Log) -> None:
+def test_reply_has_the_wrong_ring_version(log: Log) -> None:
     log.apply(PutRing("r", 64))
     with expect_violation("one holder", "answers version 7 of ring r; it is 1"):
         log.apply(PutRing("r", 64), tamper=lambda it: with_reply(it, RingChanged("r", 7, False)))
 
 
-def test_a_ring_made_again_goes_on_above_its_versions(log: Log) -> None:
+def test_recreated_ring_continues_its_versions(log: Log) -> None:
     log.apply(PutRing("r", 64))
     log.apply(JoinRing("r", "m"))
     log.apply(DeleteRing("r"))

@@ -48,7 +48,7 @@ def without(kind: str, key: str) -> Callable[[Applied], Applied]:
     return lambda it: with_events(it, *[e for e in it.events if (e.kind, e.key) != (kind, key)])
 
 
-def test_all_that_several_go_through_is_fine(log: Log) -> None:
+def test_multi_lock_lifecycle_is_valid(log: Log) -> None:
     first = log.apply(both("a")).reply
     assert isinstance(first, AllGranted)
     log.apply(both("b", LONG))
@@ -67,7 +67,7 @@ def test_all_that_several_go_through_is_fine(log: Log) -> None:
     log.apply(CancelAcquire("x", "f", "n1", 1, log.seq, others=("y",)))
 
 
-def test_who_has_one_passes_who_waits_for_all(log: Log) -> None:
+def test_holder_overtakes_a_multi_lock_waiter(log: Log) -> None:
     x = acquire(log, "x", "a", mode="shared")
     log.apply(both("b", LONG))
     assert acquire(log, "y", "a", mode="shared")
@@ -75,7 +75,7 @@ def test_who_has_one_passes_who_waits_for_all(log: Log) -> None:
     log.apply(ReleaseLock("x", "a", x))
 
 
-def test_who_gets_all_passes_a_wait_that_is_over_in_the_other_queue(log: Log) -> None:
+def test_multi_lock_grant_overtakes_an_expired_waiter(log: Log) -> None:
     log.apply(AcquireLock("x", "a", None, 300))
     acquire(log, "y", "b", mode="shared")
     log.apply(AcquireLock("y", "c", None, LONG, 300))
@@ -85,7 +85,7 @@ def test_who_gets_all_passes_a_wait_that_is_over_in_the_other_queue(log: Log) ->
     assert kinds.index("lock.all-granted") < kinds.index("lock.wait-ended")
 
 
-def test_a_circle_is_looked_at(log: Log) -> None:
+def test_deadlock_cycle_is_verified(log: Log) -> None:
     acquire(log, "x", "a")
     acquire(log, "y", "b")
     acquire(log, "y", "a", LONG)
@@ -96,46 +96,48 @@ def test_a_circle_is_looked_at(log: Log) -> None:
         {"session": None, "owner": "b", "name": "x"},
         {"session": None, "owner": "c", "name": "z"},
     ]
-    with expect_violation("one holder", "for a circle that is none: c neither has nor awaits x"):
+    with expect_violation("one holder", "for a false deadlock: c neither has nor awaits x"):
         log.apply(
             AcquireLock("x", "b", None, LONG, LONG),
             tamper=lambda it: with_reply(it, Deadlock("no", cycle=waits)),
         )
 
 
-def test_a_part_of_several_is_given(log: Log) -> None:
-    with expect_violation("one holder", "gives a several locks, and y is not his"):
+def test_partial_grant(log: Log) -> None:
+    with expect_violation("one holder", "gives a several locks, and y is not granted"):
         log.apply(both("a"), tamper=without("lock.granted", "y"))
 
 
-def test_a_part_of_several_is_given_to_who_waited(log: Log) -> None:
+def test_partial_grant_to_a_waiter(log: Log) -> None:
     held = acquire(log, "x", "a")
     log.apply(both("b", LONG))
-    with expect_violation("one holder", "answers b with x, y, which is not what he was given"):
+    with expect_violation(
+        "one holder", "answers b with x, y, which is not the set of granted locks"
+    ):
         log.apply(ReleaseLock("x", "a", held), tamper=without("lock.granted", "y"))
 
 
-def test_who_waited_for_several_is_not_told(log: Log) -> None:
+def test_multi_lock_waiter_gets_no_reply(log: Log) -> None:
     held = acquire(log, "x", "a")
     log.apply(both("b", LONG))
     with expect_violation("one holder", "gives b x, y alone"):
         log.apply(ReleaseLock("x", "a", held), tamper=without("lock.all-granted", "x"))
 
 
-def test_several_are_answered_with_another_ones_token(log: Log) -> None:
+def test_reply_has_the_token_of_another_lock(log: Log) -> None:
     def strange(applied: Applied) -> Applied:
         assert isinstance(applied.reply, AllGranted)
         return with_reply(applied, replace(applied.reply, tokens={"x": 1, "y": 1}))
 
-    with expect_violation("one holder", "and y is not his with token 1"):
+    with expect_violation("one holder", "and y is not granted with token 1"):
         log.apply(both("a"), tamper=strange)
 
 
-def test_several_go_to_somebody_past_one_who_waits(log: Log) -> None:
+def test_multi_lock_grant_overtakes_a_waiter(log: Log) -> None:
     held = acquire(log, "x", "a")
     acquire(log, "x", "b", LONG)
     log.apply(both("c", LONG))
-    with expect_violation("one holder", "grants x to c, who is not the first of its queue"):
+    with expect_violation("one holder", "grants x to c, which is not the head of its queue"):
         log.apply(ReleaseLock("x", "a", held), tamper=lambda it: _to_all(log, it))
 
 

@@ -30,20 +30,20 @@ def log() -> Log:
     return log
 
 
-def test_a_commit_that_somebody_may_still_ask_for(log: Log) -> None:
+def test_unacknowledged_commit_is_forgotten(log: Log) -> None:
     with expect_violation(
         "decisions", "entry 4 forgets transaction 1, which a did not acknowledge"
     ):
         log.apply(AdvanceClock(1), seq=0, tamper=lambda it: with_events(it, FORGOTTEN))
 
 
-def test_one_that_is_forgotten_too_early(log: Log) -> None:
+def test_transaction_is_forgotten_too_early(log: Log) -> None:
     log.apply(AcknowledgeTransaction(1, "a"))
-    with expect_violation("decisions", "entry 5 forgets transaction 1 .* ms before its time"):
+    with expect_violation("decisions", "entry 5 forgets transaction 1 .* ms too early"):
         log.apply(AdvanceClock(1), after=500, seq=0, tamper=lambda it: with_events(it, FORGOTTEN))
 
 
-def test_a_world_that_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_retention_expires_during_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     gone = []
     expire = Transactions.expire
 

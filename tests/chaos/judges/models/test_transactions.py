@@ -59,7 +59,7 @@ def log() -> Log:
 # Decisions.
 
 
-def test_decisions_by_the_rule_are_fine(log: Log) -> None:
+def test_decisions_by_the_rule_are_valid(log: Log) -> None:
     log.apply(vote(1, a="commit"))
     log.apply(CommitTransaction(1))
     log.apply(vote(1, b="commit"))
@@ -85,7 +85,7 @@ def test_decisions_by_the_rule_are_fine(log: Log) -> None:
     log.apply(CommitTransaction(6))
 
 
-def test_prepared_values_by_the_rule_are_fine(log: Log) -> None:
+def test_prepared_values_by_the_rule_are_valid(log: Log) -> None:
     log.apply(SimplePrepare("k", 900, "v"))
     log.apply(SimplePrepare("k", 900, "w"))
     log.apply(SimpleCommit("k", "v"))
@@ -97,7 +97,7 @@ def test_prepared_values_by_the_rule_are_fine(log: Log) -> None:
     log.apply(SimpleCommit("k", "x"))
 
 
-def test_a_commit_without_a_vote(log: Log) -> None:
+def test_commit_without_a_vote(log: Log) -> None:
     log.apply(vote(1, a="commit"))
     with expect_violation(
         "decisions", r"decides commit of transaction 1 \(None\): without the votes of b"
@@ -105,20 +105,20 @@ def test_a_commit_without_a_vote(log: Log) -> None:
         log.apply(CommitTransaction(1), tamper=decides("commit"))
 
 
-def test_a_commit_against_a_vote(log: Log) -> None:
+def test_commit_against_a_vote(log: Log) -> None:
     log.apply(begin(decide="auto"))
     log.apply(vote(2, a="commit"))
     with expect_violation("decisions", "without the votes of b"):
         log.apply(vote(2, b="abort"), tamper=decides("commit", None, 2))
 
 
-def test_a_commit_that_nobody_asked_for(log: Log) -> None:
+def test_unrequested_commit(log: Log) -> None:
     log.apply(vote(1, a="commit"))
-    with expect_violation("decisions", "nobody asked for it"):
+    with expect_violation("decisions", "no command requested it"):
         log.apply(vote(1, b="commit"), tamper=decides("commit"))
 
 
-def test_guards_by_the_rule_are_fine(log: Log) -> None:
+def test_guards_by_the_rule_are_valid(log: Log) -> None:
     log.apply(OpenSession(5_000))
     log.apply(AcquireLock("l", "w", ttl=9_000))
     log.apply(JoinRing("r", "m"))
@@ -136,7 +136,7 @@ def test_guards_by_the_rule_are_fine(log: Log) -> None:
     assert decisions == [None, "commit", "commit", "abort", "abort", "abort"]
 
 
-def test_a_commit_against_a_guard(log: Log) -> None:
+def test_commit_against_a_guard(log: Log) -> None:
     log.apply(AcquireLock("l", "w", ttl=9_000))
     log.apply(begin(votes={"a": "commit", "b": "commit"}, guards=(Guard(lock="l", token=1),)))
     log.apply(ReleaseLock("l", "w", 1))
@@ -144,14 +144,14 @@ def test_a_commit_against_a_guard(log: Log) -> None:
         log.apply(CommitTransaction(2), tamper=decides("commit", None, 2))
 
 
-def test_an_abort_by_a_guard_that_held(log: Log) -> None:
+def test_abort_by_a_guard_that_held(log: Log) -> None:
     log.apply(AcquireLock("l", "w", ttl=9_000))
     log.apply(begin(votes={"a": "commit", "b": "commit"}, guards=(Guard(lock="l", token=1),)))
     with expect_violation("decisions", "all guards held"):
         log.apply(CommitTransaction(2), tamper=decides("abort", "guard", 2))
 
 
-def test_a_vote_behind_the_rollback(log: Log) -> None:
+def test_vote_after_rollback(log: Log) -> None:
     log.apply(vote(1, a="commit"))
     log.apply(RollbackTransaction(1))
     log.apply(AcknowledgeTransaction(1, "a"))
@@ -160,53 +160,53 @@ def test_a_vote_behind_the_rollback(log: Log) -> None:
         log.apply(vote(1, a="commit"), tamper=lambda applied: with_reply(applied, answer))
 
 
-def test_a_commit_after_the_timeout(log: Log) -> None:
+def test_commit_after_the_timeout(log: Log) -> None:
     log.apply(vote(1, a="commit", b="commit"))
     log.idle(5_000)
     with expect_violation("decisions", "decides transaction 1 again: commit, after abort"):
         log.apply(CommitTransaction(1), tamper=decides("commit"))
 
 
-def test_a_commit_whose_session_is_gone(log: Log) -> None:
+def test_commit_whose_session_is_gone(log: Log) -> None:
     log.apply(OpenSession(2_000))
     log.apply(begin(session=1))
     log.apply(vote(2, a="commit", b="commit"))
     ended = Event("session.ended", "1", SessionEvent("closed"))
     decided = Event("transaction.decided", "2", TransactionEvent("committed", "commit", None))
-    with expect_violation("decisions", "decides commit of transaction 2 .* or its session is"):
+    with expect_violation("decisions", "decides commit of transaction 2 .* or its session ended"):
         log.apply(CloseSession(1), tamper=lambda it: with_events(it, ended, decided))
 
 
-def test_a_vote_after_the_timeout(log: Log) -> None:
+def test_vote_after_the_timeout(log: Log) -> None:
     log.idle(5_000)
     answer = TransactionAnswer(1, "open", None, None)
-    with expect_violation("decisions", "takes a vote of transaction 1, which is over"):
+    with expect_violation("decisions", "accepts a vote of transaction 1, which has ended"):
         log.apply(vote(1, a="commit"), tamper=lambda it: with_result(it, answer))
 
 
-def test_a_vote_that_is_changed(log: Log) -> None:
+def test_vote_that_is_changed(log: Log) -> None:
     log.apply(vote(1, a="commit"))
     answer = TransactionAnswer(1, "open", None, None)
-    with expect_violation("decisions", "takes the vote abort of a .*, who voted otherwise"):
+    with expect_violation("decisions", "accepts the vote abort of a .*: conflicting vote"):
         log.apply(vote(1, a="abort"), tamper=lambda it: with_reply(it, answer))
 
 
 @pytest.mark.parametrize(
     ("reason", "judge", "words"),
     [
-        ("rollback", "decisions", "nobody asked"),
-        ("vote", "decisions", "nobody voted so"),
-        ("session-gone", "decisions", "its session lives"),
+        ("rollback", "decisions", "no command requested"),
+        ("vote", "decisions", "no participant voted abort"),
+        ("session-gone", "decisions", "its session is open"),
         (None, "decisions", "no cause"),
-        ("timeout", "leases", "before its time"),
+        ("timeout", "leases", "too early"),
     ],
 )
-def test_an_abort_without_a_cause(log: Log, reason: str | None, judge: str, words: str) -> None:
+def test_abort_without_a_cause(log: Log, reason: str | None, judge: str, words: str) -> None:
     with expect_violation(judge, words):
         log.apply(vote(1, a="commit"), tamper=decides("abort", reason))
 
 
-def test_a_transaction_is_decided_twice(log: Log) -> None:
+def test_transaction_is_decided_twice(log: Log) -> None:
     log.apply(RollbackTransaction(1))
     with expect_violation("decisions", "decides transaction 1 again: abort, after abort"):
         log.apply(RollbackTransaction(1), tamper=decides("abort", "rollback"))
@@ -219,7 +219,7 @@ def test_another_decision_is_answered(log: Log) -> None:
         log.apply(CommitTransaction(1), tamper=lambda it: with_reply(it, answer))
 
 
-def test_an_undecided_transaction_outlives_its_session(log: Log) -> None:
+def test_undecided_transaction_outlives_its_session(log: Log) -> None:
     log.apply(OpenSession(2_000))
     log.apply(begin(session=1))
     event = Event("session.ended", "1", SessionEvent("closed"))
@@ -227,12 +227,12 @@ def test_an_undecided_transaction_outlives_its_session(log: Log) -> None:
         log.apply(CloseSession(1), tamper=lambda it: with_events(it, event))
 
 
-def test_a_transaction_that_was_never_begun(log: Log) -> None:
+def test_transaction_that_was_never_begun(log: Log) -> None:
     with expect_violation("decisions", "transaction 9, which was never begun"):
         log.apply(RollbackTransaction(1), tamper=decides("abort", "rollback", 9))
 
 
-def test_an_id_that_is_given_again(log: Log) -> None:
+def test_id_that_is_reused(log: Log) -> None:
     with expect_violation("decisions", "begins transaction 1 again"):
         log.apply(
             begin(), tamper=lambda it: with_reply(it, TransactionAnswer(1, "open", None, None))
@@ -249,7 +249,7 @@ def report_unknown(log: Log, command: Any, seq: int) -> bytes:
     return payload
 
 
-def test_a_repeat_that_is_answered_as_before_is_fine() -> None:
+def test_repeat_that_is_answered_as_before_is_valid() -> None:
     log = Log()
     for command in (
         OpenSession(9_000),
@@ -267,7 +267,7 @@ def test_a_repeat_that_is_answered_as_before_is_fine() -> None:
     assert log.judge(DedupModel).counts() == {"requests": 7, "repeats": 12, "batches": 0}
 
 
-def test_a_wait_that_ended_is_answered_with_its_end() -> None:
+def test_wait_that_ended_is_answered_with_its_end() -> None:
     log = Log()
     log.apply(AcquireLock("x", "a", None, 60_000))
     waits = AcquireLock("x", "b", None, 500, 200)
@@ -276,18 +276,18 @@ def test_a_wait_that_ended_is_answered_with_its_end() -> None:
     log.apply(waits, after=300, seq=log.seq)
 
 
-def test_a_repeat_is_executed_again() -> None:
+def test_repeat_is_executed_again() -> None:
     log = Log()
     log.apply(OpenSession(9_000))
     report_unknown(log, OpenSession(9_000), 1)
     event = Event("session.opened", "2", SessionEvent("opened"))
     with expect_violation(
-        "applied once", r"\('n1', 1, 1\) comes again in entry 2 and is executed again"
+        "applied once", r"\('n1', 1, 1\) is repeated in entry 2 and is executed again"
     ):
         log.apply(OpenSession(9_000), seq=1, tamper=lambda it: with_events(it, event))
 
 
-def test_a_repeat_changes_the_state() -> None:
+def test_repeat_changes_the_state() -> None:
     log = Log()
     log.apply(OpenSession(9_000))
     report_unknown(log, OpenSession(9_000), 1)
@@ -296,7 +296,7 @@ def test_a_repeat_changes_the_state() -> None:
         log.apply(OpenSession(9_000), seq=1, tamper=with_events)
 
 
-def test_a_repeat_is_answered_otherwise() -> None:
+def test_repeat_is_answered_differently() -> None:
     log = Log()
     first = log.apply(OpenSession(9_000))
     log.apply(OpenSession(8_000))
@@ -305,14 +305,14 @@ def test_a_repeat_is_answered_otherwise() -> None:
         log.apply(OpenSession(8_000), seq=2, tamper=lambda it: with_reply(it, first.reply))
 
 
-def test_a_request_id_that_is_given_again() -> None:
+def test_request_id_that_is_reused() -> None:
     log = Log()
     log.apply(OpenSession(9_000))
-    with expect_violation("applied once", "stands for another command at entry 2"):
+    with expect_violation("applied once", "is reused for another command at entry 2"):
         log.apply(OpenSession(8_000), seq=1)
 
 
-def test_a_proposal_that_was_refused_is_in_the_log() -> None:
+def test_proposal_that_was_refused_is_in_the_log() -> None:
     log = Log()
     log.judge(DedupModel).started(0, "n1", 1)
     payload = encode(Envelope("n1", 1, 1, 1, "", OpenSession(9_000)))
@@ -324,7 +324,7 @@ def test_a_proposal_that_was_refused_is_in_the_log() -> None:
         log.judge(DedupModel).ended(9.0, None)
 
 
-def test_a_proposal_that_was_refused_comes_beside_the_next_attempt() -> None:
+def test_refused_attempt_and_its_retry_are_both_applied() -> None:
     log = Log()
     log.apply(OpenSession(9_000), seq=1)
     payload = encode(Envelope("n1", 1, 1, 1, "", OpenSession(9_000)))
@@ -333,7 +333,7 @@ def test_a_proposal_that_was_refused_comes_beside_the_next_attempt() -> None:
         log.apply(OpenSession(9_000), seq=1)
 
 
-def test_an_attempt_may_die_with_its_node() -> None:
+def test_attempt_may_die_with_its_node() -> None:
     log = Log()
     log.judge(DedupModel).started(0, "n1", 1)
     payload = encode(Envelope("n1", 1, 1, 1, "", OpenSession(9_000)))
@@ -343,7 +343,7 @@ def test_an_attempt_may_die_with_its_node() -> None:
     log.judge(DedupModel).ended(9.0, None)
 
 
-def test_a_caller_hears_of_an_entry_that_is_nowhere() -> None:
-    with expect_violation("applied once", "tells a caller of entry 4: nobody saw it"):
+def test_unapplied_proposal_is_reported_as_applied() -> None:
+    with expect_violation("applied once", "reports a proposal as entry 4: not applied"):
         payload = encode(Envelope("n1", 1, 1, 1, "", OpenSession(9_000)))
         DedupModel().resolved(1.0, "n1", payload, "applied", 4)

@@ -117,7 +117,7 @@ def harness() -> Harness:
     return Harness()
 
 
-def test_changes_one_after_the_other_are_fine(harness: Harness) -> None:
+def test_changes_one_after_the_other_are_valid(harness: Harness) -> None:
     harness.lead("n1", 1)
     harness.commit("n1", 2)
     for at, members in enumerate((LEARNER, FOUR, FOUR, FOUR.without("n3"), TWO), 3):
@@ -125,7 +125,7 @@ def test_changes_one_after_the_other_are_fine(harness: Harness) -> None:
         harness.commit("n1", at)
 
 
-def test_a_change_before_the_leader_committed_anything_of_its_own(harness: Harness) -> None:
+def test_change_before_the_leader_committed_anything_of_its_own(harness: Harness) -> None:
     harness.lead("n1", 1)
     with expect_violation(
         "state machine safety", "with 1 committed: its own first entry, 2, is not"
@@ -133,7 +133,7 @@ def test_a_change_before_the_leader_committed_anything_of_its_own(harness: Harne
         harness.change("n1", 1, TWO)
 
 
-def test_a_change_while_another_is_under_way(harness: Harness) -> None:
+def test_change_while_another_is_in_progress(harness: Harness) -> None:
     harness.lead("n1", 1)
     harness.commit("n1", 2)
     harness.change("n1", 1, LEARNER)
@@ -143,7 +143,7 @@ def test_a_change_while_another_is_under_way(harness: Harness) -> None:
         harness.change("n1", 1, FOUR)
 
 
-def test_a_change_while_that_of_another_leader_is_under_way(harness: Harness) -> None:
+def test_change_while_that_of_another_leader_is_in_progress(harness: Harness) -> None:
     harness.lead("n1", 1)
     harness.commit("n1", 2)
     harness.change("n1", 1, LEARNER)
@@ -155,13 +155,13 @@ def test_a_change_while_that_of_another_leader_is_under_way(harness: Harness) ->
     assert harness.ends["n2"] == 5
 
 
-def test_followers_take_what_comes(harness: Harness) -> None:
+def test_followers_may_append_any_configuration(harness: Harness) -> None:
     harness.change("n2", 1, LEARNER)
     harness.change("n2", 1, FOUR)
     harness.change("n2", 1, TWO)
 
 
-def test_a_change_that_was_cut_counts_no_more(harness: Harness) -> None:
+def test_change_that_was_cut_counts_no_more(harness: Harness) -> None:
     harness.change("n1", 1, FOUR)
     harness.judges.cut(1, "n1", 2)
     harness.ends["n1"] = 1
@@ -179,7 +179,7 @@ def test_a_change_that_was_cut_counts_no_more(harness: Harness) -> None:
         THREE.with_member("n3", voter(9)),
     ],
 )
-def test_a_change_of_more_than_one(harness: Harness, members: Configuration) -> None:
+def test_change_of_more_than_one(harness: Harness, members: Configuration) -> None:
     harness.lead("n1", 1)
     harness.commit("n1", 2)
     with expect_violation(
@@ -188,7 +188,7 @@ def test_a_change_of_more_than_one(harness: Harness, members: Configuration) -> 
         harness.change("n1", 1, members)
 
 
-def test_a_log_that_begins_with_a_snapshot(harness: Harness) -> None:
+def test_log_that_begins_with_a_snapshot(harness: Harness) -> None:
     harness.append("n1", 1, NO_OP)
     harness.change("n1", 1, FOUR)
     harness.apply(2, 1)
@@ -201,7 +201,7 @@ def test_a_log_that_begins_with_a_snapshot(harness: Harness) -> None:
         harness.change("n2", 2, TWO)
 
 
-def test_a_log_that_is_opened_again(harness: Harness) -> None:
+def test_log_that_is_opened_again(harness: Harness) -> None:
     harness.judges.stopped(2, "n2", 1, "kill")
     log = [(1, 0, PLACEHOLDER), (2, 1, configuration(FOUR))]
     harness.judges.opened(2, "n2", 2, log)
@@ -211,7 +211,7 @@ def test_a_log_that_is_opened_again(harness: Harness) -> None:
     harness.change("n2", 2, FOUR.without("n1"))
 
 
-def test_snapshots_that_hold_who_the_members_were_are_fine(harness: Harness) -> None:
+def test_snapshots_with_the_applied_configuration_are_valid(harness: Harness) -> None:
     harness.publish(1, THREE)
     harness.append("n1", 1, NO_OP)
     harness.change("n1", 1, FOUR)
@@ -221,7 +221,7 @@ def test_snapshots_that_hold_who_the_members_were_are_fine(harness: Harness) -> 
     harness.publish(3, FOUR)
 
 
-def test_a_snapshot_of_members_that_are_not_committed(harness: Harness) -> None:
+def test_snapshot_of_members_that_are_not_committed(harness: Harness) -> None:
     harness.append("n1", 1, NO_OP)
     harness.change("n1", 1, FOUR)
     harness.apply(2, 1)
@@ -231,7 +231,7 @@ def test_a_snapshot_of_members_that_are_not_committed(harness: Harness) -> None:
         harness.publish(2, FOUR)
 
 
-def test_a_snapshot_of_members_that_were_others_before(harness: Harness) -> None:
+def test_snapshot_with_an_outdated_configuration(harness: Harness) -> None:
     harness.append("n1", 1, NO_OP)
     harness.change("n1", 1, FOUR)
     harness.apply(2, 1)
@@ -240,5 +240,5 @@ def test_a_snapshot_of_members_that_were_others_before(harness: Harness) -> None
         harness.publish(3, THREE)
 
 
-def test_a_snapshot_whose_head_is_damaged_says_nothing(harness: Harness) -> None:
+def test_snapshot_with_corrupted_header_is_skipped(harness: Harness) -> None:
     harness.publish(1, TWO, spoil=40)

@@ -39,7 +39,7 @@ def watched(disk: SimDisk) -> DurableJournal:
     return durable
 
 
-def test_an_entry_is_held_from_its_sync_on(world: World) -> None:
+def test_entry_is_held_from_its_sync_on(world: World) -> None:
     durable = watched(world.disk)
     world.run([("vote",), ("add", 3)])
     durable.refresh()
@@ -52,7 +52,7 @@ def test_an_entry_is_held_from_its_sync_on(world: World) -> None:
     assert not durable.holds(4, 1)
 
 
-def test_an_entry_that_was_cut_is_held_no_more(world: World) -> None:
+def test_entry_that_was_cut_is_held_no_more(world: World) -> None:
     durable = watched(world.disk)
     world.run([("vote",), ("add", 3), ("sync",), ("cut", 1)])
     durable.refresh()
@@ -75,7 +75,7 @@ def worst(disk: SimDisk) -> dict[int, int]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_it_reads_what_the_product_would_find(world: World, seed: int) -> None:
+def test_reader_agrees_with_recovery(world: World, seed: int) -> None:
     rng, durable = Random(seed), watched(world.disk)
     for _ in range(60):
         step = rng.choice(("add", "add", "add", "cut", "commit", "vote", "sync", "reopen"))
@@ -100,7 +100,7 @@ def test_it_reads_what_the_product_would_find(world: World, seed: int) -> None:
     assert not durable.damaged
 
 
-def test_a_journal_whose_only_header_is_damaged_hides_all(world: World) -> None:
+def test_journal_whose_only_header_is_damaged_hides_all(world: World) -> None:
     world.run([("vote",), ("add", 3), ("sync",)])
     (file,) = (path for path in world.disk._names if path.endswith("1.log"))
     world.disk.flip(file, 0)
@@ -111,7 +111,7 @@ def test_a_journal_whose_only_header_is_damaged_hides_all(world: World) -> None:
 
 
 @pytest.mark.parametrize("fresh", [True, False], ids=["fresh", "running"])
-def test_a_file_whose_header_is_damaged_hides_what_is_in_it(world: World, fresh: bool) -> None:
+def test_corrupted_header_hides_its_segment(world: World, fresh: bool) -> None:
     durable = watched(world.disk)
     durable.refresh()
     while len([path for path in world.disk._names if path.endswith(".log")]) < 3:
@@ -125,7 +125,7 @@ def test_a_file_whose_header_is_damaged_hides_what_is_in_it(world: World, fresh:
     assert durable.holds(10_000, 1)
 
 
-def test_what_a_damaged_file_held_in_front_of_a_good_one_is_not_known(world: World) -> None:
+def test_entries_of_an_earlier_corrupted_segment_count_as_held(world: World) -> None:
     while len([path for path in world.disk._names if path.endswith(".log")]) < 4:
         world.run([("add", 3), ("sync",)])
     world.disk.flip(f"{FOLDER}/journal-00000001.log", 0)
@@ -139,7 +139,7 @@ def test_what_a_damaged_file_held_in_front_of_a_good_one_is_not_known(world: Wor
     assert not durable.holds(last + 1, 1)
 
 
-def test_files_that_came_and_went_between_two_looks_are_passed_over(world: World) -> None:
+def test_segments_removed_between_refreshes_are_skipped(world: World) -> None:
     durable = watched(world.disk)
     durable.refresh()
     assert durable.incarnation is not None
@@ -153,7 +153,7 @@ def test_files_that_came_and_went_between_two_looks_are_passed_over(world: World
     assert durable.terms[last] == term
 
 
-def test_a_damaged_record_hides_what_follows_up_to_the_next_marker(world: World) -> None:
+def test_corrupted_record_hides_records_up_to_the_next_marker(world: World) -> None:
     durable = watched(world.disk)
     world.run([("vote",), ("add", 2), ("sync",)])
     durable.refresh()
@@ -227,7 +227,7 @@ class Three:
 _NO_MACHINE: Any = None
 
 
-def test_what_a_majority_has_may_be_applied() -> None:
+def test_entry_durable_on_a_majority_may_be_applied() -> None:
     three = Three()
     three.append(1, "n1", "n3")
     three.applied(1)
@@ -235,16 +235,14 @@ def test_what_a_majority_has_may_be_applied() -> None:
     three.applied(2)
 
 
-def test_what_one_has_may_not_be_applied() -> None:
+def test_entry_durable_on_a_minority_may_not_be_applied() -> None:
     three = Three()
     three.append(1, "n2")
-    with expect_violation(
-        "durability", r"entry 1 of term 1 is applied, and durable on \['n2'\] of"
-    ):
+    with expect_violation("durability", r"entry 1 of term 1 is applied but durable on \['n2'\] of"):
         three.applied(1)
 
 
-def test_nobody_knows_whose_a_journal_without_headers_is() -> None:
+def test_journal_without_headers_counts_for_any_incarnation() -> None:
     three = Three()
     three.append(1, "n2", "n3")
     disk: Any = three.world.hosts["n2"].disk
@@ -254,7 +252,7 @@ def test_nobody_knows_whose_a_journal_without_headers_is() -> None:
     three.applied(1)
 
 
-def test_who_was_wiped_told_the_truth_before() -> None:
+def test_acknowledgement_before_a_wipe_still_counts() -> None:
     three = Three()
     three.append(1, "n2", "n3")
     three.disks.stopped(1, "n2", 1, "kill")
@@ -263,7 +261,7 @@ def test_who_was_wiped_told_the_truth_before() -> None:
     three.applied(1)
 
 
-def test_a_new_folder_does_not_count_for_the_old_one() -> None:
+def test_new_folder_does_not_count_for_the_old_one() -> None:
     three = Three()
     three.disks.stopped(1, "n2", 1, "kill")
     three.new("n2", 5)
@@ -273,7 +271,7 @@ def test_a_new_folder_does_not_count_for_the_old_one() -> None:
         three.applied(1)
 
 
-def test_who_does_not_vote_does_not_count() -> None:
+def test_learner_does_not_count() -> None:
     three = Three()
     logs = three.logs
     members = dict(logs.configurations[0, 0].members)
@@ -284,7 +282,7 @@ def test_who_does_not_vote_does_not_count() -> None:
         three.applied(1)
 
 
-def test_a_configuration_that_is_not_applied_yet_may_be_counted_by() -> None:
+def test_unapplied_configuration_may_form_the_quorum() -> None:
     three = Three()
     members = {"n1": Member("n1:1", "n1:2")}
     three.logs.configurations[1, 1] = Configuration(members)
@@ -300,7 +298,7 @@ def test_older_entries_are_applied_with_the_leaders_own_first_one() -> None:
     three.logs.appended(1, "n1", 2, 2, b"\1")
     three.logs.role(1, "n1", "leader", 2)
     with expect_violation(
-        "state machine safety", "applies entry 1 of term 1 before its own first one, 2"
+        "state machine safety", "applies entry 1 of term 1 before its own first entry, 2"
     ):
         three.applied(1)
     three = Three()
@@ -323,7 +321,7 @@ def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) 
         journal.taken(None)
 
 
-def test_who_leads_has_durable_votes_of_a_majority() -> None:
+def test_leader_needs_durable_votes_of_a_majority() -> None:
     three = Three()
     judge = Votes(three.logs, three.disks)
     vote(three, "n1", 1, "n1")
@@ -335,7 +333,7 @@ def test_who_leads_has_durable_votes_of_a_majority() -> None:
         judge.role(2, "n3", "leader", 2)
 
 
-def test_a_vote_that_is_given_again_in_another_life() -> None:
+def test_vote_that_is_reused_after_a_restart() -> None:
     three = Three()
     judge = Votes(three.logs, three.disks)
     vote(three, "n1", 1, "n2")

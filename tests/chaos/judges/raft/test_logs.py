@@ -59,7 +59,7 @@ def applied(
 # Elections.
 
 
-def test_leaders_of_different_terms_are_fine() -> None:
+def test_leaders_of_different_terms_are_valid() -> None:
     judge = ElectionSafety()
     judge.started(0, "n1", 1)
     judge.started(0, "n2", 1)
@@ -73,21 +73,21 @@ def test_leaders_of_different_terms_are_fine() -> None:
 def test_two_lead_one_term() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "leader", 1)
-    with expect_violation("election safety", r"n1 \(life 0\) led term 1, now n2"):
+    with expect_violation("election safety", r"n1 \(process 0\) led term 1, now n2"):
         judge.role(2, "n2", "leader", 1)
 
 
-def test_another_life_leads_the_same_term() -> None:
+def test_restarted_process_leads_the_same_term() -> None:
     judge = ElectionSafety()
     judge.started(0, "n1", 1)
     judge.role(1, "n1", "leader", 1)
     judge.stopped(2, "n1", 1, "kill")
     judge.started(3, "n1", 2)
-    with expect_violation("election safety", "life 2"):
+    with expect_violation("election safety", "process 2"):
         judge.role(4, "n1", "leader", 1)
 
 
-def test_a_leader_that_stepped_down_leads_its_term_again() -> None:
+def test_leader_that_stepped_down_leads_its_term_again() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "leader", 1)
     judge.role(2, "n1", "follower", 1)
@@ -95,7 +95,7 @@ def test_a_leader_that_stepped_down_leads_its_term_again() -> None:
         judge.role(3, "n1", "leader", 1)
 
 
-def test_a_term_that_falls() -> None:
+def test_term_that_falls() -> None:
     judge = ElectionSafety()
     judge.role(1, "n1", "follower", 3)
     with expect_violation("election safety", "back from term 3 to 2"):
@@ -119,7 +119,7 @@ def logs() -> Logs:
     return judge
 
 
-def test_logs_that_match_and_give_way_are_fine(logs: Logs) -> None:
+def test_appends_truncations_and_resets_are_valid(logs: Logs) -> None:
     logs.role(2, "n2", "leader", 2)
     logs.appended(2, "n2", 4, 2, b"\1")
     logs.appended(2, "n1", 4, 1, b"\0old")
@@ -131,72 +131,72 @@ def test_logs_that_match_and_give_way_are_fine(logs: Logs) -> None:
     logs.opened(6, "n1", 2, [(2, 1, PLACEHOLDER), (3, 1, b"\0three"), (4, 2, b"\1")])
 
 
-def test_a_leader_cuts_its_log(logs: Logs) -> None:
+def test_leader_cuts_its_log(logs: Logs) -> None:
     logs.role(2, "n1", "leader", 2)
-    with expect_violation("leader append-only", "leads term 2 and cuts its log at entry 3"):
+    with expect_violation("leader append-only", "leads term 2 and truncates its log at entry 3"):
         logs.cut(3, "n1", 3)
 
 
-def test_a_leader_that_stepped_down_may_cut(logs: Logs) -> None:
+def test_leader_that_stepped_down_may_cut(logs: Logs) -> None:
     logs.role(2, "n1", "leader", 2)
     logs.role(3, "n1", "follower", 3)
     logs.cut(3, "n1", 3)
 
 
-def test_a_leader_appends_of_another_term(logs: Logs) -> None:
+def test_leader_appends_of_another_term(logs: Logs) -> None:
     logs.role(2, "n1", "leader", 2)
     with expect_violation("leader append-only", "appends entry 4 of term 1"):
         logs.appended(2, "n1", 4, 1, b"\0x")
 
 
-def test_the_same_entry_with_another_command(logs: Logs) -> None:
+def test_same_entry_with_another_command(logs: Logs) -> None:
     logs.appended(2, "n1", 4, 1, b"\0x")
-    with expect_violation("log matching", "another command in the log of n2"):
+    with expect_violation("log matching", "a different command in the log of n2"):
         logs.appended(2, "n2", 4, 1, b"\0y")
 
 
-def test_the_same_entry_with_another_command_in_another_life(logs: Logs) -> None:
-    with expect_violation("log matching", "entry 3 of term 1 has another command"):
+def test_same_entry_with_another_command_after_a_restart(logs: Logs) -> None:
+    with expect_violation("log matching", "entry 3 of term 1 has a different command"):
         logs.opened(5, "n3", 1, [(2, 1, PLACEHOLDER), (3, 1, b"\0other")])
 
 
-def test_the_same_entry_behind_another(logs: Logs) -> None:
+def test_same_entry_with_a_different_predecessor(logs: Logs) -> None:
     logs.appended(2, "n1", 4, 1, b"\0x")
     logs.appended(2, "n1", 5, 3, b"\0z")
     logs.appended(2, "n2", 4, 2, b"\0w")
-    with expect_violation("log matching", "another predecessor's term"):
+    with expect_violation("log matching", "a different previous term"):
         logs.appended(2, "n2", 5, 3, b"\0z")
 
 
-def test_a_gap(logs: Logs) -> None:
+def test_gap(logs: Logs) -> None:
     with expect_violation("log matching", "appends entry 5 to a log that ends at 3"):
         logs.appended(2, "n1", 5, 1, b"\0x")
 
 
-def test_an_applied_entry_is_cut(logs: Logs) -> None:
-    with expect_violation("state machine safety", "cuts entry 2 of term 1, which was applied"):
+def test_applied_entry_is_cut(logs: Logs) -> None:
+    with expect_violation("state machine safety", "truncates entry 2 of term 1, which was applied"):
         logs.cut(2, "n2", 2)
 
 
-def test_a_log_begins_behind_an_entry_nobody_applied(logs: Logs) -> None:
-    with expect_violation("state machine safety", "behind entry 3"):
+def test_log_is_reset_to_an_unapplied_entry(logs: Logs) -> None:
+    with expect_violation("state machine safety", "unapplied entry 3"):
         logs.reset(2, "n2", 3, 1, False)
-    with expect_violation("state machine safety", "behind entry 2 of term 7"):
+    with expect_violation("state machine safety", "unapplied entry 2 of term 7"):
         logs.reset(2, "n2", 2, 7, False)
 
 
-def test_a_snapshot_takes_what_matches_along(logs: Logs) -> None:
-    with expect_violation("log matching", "loses those behind it, up to 3"):
+def test_snapshot_drops_matching_entries(logs: Logs) -> None:
+    with expect_violation("log matching", "loses the later ones, up to 3"):
         logs.reset(2, "n2", 2, 1, False)
 
 
-def test_a_leader_without_an_applied_entry(logs: Logs) -> None:
+def test_leader_without_an_applied_entry(logs: Logs) -> None:
     logs.opened(2, "n3", 1, [(0, 0, b"\1"), (1, 1, b"\1")])
     with expect_violation("state machine safety", "leads term 2 without entry 2 of term 1"):
         logs.role(3, "n3", "leader", 2)
 
 
-def test_a_leader_with_another_entry_where_one_was_applied(logs: Logs) -> None:
+def test_leader_with_another_entry_where_one_was_applied(logs: Logs) -> None:
     logs.opened(2, "n3", 1, [(0, 0, b"\1"), (1, 1, b"\1")])
     logs.appended(2, "n3", 2, 2, b"\0mine")
     with expect_violation("state machine safety", "without entry 2 of term 1"):
@@ -217,7 +217,7 @@ class Follower:
             self.history.append(index, configuration)
 
 
-def test_a_member_that_goes_by_other_members(logs: Logs) -> None:
+def test_member_uses_the_wrong_configuration(logs: Logs) -> None:
     old = Configuration({"n1": Member("n1:1", "n1:2")})
     new = old.with_member("n2", Member("n2:1", "n2:2", incarnation=10))
     logs.configurations |= {(1, 1): old, (2, 1): new, (3, 1): old, (2, 7): old}
@@ -228,7 +228,7 @@ def test_a_member_that_goes_by_other_members(logs: Logs) -> None:
     judge.tick(1, world)
     world.hosts["n2"].node = Follower(2, old)
     with expect_violation(
-        "state machine safety", "n2 has applied entry 2 and goes by n1 of 0; entry 2 says"
+        "state machine safety", "n2 has applied entry 2 and uses n1 of 0; entry 2 says"
     ):
         judge.tick(2, world)
 
@@ -236,7 +236,7 @@ def test_a_member_that_goes_by_other_members(logs: Logs) -> None:
 # Applied entries.
 
 
-def test_members_that_apply_the_same_are_fine() -> None:
+def test_members_that_apply_the_same_are_valid() -> None:
     judge = AppliedLog(DedupModel())
     for member in ("n1", "n2"):
         judge.started(0, member, 1)
@@ -275,7 +275,7 @@ def test_indices_advance_by_one() -> None:
         applied(judge, "n1", 3)
 
 
-def test_a_term_that_falls_along_the_log() -> None:
+def test_term_that_falls_along_the_log() -> None:
     judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1, 2)
     with expect_violation("state machine safety", "entry 2 has term 1"):
@@ -287,11 +287,11 @@ def test_a_term_that_falls_along_the_log() -> None:
     [
         (Machine(2, 0, 9), "clock and digest"),
         (Machine(2, 4, 7), "clock and digest"),
-        (Machine(3), "nobody applied"),
+        (Machine(3), "no member applied"),
         (Machine(1), "goes back"),
     ],
 )
-def test_a_restored_state_that_is_not_what_others_had(machine: Machine, words: str) -> None:
+def test_restored_state_differs(machine: Machine, words: str) -> None:
     judge = AppliedLog(DedupModel())
     for index in (1, 2):
         applied(judge, "n1", index)
@@ -300,16 +300,16 @@ def test_a_restored_state_that_is_not_what_others_had(machine: Machine, words: s
         judge.restored(3, "n2", machine)
 
 
-def test_a_caller_is_told_of_another_entry() -> None:
+def test_proposal_is_reported_with_the_wrong_entry() -> None:
     judge = AppliedLog(DedupModel())
     applied(judge, "n1", 1)
-    with expect_violation("state machine safety", "did not apply as told"):
+    with expect_violation("state machine safety", "did not apply it there"):
         judge.resolved(2, "n1", b"mine", "applied", 1)
-    with expect_violation("state machine safety", "did not apply as told"):
+    with expect_violation("state machine safety", "did not apply it there"):
         judge.resolved(2, "n1", b"", "applied", 2)
 
 
-def test_a_member_ends_without_what_was_acknowledged() -> None:
+def test_member_ends_without_an_acknowledged_entry() -> None:
     judge = AppliedLog(DedupModel())
     judge.started(0, "n2", 1)
     applied(judge, "n1", 1)
@@ -318,13 +318,13 @@ def test_a_member_ends_without_what_was_acknowledged() -> None:
         judge.ended(2, None)
 
 
-def test_a_clock_that_goes_another_way() -> None:
+def test_machine_clock_differs() -> None:
     judge = AppliedLog(DedupModel())
-    with expect_violation("state machine safety", "it is 50 ms, a machine says 49"):
+    with expect_violation("state machine safety", "the clock should be 50 ms, not 49"):
         applied(judge, "n1", 1, stamp=50, machine=Machine(1, 49))
 
 
-def test_an_alarm_is_a_bug() -> None:
+def test_alarm_is_a_bug() -> None:
     log = Log()
     log.machine.sessions.open = None  # type: ignore[assignment]
     log.machine._handlers[OpenSession] = lambda command, envelope: 1 // 0  # type: ignore[return-value]
@@ -335,7 +335,7 @@ def test_an_alarm_is_a_bug() -> None:
 # Reads.
 
 
-def test_reads_that_see_what_was_acknowledged_are_fine() -> None:
+def test_current_reads_are_valid() -> None:
     judge = Reads()
     for index in (1, 2):
         judge.applied(index, "n1", index)
@@ -346,15 +346,15 @@ def test_reads_that_see_what_was_acknowledged_are_fine() -> None:
     judge.barrier(2.5, "n2", 2.1, None)
 
 
-def test_a_read_that_misses_an_acknowledged_write() -> None:
+def test_read_that_misses_an_acknowledged_write() -> None:
     judge = Reads()
     judge.applied(1, "n1", 2)
     judge.resolved(2.0, "n1", b"", "applied", 2)
-    with expect_violation("reads", "answers a read at entry 1 that was asked at 2.1"):
+    with expect_violation("reads", "serves a read at entry 1 that started at 2.1"):
         judge.barrier(2.5, "n1", 2.1, 1)
 
 
-def test_a_read_that_misses_what_an_earlier_read_saw() -> None:
+def test_read_is_older_than_an_earlier_read() -> None:
     judge = Reads()
     judge.applied(1, "n1", 5)
     judge.barrier(2.0, "n1", 1.0, 5)
@@ -362,8 +362,8 @@ def test_a_read_that_misses_what_an_earlier_read_saw() -> None:
         judge.barrier(3.0, "n1", 2.5, 4)
 
 
-def test_a_read_ahead_of_what_is_applied_here() -> None:
+def test_read_index_is_not_applied_locally() -> None:
     judge = Reads()
     judge.applied(1, "n1", 3)
-    with expect_violation("reads", "answers a read at entry 4, with 3 applied"):
+    with expect_violation("reads", "serves a read at entry 4, with 3 applied"):
         judge.barrier(2.0, "n1", 1.0, 4)

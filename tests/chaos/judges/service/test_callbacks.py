@@ -52,32 +52,32 @@ def pending() -> PendingCallback:
     return PendingCallback()
 
 
-def test_who_answered_has_acknowledged(pending: PendingCallback) -> None:
+def test_success_response_acknowledges(pending: PendingCallback) -> None:
     pending.deliver("commit", 500)
     pending.deliver("commit", 204)
     pending.log.apply(AcknowledgeTransaction(1, "a"))
     pending.end(60_000)
 
 
-def test_who_answered_no_has_not(pending: PendingCallback) -> None:
+def test_error_response_does_not_acknowledge(pending: PendingCallback) -> None:
     pending.deliver("commit", 500)
-    with expect_violation("decisions", "a, who never said so"):
+    with expect_violation("decisions", "a without a 2xx response"):
         pending.log.apply(AcknowledgeTransaction(1, "a"))
 
 
-def test_the_contrary_is_told(pending: PendingCallback) -> None:
-    with expect_violation("decisions", "n1 tells abort of transaction 1; decided is commit"):
+def test_wrong_decision_is_sent(pending: PendingCallback) -> None:
+    with expect_violation("decisions", "n1 sends abort for transaction 1; the decision is commit"):
         pending.deliver("abort")
 
 
-def test_somebody_else_tells(pending: PendingCallback) -> None:
+def test_follower_sends_a_callback(pending: PendingCallback) -> None:
     pending.world.hosts["n1"].node.raft.role = FOLLOWER
-    with expect_violation("decisions", "and does not lead"):
+    with expect_violation("decisions", "but is not the leader"):
         pending.deliver("commit")
 
 
-def test_nobody_tells(pending: PendingCallback) -> None:
+def test_callback_is_overdue(pending: PendingCallback) -> None:
     pending.log.apply(NoteCallbacks((CallbackNote(1, "a", 3, 4_000, "down"),)))
     pending.end(pending.log.time + 8_000)
-    with expect_violation("liveness", "a waits since"):
+    with expect_violation("liveness", "a has waited since"):
         pending.end(pending.log.time + 9_000)

@@ -101,23 +101,23 @@ def harness() -> Harness:
     return Harness()
 
 
-def test_a_place_that_was_given_back(harness: Harness) -> None:
+def test_cancelled_wait_is_valid(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.run_ticks(1.5, 3.5)
     assert harness.waits.left == 1
 
 
-def test_a_place_that_nobody_gives_back(harness: Harness) -> None:
+def test_abandoned_wait_stays_queued(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
     harness.run_ticks(1.5, 2.0, 3.0)
-    with pytest.raises(Violation, match="me waits for x at n1, and went away at 1"):
+    with pytest.raises(Violation, match="me waits for x at n1 after disconnecting at 1"):
         harness.run_ticks(3.5)
 
 
-def test_a_place_that_is_about_to_be_given_back(harness: Harness) -> None:
+def test_pending_commands_defer_the_check(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -126,7 +126,7 @@ def test_a_place_that_is_about_to_be_given_back(harness: Harness) -> None:
     assert harness.waits.left == 0
 
 
-def test_who_cannot_have_heard_is_not_blamed(harness: Harness) -> None:
+def test_delayed_disconnect_is_exempt(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -137,7 +137,7 @@ def test_who_cannot_have_heard_is_not_blamed(harness: Harness) -> None:
     harness.run_ticks(4.0, 9.0)
 
 
-def test_who_could_be_reached_only_just_now_has_time_to_hear(harness: Harness) -> None:
+def test_healed_node_gets_time_to_notice(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -145,11 +145,11 @@ def test_who_could_be_reached_only_just_now_has_time_to_hear(harness: Harness) -
     harness.run_ticks(1.5, 2.5, 3.5)
     harness.world.loop.net._cuts = {}
     harness.run_ticks(4.0, 5.0)
-    with pytest.raises(Violation, match="me waits for x at n1, and went away at 1"):
+    with pytest.raises(Violation, match="me waits for x at n1 after disconnecting at 1"):
         harness.run_ticks(5.5)
 
 
-def test_a_cancel_that_found_no_room_is_sent_again(harness: Harness) -> None:
+def test_pending_cancel_retry_defers_the_check(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -160,7 +160,7 @@ def test_a_cancel_that_found_no_room_is_sent_again(harness: Harness) -> None:
         harness.run_ticks(4.5)
 
 
-def test_another_life_of_the_node_knows_nothing(harness: Harness) -> None:
+def test_restarted_node_is_exempt(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -168,13 +168,13 @@ def test_another_life_of_the_node_knows_nothing(harness: Harness) -> None:
     harness.run_ticks(3.5, 4.0, 9.0)
 
 
-def test_a_grant_that_may_have_been_answered(harness: Harness) -> None:
+def test_grant_that_may_have_been_answered(harness: Harness) -> None:
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000), 1.09)
     harness.run_ticks(3.5, 4.0)
 
 
-def test_a_grant_to_somebody_known_to_be_gone(harness: Harness) -> None:
+def test_grant_after_a_known_disconnect(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.05)
@@ -182,11 +182,11 @@ def test_a_grant_to_somebody_known_to_be_gone(harness: Harness) -> None:
     harness.run_ticks(3.5)
     harness.apply(ReleaseLock("x", "other", 1), 3.6)
     harness.submissions.clear()
-    with pytest.raises(Violation, match="me holds x at n1, and went away at 1"):
+    with pytest.raises(Violation, match="me holds x at n1 after disconnecting at 1"):
         harness.run_ticks(4.0)
 
 
-def test_who_asks_again_by_the_same_name_is_not_told_apart(harness: Harness) -> None:
+def test_reused_owner_name_is_exempt(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.request("me", 1.0)
     harness.request("me", 2.0, why=None)
@@ -201,14 +201,14 @@ def wait_of(harness: Harness, seq: int, owner: str, *, taken_back: bool = False)
     )
 
 
-def test_who_waits_is_in_the_queue(harness: Harness) -> None:
+def test_local_waiter_must_be_in_the_replicated_queue(harness: Harness) -> None:
     harness.apply(AcquireLock("x", "other", ttl=9_000), 1.0)
     harness.apply(AcquireLock("x", "me", ttl=9_000, wait=5_000), 1.0)
     wait_of(harness, 2, "me")
     wait_of(harness, 9, "stopping", taken_back=True)
     harness.run_ticks(1.5)
     harness.apply(ReleaseLock("x", "other", 1), 1.6)
-    with pytest.raises(Violation, match="n1 lets me wait for x, who is in no queue"):
+    with pytest.raises(Violation, match="n1 lets me wait for x outside any queue"):
         harness.run_ticks(2.0)
 
 
@@ -221,7 +221,7 @@ def test_bounds_of_requests(harness: Harness) -> None:
     submissions._load[0] = 2
     harness.submissions[1], submissions._next = None, 7
     harness.limits.resolved(1.0, "n1", b"", "applied", 1)
-    assert harness.limits.met == {"commands without an outcome", "numbers given out"}
+    assert harness.limits.met == {"pending commands", "request numbers in use"}
     harness.member.node.raft._queue._queues[1].extend((1, 2, 3))
-    with pytest.raises(Violation, match="n1 has 3 proposals, and may have 2"):
+    with pytest.raises(Violation, match="n1 has 3 proposals; the limit is 2"):
         harness.limits.barrier(1.0, "n1", 0.5, 1)

@@ -61,10 +61,12 @@ def run_ticks(judge: FullDisks, seen: Any, seconds: float) -> None:
         judge.tick(half / 2, seen)
 
 
-def test_a_full_leader_that_others_could_follow_hands_over() -> None:
+def test_full_leader_that_others_could_follow_hands_over() -> None:
     seen = world(full="n1")
     run_ticks(watch(seen), seen, TRANSFER_TIMEOUT)
-    with pytest.raises(Violation, match=r"the disk of n1 is full since .*, and it leads"):
+    with pytest.raises(
+        Violation, match=r"the disk of n1 has been full since .*, but it still leads"
+    ):
         run_ticks(watch(seen), seen, TRANSFER_TIMEOUT + 1)
 
 
@@ -78,11 +80,11 @@ def test_a_full_leader_that_others_could_follow_hands_over() -> None:
         world(full="n1", behind="n2 n3"),
     ],
 )
-def test_who_has_room_or_nobody_to_hand_over_to_leads_on(seen: Any) -> None:
+def test_leader_with_space_or_without_a_successor_may_stay(seen: Any) -> None:
     run_ticks(watch(seen), seen, 10)
 
 
-def test_a_fault_meanwhile_excuses_it() -> None:
+def test_fault_meanwhile_excuses_it() -> None:
     seen = world(full="n1")
     judge = watch(seen)
     run_ticks(judge, seen, TRANSFER_TIMEOUT)
@@ -91,7 +93,7 @@ def test_a_fault_meanwhile_excuses_it() -> None:
     judge.tick(2.5 + TRANSFER_TIMEOUT, seen)
 
 
-def test_a_full_leader_appends_nothing_of_a_client() -> None:
+def test_full_leader_appends_nothing_of_a_client() -> None:
     judge = watch(world(full="n1"))
     for command in (TIME, NO_OP + STAMP):
         judge.appended(1.0, "n1", 10, 4, command)
@@ -106,7 +108,7 @@ def test_a_full_leader_appends_nothing_of_a_client() -> None:
     ("full", "far", "heard"),
     [("n2 n3", "", 99.9), ("n2", "", 99.9), ("n2 n3", "n3", 99.9), ("n2 n3", "", 99.0)],
 )
-def test_a_leader_of_full_followers_appends_nothing_of_a_client(
+def test_leader_of_full_followers_appends_nothing_of_a_client(
     full: str, far: str, heard: float
 ) -> None:
     seen = world(full=full, far=far)
@@ -118,11 +120,11 @@ def test_a_leader_of_full_followers_appends_nothing_of_a_client(
     if (full, far, heard) != ("n2 n3", "", 99.9):
         judge.appended(0.8, "n1", 11, 4, CLIENTS)
         return
-    with pytest.raises(Violation, match=r"most disks are full since .*, and it appends"):
+    with pytest.raises(Violation, match=r"most disks have been full since .*, and it appends"):
         judge.appended(0.8, "n1", 11, 4, CLIENTS)
 
 
-def test_a_follower_that_has_room_for_a_moment_is_counted_anew() -> None:
+def test_brief_free_space_restarts_the_timer() -> None:
     seen = world(full="n2 n3")
     seen.members["n1"].node.raft.heard.update({peer_node("n2"): 99.9, peer_node("n3"): 99.9})
     judge = watch(seen)

@@ -51,13 +51,13 @@ def judge_of(seen: Any) -> FeatureLevels:
 
 
 @pytest.mark.parametrize("level", [LOW, HIGH])
-def test_what_the_level_allows_is_appended(level: int) -> None:
+def test_supported_commands_may_be_appended(level: int) -> None:
     judge = judge_of(world(level=level))
     for command in (PLAIN, NEWS) if level == HIGH else (PLAIN,):
         judge.appended(1.0, "n1", 9, 4, command)
 
 
-def test_what_needs_more_is_not() -> None:
+def test_command_above_the_level_is_a_violation() -> None:
     judge = judge_of(world())
     judge.appended(1.0, "n2", 9, 4, NEWS)  # a follower only copies
     judge.appended(1.0, "n1", 9, 3, NEWS)  # an entry of another term is also only a copy
@@ -65,14 +65,14 @@ def test_what_needs_more_is_not() -> None:
         judge.appended(1.0, "n1", 9, 4, NEWS)
 
 
-def test_the_level_rises_when_all_know_it() -> None:
+def test_level_rises_when_all_know_it() -> None:
     judge_of(world()).appended(1.0, "n1", 9, 4, RAISE)
     for lacks in (world(old="n3"), world(down="n3")):
-        with pytest.raises(Violation, match="raises it to 2: n3 knows less"):
+        with pytest.raises(Violation, match="raises it to 2: n3 lacks support"):
             judge_of(lacks).appended(1.0, "n1", 9, 4, RAISE)
 
 
-def test_a_level_counts_once_it_is_committed() -> None:
+def test_level_counts_once_it_is_committed() -> None:
     seen = world()
     judge = judge_of(seen)
     judge.appended(1.0, "n1", 9, 4, RAISE)
@@ -82,7 +82,7 @@ def test_a_level_counts_once_it_is_committed() -> None:
     judge.appended(1.0, "n1", 10, 4, NEWS)
 
 
-def test_who_answered_a_moment_ago_counts_as_it_was() -> None:
+def test_recently_reported_level_still_counts() -> None:
     for later, fine in ((REPORT_LIFETIME / 2, True), (REPORT_LIFETIME * 2, False)):
         seen = world()
         judge = judge_of(seen)
@@ -95,11 +95,11 @@ def test_who_answered_a_moment_ago_counts_as_it_was() -> None:
                 judge.appended(10.0 + later, "n1", 9, 4, RAISE)
 
 
-def test_nobody_is_too_old_for_what_it_knows() -> None:
+def test_node_exits_as_too_old_only_below_the_log_level() -> None:
     seen = world(old="n3")
     judge, why = judge_of(seen), "n3 stops: … upgrade this node"
     judge.stopped(1.0, "n3", 1, "kill")
-    with pytest.raises(Violation, match="n3 knows feature level 1"):
+    with pytest.raises(Violation, match="n3 supports feature level 1"):
         judge.stopped(1.0, "n3", 1, why)
     seen.hosts["n3"].runs = NEW
     judge.appended(2.0, "n1", 9, 4, RAISE)
@@ -107,8 +107,8 @@ def test_nobody_is_too_old_for_what_it_knows() -> None:
     judge.stopped(9.0, "n3", 2, why)
 
 
-def test_in_the_end_the_level_is_what_all_know() -> None:
+def test_final_level_is_the_highest_common_one() -> None:
     judge_of(world(level=HIGH)).ended(1.0, world(level=HIGH))
     judge_of(world()).ended(1.0, world(old="n2"))
-    with pytest.raises(Violation, match="every member knows feature level 2"):
+    with pytest.raises(Violation, match="every member supports feature level 2"):
         judge_of(world()).ended(1.0, world())

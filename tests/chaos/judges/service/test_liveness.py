@@ -54,7 +54,7 @@ def acquire_request(number: str, **arguments: Any) -> Invoke:
     return Invoke(0, number, "c1", "n1", "lock.acquire", arguments)
 
 
-def test_a_calm_cluster_that_goes_on_is_fine(calm: Liveness) -> None:
+def test_healthy_cluster_with_progress_is_valid(calm: Liveness) -> None:
     calm.invoked(7.1, acquire_request("1"))
     calm.invoked(7.1, acquire_request("2", wait=5.0))
     calm.completed(7.2, Result(0, "1", "ok"))
@@ -63,20 +63,20 @@ def test_a_calm_cluster_that_goes_on_is_fine(calm: Liveness) -> None:
     calm.tick(14.0, HealthyWorld())
 
 
-def test_a_calm_cluster_without_a_leader(calm: Liveness) -> None:
+def test_healthy_cluster_without_a_leader(calm: Liveness) -> None:
     world = HealthyWorld()
     world.led = None
-    with expect_violation("liveness", "left alone since 0.000 and has no leader"):
+    with expect_violation("liveness", "healthy since 0.000 and has no leader"):
         calm.tick(8.0, world)
 
 
-def test_a_request_that_waits_in_a_calm_cluster(calm: Liveness) -> None:
+def test_request_that_waits_in_a_healthy_cluster(calm: Liveness) -> None:
     calm.invoked(7.0, acquire_request("1"))
-    with expect_violation("liveness", "lock.acquire of c1 at n1 waits since 7.000"):
+    with expect_violation("liveness", "lock.acquire of c1 at n1 has waited since 7.000"):
         calm.tick(10.5, HealthyWorld())
 
 
-def test_a_lease_that_nothing_ends_in_a_calm_cluster(calm: Liveness) -> None:
+def test_lease_does_not_expire_in_a_healthy_cluster(calm: Liveness) -> None:
     calm._due.set("lease", 2_000)
     calm.read(Entries(7.0, 1_000))
     calm.tick(9.0, HealthyWorld())
@@ -84,7 +84,7 @@ def test_a_lease_that_nothing_ends_in_a_calm_cluster(calm: Liveness) -> None:
         calm.tick(9.5, HealthyWorld())
 
 
-def test_a_fault_ends_the_calm(calm: Liveness) -> None:
+def test_fault_restarts_the_grace_period(calm: Liveness) -> None:
     calm.invoked(7.0, acquire_request("1"))
     calm.fault(8.0, "kill", "n1")
     calm.tick(12.0, HealthyWorld())
@@ -121,7 +121,7 @@ def world() -> World:
     return world
 
 
-def test_a_leader_that_is_heard_by_a_majority_is_fine(world: World) -> None:
+def test_leader_that_is_heard_by_a_majority_is_valid(world: World) -> None:
     judge = CheckQuorum()
     judge.role(1, "n1", "leader", 1)
     for time in range(1, 9):
@@ -129,16 +129,16 @@ def test_a_leader_that_is_heard_by_a_majority_is_fine(world: World) -> None:
         judge.tick(time + 0.5, world)
 
 
-def test_a_leader_that_nobody_hears(world: World) -> None:
+def test_isolated_leader_does_not_step_down(world: World) -> None:
     judge = CheckQuorum()
     judge.role(1, "n1", "leader", 1)
     judge.delivered(1.5, "n2", "n1", 1.4, b"x")
     judge.tick(3.0, world)
-    with expect_violation("liveness", "n1 leads and heard nothing of a majority for 1.7 s"):
+    with expect_violation("liveness", "n1 still leads without contact to a majority for 1.7 s"):
         judge.tick(3.5, world)
 
 
-def test_a_leader_whose_majority_is_another_one_is_given_its_time(world: World) -> None:
+def test_voter_change_restarts_the_timeout(world: World) -> None:
     judge = CheckQuorum()
     judge.role(1, "n1", "leader", 1)
     judge.tick(1.5, world)
@@ -148,11 +148,11 @@ def test_a_leader_whose_majority_is_another_one_is_given_its_time(world: World) 
     world.hosts["n1"].node.raft.voters = frozenset(("n1", "n3"))
     for later in (6.0, 6.5, 7.0, 7.5):
         judge.tick(later, world)
-    with expect_violation("liveness", "heard nothing"):
+    with expect_violation("liveness", "without contact"):
         judge.tick(8.0, world)
 
 
-def test_a_leader_that_is_about_to_end_hears_nobody(world: World) -> None:
+def test_stopping_leader_is_exempt(world: World) -> None:
     judge = CheckQuorum()
     judge.role(1, "n1", "leader", 1)
     world.hosts["n1"].node._stopped = True
@@ -160,7 +160,7 @@ def test_a_leader_that_is_about_to_end_hears_nobody(world: World) -> None:
         judge.tick(time, world)
 
 
-def test_a_leader_that_is_stopped_hears_nobody(world: World) -> None:
+def test_paused_leader_is_exempt(world: World) -> None:
     judge = CheckQuorum()
     judge.role(1, "n1", "leader", 1)
     world.hosts["n1"].paused = True
@@ -172,7 +172,7 @@ def test_a_leader_that_is_stopped_hears_nobody(world: World) -> None:
 # Responses.
 
 
-def test_callers_who_are_answered_are_fine() -> None:
+def test_timely_responses_are_valid() -> None:
     judge = Responses()
     judge.invoked(1, acquire_request("1"))
     judge.completed(2, Result(0, "1", "ok", 200))
@@ -186,29 +186,29 @@ def test_callers_who_are_answered_are_fine() -> None:
     judge.ended(20, None)
 
 
-def test_a_healthy_node_leaves_a_caller_alone() -> None:
+def test_healthy_node_does_not_respond() -> None:
     judge = Responses()
     judge.invoked(1, acquire_request("1"))
     with expect_violation("answers", "n1 leaves lock.acquire of c1 unanswered for 6.1"):
         judge.completed(7.1, Result(0, "1", "unknown", why="no answer within 6 s"))
 
 
-def test_callers_who_are_never_answered_or_twice() -> None:
+def test_missing_duplicate_and_late_responses() -> None:
     judge = Responses()
     judge.invoked(1, acquire_request("1"))
-    with expect_violation("answers", "1 requests have no answer: 1"):
+    with expect_violation("answers", "1 requests have no response: 1"):
         judge.ended(9, None)
     judge.completed(2, Result(0, "1", "ok"))
-    with expect_violation("answers", "asked nothing any more"):
+    with expect_violation("answers", "is not pending"):
         judge.completed(2, Result(0, "1", "ok"))
     judge.invoked(1, acquire_request("2"))
-    with expect_violation("answers", "begun twice"):
+    with expect_violation("answers", "invoked twice"):
         judge.invoked(2, acquire_request("2"))
     with expect_violation("answers", "more than 13"):
         judge.completed(15, Result(0, "2", "ok"))
 
 
-def test_a_caller_who_was_told_is_told_again() -> None:
+def test_second_outcome_after_applied() -> None:
     judge = DedupModel()
     judge.started(0, "n1", 1)
     judge.resolved(1, "n1", b"p", "refused", 0)
@@ -216,5 +216,5 @@ def test_a_caller_who_was_told_is_told_again() -> None:
     judge._proposed[b"p"].applied = 1
     judge.resolved(1, "n1", b"p", "applied", 4)
     for kind in ("applied", "refused", "unknown"):
-        with expect_violation("answers", "who was told applied before"):
+        with expect_violation("answers", "already reported as applied"):
             judge.resolved(2, "n1", b"p", kind, 4)

@@ -30,7 +30,7 @@ def interrupted(seed: int) -> World:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_it_keeps_all_rules_from_its_first_entry_on(seed: int) -> None:
+def test_new_cluster_satisfies_all_invariants(seed: int) -> None:
     old = interrupted(seed)
     found = [member for member in old.members.values() if not member.damaged]
     left = found[seed % len(found)]

@@ -33,17 +33,17 @@ def are_voters(world: World, *names: str) -> Callable[[], bool]:
     return agreed
 
 
-def test_a_spare_joins_as_a_learner_and_votes_when_it_has_caught_up(world: World) -> None:
+def test_spare_joins_as_a_learner_and_votes_when_it_has_caught_up(world: World) -> None:
     assert world.spares == ["n6"]
     assert world.add("n6")
     assert world.hosts["n6"].start_as == "join"
     world.until(are_voters(world, "n1", "n2", "n3", "n4", "n5", "n6"), 10, "six vote")
-    world.until(lambda: world.hosts["n6"].start_as == "normal", 2, "it is as the others")
+    world.until(lambda: world.hosts["n6"].start_as == "normal", 2, "it starts normally")
     assert not world.add("n6")
     settle(world)
 
 
-def test_a_removed_member_stops_and_loses_its_data(world: World) -> None:
+def test_removed_member_stops_and_loses_its_data(world: World) -> None:
     removed = next(name for name in world.alive() if name != world.leader())
     assert world.remove(removed)
     assert not world.remove(removed)
@@ -55,7 +55,7 @@ def test_a_removed_member_stops_and_loses_its_data(world: World) -> None:
     settle(world)
 
 
-def test_what_is_written_during_the_last_look_may_still_be_on_its_way(
+def test_recovery_waits_for_writes_during_the_final_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World(3, profile=FIVE, observers=all_judges())
@@ -71,7 +71,7 @@ def test_what_is_written_during_the_last_look_may_still_be_on_its_way(
     settle(world)
 
 
-def test_a_member_is_taken_out_only_when_it_may_leave(world: World) -> None:
+def test_member_is_removed_only_when_it_may_leave(world: World) -> None:
     may = False
     assert world.remove("n5", lambda: may)
     world.run(3)
@@ -80,7 +80,7 @@ def test_a_member_is_taken_out_only_when_it_may_leave(world: World) -> None:
     world.until(are_voters(world, "n1", "n2", "n3", "n4"), 10, "four vote")
 
 
-def test_nobody_knows_the_members_while_one_that_is_down_may_have_others(world: World) -> None:
+def test_configuration_is_unknown_while_a_stopped_member_may_have_a_newer_one(world: World) -> None:
     leader = world.leader()
     assert leader is not None
     out = next(name for name in world.members if name != leader)
@@ -95,7 +95,7 @@ def test_nobody_knows_the_members_while_one_that_is_down_may_have_others(world: 
     world.kill(leader)
     assert world.configuration() is None
     world.loop.net.heal_all()
-    world.until(lambda: world.configuration() is not None, 10, "another entry stands there")
+    world.until(lambda: world.configuration() is not None, 10, "the entry is replaced")
     known = world.configuration()
     assert known is not None
     assert out in known.members
@@ -103,7 +103,7 @@ def test_nobody_knows_the_members_while_one_that_is_down_may_have_others(world: 
     settle(world)
 
 
-def test_a_leader_that_is_removed_steps_down_first(world: World) -> None:
+def test_leader_that_is_removed_steps_down_first(world: World) -> None:
     leader = world.leader()
     assert leader is not None
     world.remove(leader)
@@ -116,7 +116,7 @@ def test_a_leader_that_is_removed_steps_down_first(world: World) -> None:
     settle(world)
 
 
-def test_a_wiped_member_comes_back_under_another_incarnation(world: World) -> None:
+def test_wiped_member_comes_back_under_another_incarnation(world: World) -> None:
     world.wipe("n2")
     world.start("n2")
     world.until(lambda: world.hosts["n2"].start_as == "normal", 10, "it votes again")
@@ -127,13 +127,13 @@ def test_a_wiped_member_comes_back_under_another_incarnation(world: World) -> No
     settle(world)
 
 
-def test_a_process_that_ends_itself_is_a_violation_where_nobody_expects_it(world: World) -> None:
+def test_unexpected_exit_is_a_violation(world: World) -> None:
     world.hosts["n1"].disk.fail_next_sync = True
-    with pytest.raises(Violation, match="crash: n1 ended itself"):
+    with pytest.raises(Violation, match="crash: n1 exited unexpectedly"):
         world.run(2)
 
 
-def test_an_expected_end_is_none_and_expires(world: World) -> None:
+def test_expected_exit_is_valid_until_its_deadline(world: World) -> None:
     world.expect_stop("n1", "cannot be synced", seconds=1.0)
     world.hosts["n1"].disk.fail_next_sync = True
     world.run(1)
@@ -143,5 +143,5 @@ def test_an_expected_end_is_none_and_expires(world: World) -> None:
     world.start("n1")
     world.run(0.5)
     world.hosts["n1"].disk.fail_next_sync = True
-    with pytest.raises(Violation, match="ended itself"):
+    with pytest.raises(Violation, match="exited unexpectedly"):
         world.run(2)

@@ -120,7 +120,7 @@ def test_entries_are_applied_one_after_the_other_and_to_the_same_effect(events: 
             assert digests.setdefault(index, digest) == digest
 
 
-def test_lives_are_counted(events: EventLog) -> None:
+def test_processes_are_numbered(events: EventLog) -> None:
     assert [(what, life) for what, member, life in events.lives if member == "n1"] == [
         ("started", 1),
         ("opened", 1),
@@ -130,7 +130,7 @@ def test_lives_are_counted(events: EventLog) -> None:
     ]
 
 
-def test_a_leader_is_told_when_it_leads(events: EventLog) -> None:
+def test_role_changes_are_reported(events: EventLog) -> None:
     assert events.world is not None
     terms = [term for _, role, term in events.roles if role == "leader"]
     assert terms == sorted(set(terms))
@@ -142,7 +142,7 @@ def test_a_leader_is_told_when_it_leads(events: EventLog) -> None:
     assert all(a != b for a, b in zip(events.roles, events.roles[1:], strict=False))
 
 
-def test_callers_and_readers_learn_of_theirs_once(events: EventLog) -> None:
+def test_outcomes_and_read_barriers_are_reported_once(events: EventLog) -> None:
     applied = [index for kind, index in events.outcomes if kind == "applied"]
     assert len(applied) == len(set(applied)) > 30
     assert max(applied) <= max(events.logs["n2"])

@@ -59,7 +59,7 @@ def judges() -> list[Observer]:
 
 
 @pytest.mark.parametrize(("seed", "before"), [(1, ALL), (2, EPHEMERAL), (3, EPHEMERAL)])
-def test_it_keeps_all_rules_from_its_first_entry_on(seed: int, before: Profile) -> None:
+def test_new_cluster_satisfies_all_invariants(seed: int, before: Profile) -> None:
     old = World(seed, profile=before)
     run_under_faults(old, seed)
     leader = old.leader()

@@ -46,7 +46,7 @@ def test_usual_sizes_are_those_of_the_product() -> None:
         assert constants() == before
 
 
-def test_constants_come_back_whatever_happens() -> None:
+def test_constants_are_restored_after_an_exception() -> None:
     before = constants()
     seen = []
 
@@ -61,12 +61,12 @@ def test_constants_come_back_whatever_happens() -> None:
     assert constants() == before
 
 
-def test_a_crowded_world_meets_its_bounds_and_comes_right() -> None:
+def test_low_limits_are_reached_and_the_cluster_recovers() -> None:
     sizes = {"in_flight": 2, "waiting": 2, "queue": 2, "window": 8}
     limits = Limits()
     outcome = simulate(5, replace(SMALL, load=80.0, sizes=sizes), observers=(limits,))
     assert outcome.broken is None
-    assert limits.met >= {"commands without an outcome", "acquires", "reads", "proposals"}
+    assert limits.met >= {"pending commands", "acquires", "reads", "proposals"}
 
 
 def test_snapshots_travel_in_pieces_and_digests_are_compared(

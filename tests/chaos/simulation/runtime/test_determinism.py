@@ -43,7 +43,9 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("seed", "way"), [(20, "direct"), (61, "http"), (21, "stream")])
-def test_nothing_real_is_looked_at(seed: int, way: str, calls: set[tuple[str, str]]) -> None:
+def test_run_uses_no_real_clock_or_randomness(
+    seed: int, way: str, calls: set[tuple[str, str]]
+) -> None:
     outcome = simulate(seed, replace(PROFILES["three"], seconds=6.0))
     assert outcome.broken is None
     assert outcome.way == way

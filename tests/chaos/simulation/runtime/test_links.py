@@ -32,7 +32,7 @@ def test_bytes_of_an_old_connection_come_after_those_of_a_newer_one():
     assert new_server.events == newer.events == ["made"]
 
 
-def test_late_bytes_find_nobody_where_the_receiver_has_closed():
+def test_late_bytes_to_a_closed_socket_are_dropped():
     world = World()
     old, server = world.call()
     ends = world.net.hold_back("c", "s")
@@ -49,7 +49,7 @@ def test_late_bytes_find_nobody_where_the_receiver_has_closed():
     assert world.net._endpoints == {}
 
 
-def test_bytes_of_a_former_life_come_when_the_next_one_is_there():
+def test_bytes_of_a_killed_process_arrive_after_its_restart():
     world = World()
     old, server = world.call()
     ends = world.net.hold_back("c", "s")
@@ -66,7 +66,7 @@ def test_bytes_of_a_former_life_come_when_the_next_one_is_there():
     assert new_server.events == ["made"]
 
 
-def test_what_is_held_back_waits_also_when_a_cut_heals_and_is_in_order():
+def test_held_bytes_survive_a_healed_partition_in_order():
     world = World()
     client, server = world.call()
     (end,) = world.net.hold_back("c", "s")
@@ -95,7 +95,7 @@ def test_connections_that_are_made_later_are_not_held_back():
     assert server.data == b"x"
 
 
-def test_a_narrow_link_takes_as_long_as_its_bytes_do():
+def test_narrow_link_takes_as_long_as_its_bytes_do():
     world = World()
     client, server = world.call()
     world.net.narrow("c", "s", 1000.0)
@@ -114,7 +114,7 @@ def test_a_narrow_link_takes_as_long_as_its_bytes_do():
     assert len(server.data) == 3000
 
 
-def test_a_narrow_link_that_is_wide_again_keeps_the_order():
+def test_narrow_link_that_is_wide_again_keeps_the_order():
     world = World()
     client, server = world.call()
     world.net.narrow("c", "s", 10.0)
@@ -127,7 +127,7 @@ def test_a_narrow_link_that_is_wide_again_keeps_the_order():
     assert server.data == b"".join(bytes([n]) * 10 for n in range(10)) + b"end"
 
 
-def test_what_is_lost_is_sent_again_and_holds_up_what_follows():
+def test_lost_segment_is_retransmitted_and_delays_later_ones():
     world = World()
     client, server = world.call()
     world.net.loss = 0.2
@@ -167,7 +167,7 @@ def test_all_connections_break_at_once():
     assert {tuple(tape.events) for tape in tapes} == {("made", ("lost", "ConnectionResetError"))}
 
 
-def test_what_was_said_first_on_a_connection_is_recorded():
+def test_start_of_a_connection_is_recorded():
     world = World()
     client, server = world.call()
     server.transport.write(b"answer")
@@ -183,7 +183,7 @@ def test_what_was_said_first_on_a_connection_is_recorded():
 
 
 @pytest.mark.parametrize("what", ["cut", "slow", "narrow", "late", "loss", "damage"])
-def test_in_the_end_all_links_are_whole(what: str):
+def test_heal_all_ends_every_fault(what: str):
     world = World()
     client, server = world.call()
     assert world.net.is_healthy

@@ -23,7 +23,7 @@ def test_callbacks_are_first_in_first_out():
     assert seen == [0, 1, 2, 3, 4, 5, "later"]
 
 
-def test_time_jumps_to_the_next_timer_and_stops_where_it_was_told():
+def test_time_jumps_between_timers_and_stops_at_the_limit():
     loop, seen = VirtualLoop(1, start=0.0), []
     for delay in (3.0, 1.0, 2.0):
         loop.call_later(delay, lambda: seen.append(loop.time()))
@@ -33,7 +33,7 @@ def test_time_jumps_to_the_next_timer_and_stops_where_it_was_told():
     assert (seen, loop.time()) == ([1.0, 2.0, 3.0], 10.0)
 
 
-def test_a_timer_of_the_past_fires_now():
+def test_timer_of_the_past_fires_now():
     loop, seen = VirtualLoop(1, start=5.0), []
     loop.call_at(2.0, lambda: seen.append(loop.time()))
     loop.run_until(6.0)
@@ -67,7 +67,7 @@ def test_cancelled_callbacks_and_timers_do_not_run_and_do_not_pile_up():
     assert loop._cancelled == 0
 
 
-def test_a_timer_cancelled_by_its_equal():
+def test_timer_cancelled_by_a_simultaneous_timer():
     loop, seen = VirtualLoop(1), []
     timers: list[asyncio.TimerHandle] = []
 
@@ -96,7 +96,7 @@ def test_tasks_sleep_in_virtual_time():
     assert loop.run_until_complete(scenario()) == [3600.0, 3600.5, 3600.5, 3607.5]
 
 
-def test_asyncios_runner_takes_it():
+def test_works_with_asyncio_runner():
     async def scenario() -> str:
         await asyncio.gather(*(asyncio.sleep(n) for n in range(3)))
         return "done"
@@ -105,7 +105,7 @@ def test_asyncios_runner_takes_it():
         assert runner.run(scenario()) == "done"
 
 
-def test_a_future_that_nothing_will_settle():
+def test_future_that_nothing_will_settle():
     loop = VirtualLoop(1)
     with pytest.raises(RuntimeError, match="nothing is left"):
         loop.run_until_complete(loop.create_future())
@@ -141,7 +141,7 @@ def test_stop_ends_a_run():
     assert loop.time() == 5.0
 
 
-def test_what_callbacks_raise_is_raised_at_the_end():
+def test_callback_exceptions_are_raised_after_the_run():
     loop, seen = VirtualLoop(1), []
 
     async def broken() -> None:
@@ -160,7 +160,7 @@ def test_what_callbacks_raise_is_raised_at_the_end():
     loop.run_until(loop.time() + 1)
 
 
-def test_what_callbacks_raise_can_be_looked_at_instead():
+def test_callback_exceptions_can_be_inspected():
     loop = VirtualLoop(1, start=3.0)
     with loop.host("n1"):
         loop.call_soon({}.__getitem__, 1)
@@ -173,7 +173,7 @@ def test_what_callbacks_raise_can_be_looked_at_instead():
     assert loop.errors == []
 
 
-def test_a_loop_that_never_waits_is_given_up(monkeypatch: pytest.MonkeyPatch):
+def test_livelock_is_detected(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("chaos.simulation.runtime.timeline.LIVELOCK_LIMIT", 1000)
     loop = VirtualLoop(1)
 
@@ -181,14 +181,14 @@ def test_a_loop_that_never_waits_is_given_up(monkeypatch: pytest.MonkeyPatch):
         loop.call_soon(again)
 
     loop.call_soon(again)
-    with pytest.raises(RuntimeError, match="time stands still"):
+    with pytest.raises(RuntimeError, match="livelock"):
         loop.run_until(loop.time() + 1)
 
 
 @pytest.mark.parametrize(
     "what", ["add_reader", "run_in_executor", "getaddrinfo", "add_signal_handler", "sock_connect"]
 )
-def test_nothing_real_is_there(what: str):
+def test_real_io_is_rejected(what: str):
     with pytest.raises(RuntimeError, match="no real"):
         getattr(VirtualLoop(1), what)(1, 2)
 
@@ -211,7 +211,7 @@ class Ticking:
             self.notes.append("cleaned up")
 
 
-def test_a_paused_host_stands_still_and_then_catches_up():
+def test_paused_host_stands_still_and_then_catches_up():
     loop = VirtualLoop(1, start=0.0)
     paused, other = Ticking(loop, "n1"), Ticking(loop, "n2")
     loop.run_until(1.05)
@@ -226,7 +226,7 @@ def test_a_paused_host_stands_still_and_then_catches_up():
     assert paused.echoes == [5.5, 5.6, 6.6]
 
 
-def test_a_host_that_pauses_itself():
+def test_host_that_pauses_itself():
     loop, seen = VirtualLoop(1), []
     with loop.host("n1"):
         loop.call_soon(lambda: (loop.pause("n1"), loop.call_soon(seen.append, 1)))
@@ -238,7 +238,7 @@ def test_a_host_that_pauses_itself():
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_killed_host_never_runs_again_and_cleans_nothing_up(paused: bool):
+def test_killed_host_never_runs_again_and_cleans_nothing_up(paused: bool):
     loop = VirtualLoop(1, start=0.0)
     killed, other = Ticking(loop, "n1"), Ticking(loop, "n2")
     loop.run_until(1.05)
@@ -258,7 +258,7 @@ def test_a_killed_host_never_runs_again_and_cleans_nothing_up(paused: bool):
     loop.kill("nobody")
 
 
-def test_a_host_that_kills_itself_ends_with_that_callback():
+def test_host_that_kills_itself_ends_with_that_callback():
     loop, seen = VirtualLoop(1), []
 
     def suicide() -> None:
@@ -266,7 +266,7 @@ def test_a_host_that_kills_itself_ends_with_that_callback():
         loop.kill("n1")
         loop.call_soon(seen.append, "never")
         seen.append("last words")
-        raise ValueError("nobody hears this")
+        raise ValueError("never reported")
 
     with loop.host("n1"):
         loop.call_soon(suicide)
@@ -335,7 +335,7 @@ print(loop.steps, loop.net.trace)
 """
 
 
-def test_a_run_is_the_same_under_every_hash_seed():
+def test_run_is_the_same_under_every_hash_seed():
     outputs = set()
     for seed in ("0", "1", "77"):
         environment = {**os.environ, "PYTHONHASHSEED": seed}

@@ -26,7 +26,7 @@ def test_bytes_arrive_in_order_after_a_latency():
     assert client.data == b"answer"
 
 
-def test_what_is_written_at_one_instant_travels_together():
+def test_simultaneous_writes_travel_together():
     world = World()
     client, server = world.call()
     world.net.trace = 0
@@ -47,7 +47,7 @@ def test_pieces_are_cut_anywhere():
     assert {1, 4, 7} <= set(server.pieces)
 
 
-def test_a_buffered_protocol_is_filled_in_place():
+def test_buffered_protocol_is_filled_in_place():
     world = World()
 
     class Small(Recorder, asyncio.BufferedProtocol):
@@ -68,7 +68,7 @@ def test_a_buffered_protocol_is_filled_in_place():
     assert max(server.pieces) == 10
 
 
-def test_a_reader_that_does_not_read_stops_the_writer():
+def test_reader_that_does_not_read_stops_the_writer():
     world = World()
     client, server = world.call()
     server.transport.pause_reading()
@@ -96,7 +96,7 @@ def test_megabytes():
     assert len(server.data) == 3 << 20
 
 
-def test_close_sends_what_was_written_and_then_the_end():
+def test_close_flushes_and_sends_eof():
     world = World()
     client, server = world.call()
     client.transport.write(bytes(1 << 20))
@@ -110,7 +110,7 @@ def test_close_sends_what_was_written_and_then_the_end():
     assert world.net._endpoints == {}
 
 
-def test_what_waits_to_be_read_is_not_delivered_after_close():
+def test_unread_data_is_dropped_on_close():
     world = World()
     client, server = world.call()
     client.transport.write(b"late")
@@ -151,7 +151,7 @@ def test_to_close_with_unread_bytes_is_a_reset():
     world = World()
     client, server = world.call()
     server.transport.pause_reading()
-    client.transport.write(b"nobody reads this")
+    client.transport.write(b"never read")
     world.run(0.1)
     server.transport.close()
     world.run(0.1)
@@ -169,7 +169,7 @@ def test_to_write_to_a_closed_socket_is_answered_with_a_reset():
     assert server.events == ["made", ("lost", "ConnectionResetError")]
 
 
-def test_an_exception_of_a_protocol_ends_its_connection_and_is_told():
+def test_protocol_exception_closes_the_connection_and_is_reported():
     world = World()
     client, server = world.call()
     server.data_received = lambda data: 1 // 0
@@ -179,7 +179,7 @@ def test_an_exception_of_a_protocol_ends_its_connection_and_is_told():
     assert server.events == ["made", ("lost", "ZeroDivisionError")]
 
 
-def test_nobody_listens():
+def test_connect_without_a_listener_is_refused():
     world = World()
     nobody = world.dial(port=1)
     world.run(0.1)
@@ -191,7 +191,7 @@ def test_nobody_listens():
     assert failure(closed) == "ConnectionRefusedError"
 
 
-def test_a_port_in_use_and_a_port_of_ones_choice():
+def test_port_in_use_and_ephemeral_port():
     world = World()
     task = world.on("t", world.loop.create_server(lambda: Recorder(world.loop), "127.0.0.1", PORT))
     assert failure(task) == "OSError"
@@ -204,7 +204,7 @@ def test_a_port_in_use_and_a_port_of_ones_choice():
     assert transport.get_extra_info("socket") is None
 
 
-def test_a_call_that_is_cancelled_leaves_nothing():
+def test_cancelled_connect_leaves_no_endpoint():
     world = World(latency=(0.01, 0.01))
     task = world.dial()
     world.run(0.015)

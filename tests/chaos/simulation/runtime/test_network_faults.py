@@ -25,7 +25,7 @@ def test_across_a_short_cut_bytes_are_late_and_in_order():
     assert client.events == server.events == ["made"]
 
 
-def test_a_cut_of_one_way_lets_the_other_way_through():
+def test_cut_of_one_way_lets_the_other_way_through():
     world = World()
     client, server = world.call()
     world.net.cut("c", "s", both=False)
@@ -38,7 +38,7 @@ def test_a_cut_of_one_way_lets_the_other_way_through():
 
 
 @pytest.mark.parametrize("both", [True, False])
-def test_a_long_cut_breaks_the_connection_at_both_ends(both: bool):
+def test_long_cut_breaks_the_connection_at_both_ends(both: bool):
     world = World(tcp_timeout=5.0)
     client, server = world.call()
     world.net.cut("c", "s", both=both)
@@ -52,7 +52,7 @@ def test_a_long_cut_breaks_the_connection_at_both_ends(both: bool):
     assert server.data == b""
 
 
-def test_a_cut_that_came_again_is_a_new_one():
+def test_cut_that_came_again_is_a_new_one():
     world = World(tcp_timeout=5.0)
     client, server = world.call()
     world.net.cut("c", "s")
@@ -63,7 +63,7 @@ def test_a_cut_that_came_again_is_a_new_one():
     assert client.events == server.events == ["made"]
 
 
-def test_a_call_across_a_cut_waits_and_is_made_when_it_heals():
+def test_connect_waits_until_the_partition_heals():
     world = World()
     world.net.cut("c", "s", both=False)
     early = world.dial()
@@ -78,7 +78,7 @@ def test_a_call_across_a_cut_waits_and_is_made_when_it_heals():
     assert failure(never) == "TimeoutError"
 
 
-def test_a_cut_off_host_does_not_refuse_even_when_it_is_dead():
+def test_cut_off_host_does_not_refuse_even_when_it_is_dead():
     world = World()
     world.net.cut("c", "s")
     world.loop.kill("s")
@@ -128,7 +128,7 @@ def test_segments_that_break_their_connection():
     assert 0 < len(server.data) < 60
 
 
-def test_a_paused_host_keeps_its_connections_and_reads_later():
+def test_paused_host_keeps_its_connections_and_reads_later():
     world = World()
     client, server = world.call()
     world.loop.pause("s")
@@ -145,7 +145,7 @@ def test_a_paused_host_keeps_its_connections_and_reads_later():
     assert len(world.served) == 2
 
 
-def test_a_paused_host_takes_no_more_calls_than_its_backlog():
+def test_paused_host_takes_no_more_calls_than_its_backlog():
     world = World()
     world.loop.pause("s")
     calls = [world.dial() for _ in range(140)]
@@ -157,7 +157,7 @@ def test_a_paused_host_takes_no_more_calls_than_its_backlog():
 
 
 @pytest.mark.parametrize("who", ["s", "c"])
-def test_a_killed_hosts_connections_are_reset_at_their_other_ends(who: str):
+def test_killed_hosts_connections_are_reset_at_their_other_ends(who: str):
     world = World(latency=(0.01, 0.02))
     client, server = world.call()
     dead, alive = (server, client) if who == "s" else (client, server)
@@ -173,7 +173,7 @@ def test_a_killed_hosts_connections_are_reset_at_their_other_ends(who: str):
     assert world.net._endpoints == {}
 
 
-def test_what_a_killed_process_had_not_handed_to_its_kernel_is_lost():
+def test_unsent_bytes_of_a_killed_process_are_lost():
     world = World()
     client, server = world.call()
     server.transport.pause_reading()
@@ -185,7 +185,7 @@ def test_what_a_killed_process_had_not_handed_to_its_kernel_is_lost():
     assert len(server.data) <= WINDOW
 
 
-def test_a_killed_hosts_port_is_free_and_its_next_life_listens_there():
+def test_killed_hosts_port_is_free_and_its_next_process_listens_there():
     world = World()
     client, _ = world.call()
     world.loop.kill("s")
@@ -200,7 +200,7 @@ def test_a_killed_hosts_port_is_free_and_its_next_life_listens_there():
     assert server.data == b"hello"
 
 
-def test_a_host_killed_behind_a_cut_is_noticed_after_it():
+def test_host_killed_behind_a_cut_is_noticed_after_it():
     world = World(tcp_timeout=60.0)
     client, _ = world.call()
     world.net.cut("c", "s")
@@ -212,7 +212,7 @@ def test_a_host_killed_behind_a_cut_is_noticed_after_it():
     assert client.events == ["made", ("lost", "ConnectionResetError")]
 
 
-def test_a_call_of_a_host_that_dies_meanwhile():
+def test_host_dies_while_connecting():
     world = World(latency=(0.01, 0.01))
     world.dial()
     world.run(0.015)
@@ -221,7 +221,7 @@ def test_a_call_of_a_host_that_dies_meanwhile():
     assert world.served[0].events == ["made", ("lost", "ConnectionResetError")]
 
 
-def test_the_trace_tells_runs_apart():
+def test_trace_tells_runs_apart():
     def trace(seed: int, text: bytes) -> int:
         world = World(seed)
         client, _ = world.call()
@@ -233,7 +233,7 @@ def test_the_trace_tells_runs_apart():
     assert len({trace(1, b"a"), trace(2, b"a"), trace(1, b"b")}) == 3
 
 
-def test_the_faces_of_a_transport():
+def test_transport_interface():
     world = World()
     client, server = world.call()
     transport: Endpoint = client.transport
