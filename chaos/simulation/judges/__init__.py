@@ -6,7 +6,7 @@ client history, after the run.
 
 - `applied_log`: checks that all members apply the same entries, and feeds them to the models.
 - `dedup`, `idempotency`: check that each request is executed once.
-- `raft`: safety of the consensus layer.
+- `safety`: Raft's safety properties and other invariants of the consensus layer.
 - `models`: reference models of the state machine.
 - `service`: liveness, resource bounds and the other guarantees of a node.
 - `assembly`: creates and connects all judges.

@@ -11,15 +11,15 @@ from chaos.simulation.judges.models.retention import RetentionModel
 from chaos.simulation.judges.models.rings import RingModel
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.judges.models.transactions import TransactionModel
-from chaos.simulation.judges.raft.check_quorum import CheckQuorum
-from chaos.simulation.judges.raft.cluster_time import ClusterTime
-from chaos.simulation.judges.raft.configurations import Configurations
-from chaos.simulation.judges.raft.durability import Durability
-from chaos.simulation.judges.raft.elections import ElectionSafety, Votes
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.membership import Membership
-from chaos.simulation.judges.raft.quorums import DurableJournals
-from chaos.simulation.judges.raft.reads import Reads
+from chaos.simulation.judges.safety.check_quorum import CheckQuorum
+from chaos.simulation.judges.safety.cluster_time import ClusterTime
+from chaos.simulation.judges.safety.configurations import Configurations
+from chaos.simulation.judges.safety.durability import Durability
+from chaos.simulation.judges.safety.elections import ElectionSafety, Votes
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.membership import Membership
+from chaos.simulation.judges.safety.quorums import DurableJournals
+from chaos.simulation.judges.safety.reads import Reads
 from chaos.simulation.judges.service.bounds import Bounds
 from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.judges.service.disconnects import Disconnects

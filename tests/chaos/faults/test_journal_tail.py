@@ -10,8 +10,8 @@ from chaos.simulation.faults.data_loss import may_lose
 from chaos.simulation.faults.journal_tail import tail_ranges
 from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import DurableJournals
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.outcome import Step
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.schedule import Nemesis

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from chaos.simulation.judges.models.deadlines import DeadlineModel
-from chaos.simulation.judges.raft.cluster_time import ClusterTime
+from chaos.simulation.judges.safety.cluster_time import ClusterTime
 from raftcoord.commands import (
     AcquireLock,
     AdvanceClock,

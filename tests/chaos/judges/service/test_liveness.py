@@ -9,7 +9,7 @@ import pytest
 from chaos.history import Invoke, Result
 from chaos.simulation.judges.dedup import DedupModel
 from chaos.simulation.judges.models.deadlines import DeadlineModel
-from chaos.simulation.judges.raft.check_quorum import CheckQuorum
+from chaos.simulation.judges.safety.check_quorum import CheckQuorum
 from chaos.simulation.judges.service import liveness
 from chaos.simulation.judges.service.liveness import Liveness
 from chaos.simulation.judges.service.responses import Responses

@@ -7,7 +7,7 @@ import pytest
 from chaos.checkers import judge
 from chaos.checkers.counters import FRESH
 from chaos.simulation.cluster.world import World
-from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
 from raftcoord.cli.forcing import fork_cluster

@@ -11,7 +11,7 @@ from chaos.simulation.cluster.world import World
 from chaos.simulation.judges import all_judges
 from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
-from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.observer import Observer
 from chaos.simulation.profiles import PROFILES, Profile, replace

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.membership import format_members
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.membership import format_members
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import CONFIGURATION

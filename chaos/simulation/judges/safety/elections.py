@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.raft.durable_journal import DurableJournal
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import DurableJournals
+from chaos.simulation.judges.safety.durable_journal import DurableJournal
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 

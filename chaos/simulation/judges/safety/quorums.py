@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from chaos.simulation.judges.raft.durable_journal import DurableJournal
-from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.safety.durable_journal import DurableJournal
+from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.observer import Observer
 from raftcoord.consensus.rules.membership import Configuration
 

@@ -8,8 +8,8 @@ import pytest
 
 from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
-from chaos.simulation.judges.raft.configurations import CLUSTER, Configurations
-from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.safety.configurations import CLUSTER, Configurations
+from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.observer import Observers
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.simulation.judges.raft.logs import Logs
+from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.observer import Observer
 from chaos.simulation.violation import Violation
 

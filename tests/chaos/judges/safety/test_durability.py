@@ -10,11 +10,11 @@ import pytest
 
 from chaos.simulation.judges.applied_log import AppliedLog, Entry
 from chaos.simulation.judges.dedup import DedupModel
-from chaos.simulation.judges.raft.durability import Durability
-from chaos.simulation.judges.raft.durable_journal import DurableJournal
-from chaos.simulation.judges.raft.elections import Votes
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import DurableJournals
+from chaos.simulation.judges.safety.durability import Durability
+from chaos.simulation.judges.safety.durable_journal import DurableJournal
+from chaos.simulation.judges.safety.elections import Votes
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.storage.journal import Journal
@@ -210,7 +210,7 @@ class Three:
         for name, journal in self.journals.items():
             journal.add(b"\0command", index, 1)
             if name in synced:
-                job = journal.acquire()
+                job = journal.take()
                 assert job is not None
                 job()
                 journal.taken(None)
@@ -315,7 +315,7 @@ def vote(three: Three, name: str, term: int, whom: str, *, synced: bool = True) 
     """Record a vote in a member's journal."""
     journal = three.journals[name]
     journal.setCurrentTerm(term, whom)
-    job = journal.acquire() if synced else None
+    job = journal.take() if synced else None
     if job is not None:
         job()
         journal.taken(None)

@@ -7,8 +7,8 @@ entry must be durable on the members that the leader counted.
 from __future__ import annotations
 
 from chaos.simulation.judges.applied_log import Entry
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.quorums import DurableJournals
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.quorums import DurableJournals
 from chaos.simulation.violation import Violation
 
 DURABILITY = "durability"

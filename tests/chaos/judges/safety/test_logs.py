@@ -8,10 +8,10 @@ import pytest
 
 from chaos.simulation.judges.applied_log import AppliedLog
 from chaos.simulation.judges.dedup import DedupModel
-from chaos.simulation.judges.raft.elections import ElectionSafety
-from chaos.simulation.judges.raft.logs import Logs
-from chaos.simulation.judges.raft.membership import Membership
-from chaos.simulation.judges.raft.reads import Reads
+from chaos.simulation.judges.safety.elections import ElectionSafety
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.membership import Membership
+from chaos.simulation.judges.safety.reads import Reads
 from raftcoord.commands import OpenSession
 from raftcoord.consensus.rules.membership import Configuration, ConfigurationHistory, Member
 from raftcoord.consensus.storage.contents import PLACEHOLDER
