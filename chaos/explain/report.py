@@ -84,7 +84,7 @@ def _verdict(broken: Failure | None, recording: Recording) -> list[str]:
         f"detected at {broken.at:.6f} s (times in the message count from {origin:g} s)",
     ]
     found = judge(recording.world.history()).violations.get(broken.judge)
-    if found:
+    if found and broken.text.endswith(found[0].text):
         lines.append("operations: " + " ".join(item.id for item in found[0].operations))
     return lines
 

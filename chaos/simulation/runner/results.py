@@ -38,7 +38,7 @@ class Saved(Struct, frozen=True, forbid_unknown_fields=True, tag="run", tag_fiel
 def code_hash() -> str:
     """Hash all sources that affect a run."""
     digest = hashlib.sha256()
-    product, chaos = Path(raftcoord.__file__).parent, Path(__file__).parents[1]
+    product, chaos = Path(raftcoord.__file__).parent, Path(__file__).parents[2]
     for root in (product, *(chaos / name for name in _CHAOS)):
         for file in sorted(root.rglob("*.py")) if root.is_dir() else [root]:
             digest.update(f"{file.relative_to(root.parent).as_posix()}\0".encode())
