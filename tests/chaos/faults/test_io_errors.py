@@ -43,6 +43,7 @@ def test_failed_directory_change_has_no_effect(operation: str) -> None:
 
 
 @pytest.mark.parametrize("fault", ["failed_write", "failed_folder"])
+@pytest.mark.slow
 def test_process_exits_on_io_error_and_restarts(fault: str) -> None:
     stopped = set()
     sim = FaultHarness(load=60.0)

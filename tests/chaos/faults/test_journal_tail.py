@@ -108,6 +108,7 @@ def test_member_stays_flagged_until_its_tail_is_restored(fault: str) -> None:
     sim.settle()
 
 
+@pytest.mark.slow
 def test_remaining_majority_lacks_acknowledged_entries() -> None:
     lacking = 0
     for seed in range(6):

@@ -12,6 +12,7 @@ BEFORE = {"flip_snapshot": ("snapshot", 0.5), "downgrade": ("upgrade", 2.0)}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.slow
 def test_cluster_recovers(fault: str) -> None:
     sim = FaultHarness(PROFILES.get(fault, "three"))
     if fault in BEFORE:

@@ -190,7 +190,23 @@ BROKEN: dict[str, tuple[Callable[[pytest.MonkeyPatch], None], Profile, tuple[str
 """Bug → its patch, the profile to run, and the judges that may report it."""
 
 
-@pytest.mark.parametrize("what", BROKEN)
+NOT_IN_CATALOGUE = (
+    "vote before the sync",
+    "keep leading",
+    "keep locks of ended sessions",
+    "end sessions early",
+    "leak",
+)
+"""Bugs with no counterpart in `chaos mutate`; the others run only with the slow tests."""
+
+
+@pytest.mark.parametrize(
+    "what",
+    [
+        pytest.param(bug, marks=() if bug in NOT_IN_CATALOGUE else pytest.mark.slow)
+        for bug in BROKEN
+    ],
+)
 def test_injected_bug_is_caught(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     do, profile, judges = BROKEN[what]
     do(monkeypatch)

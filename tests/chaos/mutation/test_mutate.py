@@ -265,6 +265,7 @@ def test_interrupt_reports_partial_results(
     assert message in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_real_mutation_is_caught_and_its_control_passes() -> None:
     attempt = Attempt("two-holders", 1)
     outcome = play(attempt)

@@ -51,6 +51,7 @@ class Batches(Observer):
             self.seen["keyed"] += part.key is not None
 
 
+@pytest.mark.slow
 def test_commands_of_many_callers_share_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     taken = Counter[str]()
     begin = LockChange.send

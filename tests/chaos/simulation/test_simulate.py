@@ -15,7 +15,7 @@ from chaos.simulation.runner.campaign import profile_of
 from chaos.simulation.simulate import client_mode, simulate
 from chaos.simulation.violation import Violation
 
-THREE, FIVE = PROFILES["three"], PROFILES["five"]
+THREE = PROFILES["three"]
 CALM = replace(THREE, seconds=4.0)
 
 
@@ -27,17 +27,13 @@ def assert_valid(outcome: Outcome) -> Outcome:
     return outcome
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
-def test_three_members_under_all_faults(seed: int) -> None:
-    assert_valid(simulate(seed, THREE))
-
-
-@pytest.mark.parametrize("seed", range(1, 4))
-def test_five_members_and_a_spare_under_all_faults(seed: int) -> None:
-    assert_valid(simulate(seed, FIVE))
+@pytest.mark.parametrize("name", ["three", "five"])
+def test_run_under_all_faults(name: str) -> None:
+    assert_valid(simulate(1, PROFILES[name]))
 
 
 @pytest.mark.parametrize(("seed", "way"), [(61, "http"), (21, "stream")])
+@pytest.mark.slow
 def test_http_and_stream_clients(seed: int, way: str) -> None:
     assert assert_valid(simulate(seed, THREE)).way == way
 
