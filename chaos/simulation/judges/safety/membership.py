@@ -43,8 +43,8 @@ class Membership(Observer):
 
 
 def format_members(configuration: Any) -> str:
-    """Format a configuration for a message."""
+    """Format a configuration as a list of name#incarnation."""
     return ", ".join(
-        f"{name}{'' if member.voter else ' (learner)'} of {member.incarnation:x}"
+        f"{name}#{member.incarnation:x}{'' if member.voter else ' (learner)'}"
         for name, member in configuration.members.items()
     )

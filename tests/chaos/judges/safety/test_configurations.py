@@ -182,9 +182,7 @@ def test_change_that_was_cut_counts_no_more(harness: Harness) -> None:
 def test_change_of_more_than_one(harness: Harness, members: Configuration) -> None:
     harness.lead("n1", 1)
     harness.commit("n1", 2)
-    with expect_violation(
-        "state machine safety", "appends the configuration 3 of .*; 1 has n1 of 0"
-    ):
+    with expect_violation("state machine safety", "appends the configuration 3 of .*; 1 has n1#0"):
         harness.change("n1", 1, members)
 
 
@@ -197,7 +195,7 @@ def test_log_that_begins_with_a_snapshot(harness: Harness) -> None:
     harness.ends["n2"] = 3
     harness.lead("n2", 2)
     harness.commit("n2", 4)
-    with expect_violation("state machine safety", "configuration 5 of n1 of 0, n2 of 0; 3 has"):
+    with expect_violation("state machine safety", "configuration 5 of n1#0, n2#0; 3 has"):
         harness.change("n2", 2, TWO)
 
 
@@ -226,7 +224,7 @@ def test_snapshot_of_members_that_are_not_committed(harness: Harness) -> None:
     harness.change("n1", 1, FOUR)
     harness.apply(2, 1)
     with expect_violation(
-        "state machine safety", "snapshot of entry 2 that says .* n4 of 7; entry 1 says"
+        "state machine safety", "snapshot of entry 2 that says .* n4#7; entry 1 says"
     ):
         harness.publish(2, FOUR)
 

@@ -228,7 +228,7 @@ def test_member_uses_the_wrong_configuration(logs: Logs) -> None:
     judge.tick(1, world)
     world.hosts["n2"].node = Follower(2, old)
     with expect_violation(
-        "state machine safety", "n2 has applied entry 2 and uses n1 of 0; entry 2 says"
+        "state machine safety", "n2 has applied entry 2 and uses n1#0; entry 2 says"
     ):
         judge.tick(2, world)
 
