@@ -1,62 +1,67 @@
-"""What there is to see in a simulated world, told to whoever watches.
+"""The events of a simulated run.
 
-Judges and recorders are observers. Each method is called at the moment it happens, and does
-nothing here; `time` is in virtual seconds. An observer that raises `Violation` ends the run. It
-changes nothing: no method may draw from a generator of the world's or touch a node.
+Judges and recorders subclass `Observer`. Each method is called when its event happens, with `time`
+in virtual seconds. Raising `Violation` ends the run. Observers must not modify a node or draw from
+the simulation's random generators.
 """
 
 from __future__ import annotations
 
+import hashlib
+import struct
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 if TYPE_CHECKING:
     from chaos.history import Invoke, Result
     from raftcoord.machine.machine import Applied, Machine
 
 World = Any
-"""A `chaos.simulation.world.World`, which is built upon this file and not the other way round."""
+"""`chaos.simulation.cluster.world.World`, which cannot be imported here without a cycle."""
 
 
 class Observer:
-    """Sees everything and says nothing."""
+    """Base class that ignores every event."""
 
     def began(self, world: World) -> None:
-        """The world is there; no member runs yet."""
+        """Called once before any member starts."""
 
-    def looked(self, time: float, world: World) -> None:
-        """Half a virtual second more is over."""
+    def tick(self, time: float, world: World) -> None:
+        """Called every half virtual second."""
 
     def ended(self, time: float, world: World) -> None:
-        """Faults are over, all members run and agree, no caller waits any more."""
+        """Called once after recovery: all members agree and no request is pending."""
 
     def started(self, time: float, member: str, life: int) -> None:
-        """A process began; `life` counts the processes of a member from 1."""
+        """Called when a process starts. `life` numbers a member's processes from 1."""
 
     def opened(
         self, time: float, member: str, life: int, log: list[tuple[int, int, bytes]]
     ) -> None:
-        """It has opened its data: its log is (index, term, command) of each entry."""
+        """Called when a process has opened its data. `log` holds (index, term, command)."""
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
-        """The process is gone: `kill`, `power cut`, or the reason for which it ended itself."""
+        """Called when a process ends. `why` is "kill", "power cut" or its exit reason."""
 
     def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
-        """A host's protocol was given bytes of another's, the first of which left at `sent`."""
+        """Called when a protocol receives bytes. `sent` is the send time of the first byte."""
 
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
-        """A changing operation of a member's disk: write, sync, rename …"""
+        """Called after a mutating disk operation, such as write, sync or rename."""
 
     def role(self, time: float, member: str, role: str, term: int) -> None:
-        """A member's role or term is another: leader, follower, candidate, learner."""
+        """Called when the term or role (leader, follower, candidate, learner) changes."""
 
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
-        """An entry was put into a member's log, not durable yet."""
+        """Called when an entry is appended to a member's log, before it is durable."""
 
     def cut(self, time: float, member: str, index: int) -> None:
-        """A member's log lost this entry and all behind it."""
+        """Called when a member truncates its log from `index` on."""
 
     def reset(self, time: float, member: str, index: int, term: int, kept: bool) -> None:
-        """A member's log begins behind this entry, by a snapshot; `kept`: what matched stays."""
+        """Called when a snapshot replaces the log up to `index`. If `kept`, later entries
+        remain."""
 
     def applied(
         self,
@@ -69,53 +74,102 @@ class Observer:
         applied: Applied,
         machine: Machine,
     ) -> None:
-        """A member's machine was given an entry; `stamp` is its cluster time in ms."""
+        """Called when a member applies an entry. `stamp` is its cluster time in ms."""
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
-        """A member's machine took a snapshot's state, on opening or from the leader."""
+        """Called when a member restores a snapshot, at startup or from the leader."""
 
-    def told(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
-        """A member's caller learns what became of its proposal: applied, refused, unknown."""
+    def resolved(self, time: float, member: str, payload: bytes, kind: str, index: int) -> None:
+        """Called when a proposal gets its outcome: "applied", "refused" or "unknown"."""
 
     def barrier(self, time: float, member: str, asked: float, index: int | None) -> None:
-        """A member's reader learns the index at which it may read, None where nobody can tell."""
+        """Called when a read barrier completes. `index` is None if it failed."""
 
-    def heard(self, time: float, member: str, message: dict[str, Any], status: int | None) -> None:
-        """A participant outside hears from a member what was decided; then, what it answers."""
+    def notified(
+        self, time: float, member: str, message: dict[str, Any], status: int | None
+    ) -> None:
+        """Called when a participant receives a decision (`status` None) and when it responds."""
 
     def fault(self, time: float, name: str, detail: str) -> None:
-        """A fault was done, or ended."""
+        """Called when a fault starts or ends."""
 
     def invoked(self, time: float, line: Invoke) -> None:
-        """A client began a request."""
+        """Called when a client starts an operation."""
 
-    def answered(self, time: float, line: Result) -> None:
-        """A client knows what became of it, or that it never will."""
+    def completed(self, time: float, line: Result) -> None:
+        """Called when a client's operation completes, possibly with an unknown outcome."""
 
 
-OBSERVED = tuple(name for name, value in vars(Observer).items() if callable(value))
-"""The names of all methods."""
+EVENTS = tuple(name for name, value in vars(Observer).items() if callable(value))
+"""Names of all event methods."""
 
 
 class Observers(Observer):
-    """Several, told one after the other; a method that nobody overrides costs one empty loop."""
+    """Fan-out to several observers, which are called in order."""
 
     def __init__(self, observers: tuple[Observer, ...] = ()) -> None:
-        for name in OBSERVED:
-            heard = tuple(
+        for name in EVENTS:
+            handlers = tuple(
                 getattr(item, name)
                 for item in observers
                 if getattr(type(item), name) is not getattr(Observer, name)
             )
-            setattr(self, name, _all(heard))
+            setattr(self, name, _all(handlers))
 
 
 def _all(methods: tuple[Any, ...]) -> Any:
     if len(methods) == 1:
         return methods[0]
 
-    def tell(*arguments: Any, **named: Any) -> None:
+    def notify(*arguments: Any, **named: Any) -> None:
         for method in methods:
             method(*arguments, **named)
 
-    return tell
+    return notify
+
+
+_moment = struct.Struct("<d").pack
+_numbers = struct.Struct("<dQQQQ").pack
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class TraceHash(Observer):
+    """Hash of all messages, disk operations, applied entries and client operations.
+
+    Two runs with the same hash behaved identically.
+    """
+
+    def __init__(self) -> None:
+        self._hash = hashlib.blake2b(digest_size=16)
+        self._add = self._hash.update
+
+    @property
+    def hex(self) -> str:
+        """The hash so far."""
+        return self._hash.hexdigest()
+
+    def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
+        self._add(b"%b%b>%b %b" % (_moment(time), source.encode(), target.encode(), data))
+
+    def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
+        self._add(b"%b%b" % (_moment(time), f"{member} {operation} {path} {size}".encode()))
+
+    def applied(
+        self,
+        time: float,
+        member: str,
+        index: int,
+        term: int,
+        stamp: int,
+        payload: bytes,
+        applied: Applied,
+        machine: Machine,
+    ) -> None:
+        numbers = _numbers(time, index, term, stamp, machine.digest())
+        self._add(b"%b%b" % (member.encode(), numbers))
+
+    def invoked(self, time: float, line: Invoke) -> None:
+        self._add(_encode(line))
+
+    def completed(self, time: float, line: Result) -> None:
+        self._add(_encode(line))

@@ -1,39 +1,35 @@
-"""The faults of the simulated world, by name.
+"""The faults that the nemesis can inject, by name.
 
-A fault is a function of an `Act` (the world, and a generator of its own step) that draws its
-victims, does its work, leaves behind when that ends, and says whether it applied.
+A fault is a function of a `FaultContext`. It picks its victims, injects the fault, schedules the
+repair, and returns whether it applied.
 """
 
 from chaos.simulation.faults import (
-    changes,
     clocks,
-    damage,
+    corruption,
     disks,
+    garbage,
     intruders,
+    journal_tail,
     links,
-    moves,
+    membership,
     operations,
     processes,
-    strangers,
-    tails,
-    upgrades,
 )
-from chaos.simulation.faults.act import Act, Catalogue, Fault
+from chaos.simulation.faults.context import Fault, FaultContext, FaultRegistry
 
 FAULTS: dict[str, Fault] = {
     **processes.FAULTS,
     **links.FAULTS,
-    **strangers.FAULTS,
+    **garbage.FAULTS,
     **intruders.FAULTS,
     **disks.FAULTS,
-    **damage.FAULTS,
-    **tails.FAULTS,
+    **corruption.FAULTS,
+    **journal_tail.FAULTS,
     **clocks.FAULTS,
     **operations.FAULTS,
-    **changes.FAULTS,
-    **upgrades.FAULTS,
-    **moves.FAULTS,
+    **membership.FAULTS,
 }
-"""All of them, in the order in which they are drawn from."""
+"""All faults. Reordering them changes the schedule of every seed."""
 
-__all__ = ["FAULTS", "Act", "Catalogue", "Fault"]
+__all__ = ["FAULTS", "Fault", "FaultContext", "FaultRegistry"]

@@ -1,75 +1,74 @@
-"""All judges of one run, as observers of its world."""
+"""Construction of all judges for one run."""
 
 from __future__ import annotations
 
-from chaos.simulation.judges.access import Access
-from chaos.simulation.judges.answers import Answers
-from chaos.simulation.judges.bounds import Bounds
-from chaos.simulation.judges.calm import Calm
-from chaos.simulation.judges.chronicle import Chronicle
-from chaos.simulation.judges.clocks import Clocks
-from chaos.simulation.judges.configurations import Configurations
-from chaos.simulation.judges.decisions import Decisions
-from chaos.simulation.judges.due import Due
-from chaos.simulation.judges.durability import Durability
-from chaos.simulation.judges.elections import ElectionSafety
-from chaos.simulation.judges.forgetting import Forgetting
-from chaos.simulation.judges.levels import Levels
-from chaos.simulation.judges.limits import Limits
-from chaos.simulation.judges.locks import Locks
-from chaos.simulation.judges.logs import Logs
-from chaos.simulation.judges.membership import Membership
-from chaos.simulation.judges.once import Once
-from chaos.simulation.judges.platters import Platters
-from chaos.simulation.judges.reads import Reads
-from chaos.simulation.judges.reigns import Reigns
-from chaos.simulation.judges.rings import Rings
-from chaos.simulation.judges.room import Room
-from chaos.simulation.judges.sessions import Sessions
-from chaos.simulation.judges.strangers import Strangers
-from chaos.simulation.judges.telling import Telling
-from chaos.simulation.judges.votes import Votes
-from chaos.simulation.judges.waits import Waits
+from chaos.simulation.judges.applied_log import AppliedLog
+from chaos.simulation.judges.dedup import DedupModel
+from chaos.simulation.judges.models.access import AccessModel
+from chaos.simulation.judges.models.deadlines import DeadlineModel
+from chaos.simulation.judges.models.locks import LockModel
+from chaos.simulation.judges.models.retention import RetentionModel
+from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.sessions import SessionModel
+from chaos.simulation.judges.models.transactions import TransactionModel
+from chaos.simulation.judges.safety.check_quorum import CheckQuorum
+from chaos.simulation.judges.safety.cluster_time import ClusterTime
+from chaos.simulation.judges.safety.configurations import Configurations
+from chaos.simulation.judges.safety.durability import Durability
+from chaos.simulation.judges.safety.elections import ElectionSafety, Votes
+from chaos.simulation.judges.safety.logs import Logs
+from chaos.simulation.judges.safety.membership import Membership
+from chaos.simulation.judges.safety.quorums import DurableJournals
+from chaos.simulation.judges.safety.reads import Reads
+from chaos.simulation.judges.service.bounds import Bounds
+from chaos.simulation.judges.service.callbacks import Callbacks
+from chaos.simulation.judges.service.disconnects import Disconnects
+from chaos.simulation.judges.service.full_disks import FullDisks
+from chaos.simulation.judges.service.levels import FeatureLevels
+from chaos.simulation.judges.service.limits import Limits
+from chaos.simulation.judges.service.liveness import Liveness
+from chaos.simulation.judges.service.peer_identity import PeerIdentity
+from chaos.simulation.judges.service.responses import Responses
 from chaos.simulation.observer import Observer
 
 
 def all_judges() -> tuple[Observer, ...]:
-    """Fresh judges, for one world, in the order in which they are to be told."""
-    once, due = Once(), Due()
-    sessions = Sessions(due)
-    locks, rings = Locks(due, sessions), Rings(sessions)
-    decisions = Decisions(due, sessions, locks, rings)
-    telling = Telling(decisions)
-    access = Access()
-    readers = (access, sessions, locks, rings, decisions, telling, due)
-    chronicle = Chronicle(once, readers)
-    logs = Logs(chronicle)
-    platters = Platters(logs)
-    chronicle.add(Durability(logs, platters))
-    calm = Calm(chronicle, due)
-    chronicle.add(calm)
-    chronicle.add(Forgetting())
+    """Create the judges for one run, in the order in which they must receive events."""
+    dedup, deadlines = DedupModel(), DeadlineModel()
+    sessions = SessionModel(deadlines)
+    locks, rings = LockModel(deadlines, sessions), RingModel(sessions)
+    transactions = TransactionModel(deadlines, sessions, locks, rings)
+    callbacks = Callbacks(transactions)
+    access = AccessModel()
+    readers = (access, sessions, locks, rings, transactions, callbacks, deadlines)
+    applied_log = AppliedLog(dedup, readers)
+    logs = Logs(applied_log)
+    journals = DurableJournals(logs)
+    applied_log.add(Durability(logs, journals))
+    liveness = Liveness(applied_log, deadlines)
+    applied_log.add(liveness)
+    applied_log.add(RetentionModel())
     return (
         ElectionSafety(),
         logs,
         Configurations(logs),
-        platters,
-        Votes(logs, platters),
-        chronicle,
-        once,
-        due,
-        Clocks(),
+        journals,
+        Votes(logs, journals),
+        applied_log,
+        dedup,
+        deadlines,
+        ClusterTime(),
         Reads(),
-        Answers(),
+        Responses(),
         Bounds(),
         Limits(),
-        Waits(),
-        calm,
-        Reigns(),
+        Disconnects(),
+        liveness,
+        CheckQuorum(),
         Membership(logs),
-        Strangers(),
-        telling,
-        Room(),
-        Levels(),
+        PeerIdentity(),
+        callbacks,
+        FullDisks(),
+        FeatureLevels(),
         access,
     )

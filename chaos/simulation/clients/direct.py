@@ -1,0 +1,160 @@
+"""Direct protocol: reaches the server's routes, handlers and gateway without HTTP.
+
+A connection carries one request at a time. A frame is a four-byte length followed by MessagePack:
+[method, target, body, idempotency key?] for a request, [status, revision, body] for a response. As
+with HTTP, closing the connection cancels the handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+import msgspec
+from aiohttp.web import BaseRequest
+from multidict import CIMultiDict
+
+from raftcoord.errors import RaftcoordError
+from raftcoord.server.api.request import Request
+from raftcoord.server.api.response import Response
+from raftcoord.server.http.server import HttpApp
+
+LISTEN = 0.5
+MANY_REVISIONS = -1
+"""Placeholder revision for a watch response, which covers many revisions."""
+_encode = msgspec.msgpack.Encoder().encode
+_decode_answer = msgspec.msgpack.Decoder(tuple[int, int, bytes]).decode
+_to_json = msgspec.json.Encoder().encode
+_NO_BODY = frozenset((204, 304))
+
+
+class _RequestFrame(msgspec.Struct, array_like=True):
+    method: str
+    target: str
+    body: bytes
+    key: str | None = None
+
+
+_decode = msgspec.msgpack.Decoder(_RequestFrame).decode
+
+
+def frame(value: Any) -> bytes:
+    """Encode a value as a frame."""
+    data = _encode(value)
+    return len(data).to_bytes(4, "big") + data
+
+
+def unframe(buffer: bytes) -> bytes | None:
+    """Return the payload of the buffer's first frame, or None if it is incomplete."""
+    end = 4 + int.from_bytes(buffer[:4], "big")
+    return buffer[4:end] if len(buffer) >= max(end, 4) else None
+
+
+def parse_response(buffer: bytes) -> tuple[int, int, bytes] | None:
+    """Return (status, revision, body), or None if the response is incomplete."""
+    data = unframe(buffer)
+    return None if data is None else _decode_answer(data)
+
+
+class _Request:
+    """The part of aiohttp's request that handlers use: body and headers."""
+
+    __slots__ = ("_body", "headers", "method")
+
+    def __init__(self, incoming: _RequestFrame) -> None:
+        self.method = incoming.method
+        self.headers = CIMultiDict[str]()
+        if incoming.body:
+            self.headers["Content-Type"] = "application/json"
+        if incoming.key is not None:
+            self.headers["Idempotency-Key"] = incoming.key
+        self._body = incoming.body
+
+    @property
+    def content(self) -> _Request:
+        """The body stream, which is always complete."""
+        return self
+
+    @property
+    def content_length(self) -> int:
+        return len(self._body)
+
+    def is_eof(self) -> bool:
+        return True
+
+    def read_nowait(self) -> bytes:
+        return self._body
+
+
+class DirectServer(asyncio.Protocol):
+    """Server side of a direct connection."""
+
+    def __init__(self, app: HttpApp) -> None:
+        self._app = app
+        self._buffer = b""
+        self._task: asyncio.Task[None] | None = None
+        self._transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._buffer += data
+        request = unframe(self._buffer)
+        if request is not None:
+            self._buffer = b""
+            self._task = asyncio.get_running_loop().create_task(self._serve(_decode(request)))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._transport = None
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _serve(self, incoming: _RequestFrame) -> None:
+        app = self._app
+        app.begun()
+        try:
+            response = await _handle(app, incoming)
+            if response.messages is not None:
+                response = await _listen(response)
+        finally:
+            app.ended()
+            self._task = None
+        data = b"" if response.status in _NO_BODY else _to_json(response.value)
+        if self._transport is not None:
+            revision = response.revision or app.revision()
+            self._transport.write(frame((response.status, revision, data)))
+
+
+async def _listen(response: Response) -> Response:
+    """Collect the events of a watch for `LISTEN` seconds into one response.
+
+    The response covers the revisions after `since`, up to and including `seen`.
+    """
+    since = seen = response.revision
+    events: list[Any] = []
+    try:
+        async with asyncio.timeout(LISTEN):
+            while True:
+                for kind, place, value in await response.messages.next():
+                    seen = int(place.rpartition(":")[2])
+                    if kind == "resync":
+                        since, events = seen, []
+                    elif value is not None:
+                        events.append(value)
+    except (TimeoutError, RaftcoordError):
+        pass  # return the events received so far
+    finally:
+        response.messages.close()
+    return Response({"since": since, "seen": seen, "told": events}, MANY_REVISIONS)
+
+
+async def _handle(app: HttpApp, incoming: _RequestFrame) -> Response:
+    """Route and handle a request as `HttpApp` does."""
+    try:
+        path, _, query = incoming.target.partition("?")
+        handler, names = app._router.resolve(incoming.method, path)
+        request = cast(BaseRequest, _Request(incoming))
+        return await handler(app.front, Request(request, names, query))
+    except Exception as error:  # noqa: BLE001 - becomes an error response, as in HttpApp
+        return app.failed(error, incoming.method, incoming.target)

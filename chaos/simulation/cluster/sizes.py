@@ -1,0 +1,110 @@
+"""Randomized limits, small enough for a short run to reach them (like FoundationDB's knobs).
+
+Some are process settings. The others are module constants that `in_force` patches during a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from raftcoord.commands import bounds
+from raftcoord.consensus.raft import proposals, snapshot_transfer
+from raftcoord.consensus.rules import digests
+from raftcoord.server.gateway import pending_commands
+
+
+class Sizes(Struct, frozen=True):
+    """Limits and buffer sizes of one run.
+
+    Args:
+        segment: bytes per journal segment.
+        snapshot: journal bytes that trigger a snapshot.
+        keep: log entries kept after a snapshot.
+        chunk: bytes per snapshot chunk.
+        checkpoint: entries between digest comparisons.
+        in_flight: pending commands per gateway.
+        waiting: waiting acquires per gateway, and separately waiting reads.
+        queue: queued proposals per member and priority.
+        window: request numbers that a gateway may use above its lowest open one.
+        retention: milliseconds for which a decided transaction is kept.
+    """
+
+    segment: int = 1 << 14
+    snapshot: int = 16 << 10
+    keep: int = 40
+    chunk: int = snapshot_transfer.CHUNK
+    checkpoint: int = digests.CHECKPOINT
+    in_flight: int = 4_096
+    waiting: int = 16_384
+    queue: int = 20_000
+    window: int = pending_commands.WINDOW
+    retention: int = bounds.RETENTION
+
+    @property
+    def crowded(self) -> bool:
+        """Whether the request limits are low enough for the load to reach them."""
+        return self.in_flight < 100
+
+    @property
+    def forgetful(self) -> bool:
+        """Whether transaction retention can expire during a run."""
+        return self.retention < 60_000
+
+    @contextmanager
+    def in_force(self) -> Iterator[None]:
+        """Patch the server's constants for the duration of the block."""
+        stored = bounds.STORED_ANSWERS - pending_commands.WINDOW + self.window
+        with (
+            _patched(proposals, "CHECKPOINT", self.checkpoint),
+            _patched(snapshot_transfer, "CHUNK", self.chunk),
+            _patched(bounds, "STORED_ANSWERS", stored),
+            _patched(pending_commands, "WINDOW", self.window),
+            _patched(bounds, "RETENTION", self.retention),
+        ):
+            yield
+
+
+@contextmanager
+def _patched(module: Any, name: str, value: int) -> Iterator[None]:
+    real = getattr(module, name)
+    setattr(module, name, value)
+    try:
+        yield
+    finally:
+        setattr(module, name, real)
+
+
+_CHUNKS = (snapshot_transfer.CHUNK, 512, 2_048)
+_CHECKPOINTS = (digests.CHECKPOINT, 32, 100)
+_SNAPSHOTS = ((16 << 10, 40), (16 << 10, 40), (3 << 10, 6))
+_RETENTIONS = (bounds.RETENTION, bounds.RETENTION, 2_000)
+_CROWDED = 0.2
+"""Share of seeds with very low request limits."""
+
+
+def sizes_of(seed: int, given: dict[str, int]) -> Sizes:
+    """Draw a seed's sizes, overridden by `given`. Raises TypeError for an unknown field."""
+    rng = Random(f"{seed}/sizes")
+    snapshot, keep = rng.choice(_SNAPSHOTS)
+    drawn = {
+        "snapshot": snapshot,
+        "keep": keep,
+        "chunk": rng.choice(_CHUNKS),
+        "checkpoint": rng.choice(_CHECKPOINTS),
+        "retention": rng.choice(_RETENTIONS),
+    }
+    crowded = {
+        "in_flight": rng.randint(2, 4),
+        "waiting": rng.randint(2, 4),
+        "queue": rng.randint(2, 4),
+        "window": rng.choice((8, 64)),
+    }
+    if rng.random() < _CROWDED:
+        drawn |= crowded
+    return msgspec.structs.replace(Sizes(), **{**drawn, **given})

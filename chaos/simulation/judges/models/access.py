@@ -1,0 +1,195 @@
+"""Access control: every successful request is allowed by the roles at its revision.
+
+The model is built from the commands that change access. A log entry is checked against the state
+before it. A response without an entry must be allowed by some state at or after its revision,
+because the server checks again when it responds and a right may have been restored by then.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from chaos.history import Invoke, Result
+from chaos.simulation.judges.applied_log import Entry
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.commands import (
+    AcquireLock,
+    AcquireLocks,
+    AdvanceClock,
+    AnyCommand,
+    Batch,
+    CancelAcquire,
+    CancelWait,
+    KeepAlive,
+    NoteCallbacks,
+    Queued,
+    RaiseLevel,
+    RefreshLock,
+    ReleaseLock,
+    ReleaseLocks,
+)
+from raftcoord.commands.access import (
+    OPERATOR,
+    BeginAccess,
+    DeleteCredential,
+    DeleteIdentity,
+    DeleteRole,
+    PutCredential,
+    PutIdentity,
+    PutRole,
+    Rule,
+)
+from raftcoord.errors import Forbidden, RaftcoordError, Unauthenticated
+from raftcoord.machine.events import RequestId
+
+ACCESS = "access"
+_RANK = {"read": 1, "write": 2, "admin": 3}
+_ALL = Rule("admin", "*")
+_BY_NODES = (AdvanceClock, RaiseLevel, NoteCallbacks, CancelAcquire)
+_VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
+
+
+class _Tables(NamedTuple):
+    """The access tables after a revision."""
+
+    revision: int
+    roles: dict[str, tuple[Rule, ...]]
+    identities: dict[str, tuple[str, ...]]
+    credentials: dict[str, str]
+
+    def allows(self, identity: str, verb: str, name: str) -> bool:
+        """Return whether the identity may do this to a lock; an empty name means everything."""
+        kind = "locks" if name else "*"
+        return any(
+            rule.kind in (kind, "*")
+            and _RANK[rule.verb] >= _RANK[verb]
+            and name[: len(rule.prefix)] == rule.prefix
+            for role in self.identities.get(identity, ())
+            for rule in self.roles.get(role, ())
+        )
+
+    def changed(self, revision: int, command: AnyCommand) -> _Tables | None:
+        """Return the tables after this command, or None if it does not change them."""
+        roles, identities = {**self.roles}, {**self.identities}
+        credentials = {**self.credentials}
+        if isinstance(command, BeginAccess):
+            roles["admin"] = (_ALL,)
+            identities[command.identity] = ("admin", *identities.get(command.identity, ()))
+            credentials[command.credential] = command.identity
+        elif isinstance(command, PutRole):
+            roles[command.name] = command.rules
+        elif isinstance(command, DeleteRole):
+            del roles[command.name]
+        elif isinstance(command, PutIdentity):
+            identities[command.name] = command.roles
+        elif isinstance(command, DeleteIdentity):
+            del identities[command.name]
+            credentials = {
+                key: owner for key, owner in credentials.items() if owner != command.name
+            }
+        elif isinstance(command, PutCredential):
+            credentials[command.credential] = command.identity
+        elif isinstance(command, DeleteCredential):
+            del credentials[command.credential]
+        else:
+            return None
+        return _Tables(revision, roles, identities, credentials)
+
+
+class AccessModel(Observer):
+    """Model of roles, identities and credentials."""
+
+    def __init__(self) -> None:
+        self._history = [_Tables(0, {}, {}, {})]
+        self._waiting: dict[RequestId, str] = {}
+        self._pending: dict[str, Invoke] = {}
+
+    def read(self, entry: Entry) -> None:
+        self._judge_waits(entry)
+        envelope = entry.envelope
+        if envelope is None or not entry.fresh or isinstance(entry.reply, RaftcoordError):
+            return
+        tables, command = self._history[-1], envelope.command
+        assert not isinstance(command, Batch), "AppliedLog splits batches"
+        if tables.credentials and not isinstance(command, _BY_NODES):
+            self._judge(entry, tables, envelope.identity, envelope.credential, command)
+        if isinstance(entry.reply, Queued):
+            request = RequestId(envelope.gateway, envelope.boot, envelope.seq)
+            self._waiting[request] = envelope.identity
+        after = tables.changed(entry.revision, command)
+        if after is not None:
+            self._history.append(after)
+            if after.credentials and not any(
+                after.allows(owner, "admin", "") for owner in after.credentials.values()
+            ):
+                text = f"after entry {entry.number} no administrator is left"
+                raise Violation(ACCESS, text)
+
+    def _judge(
+        self, entry: Entry, tables: _Tables, identity: str, credential: str, command: AnyCommand
+    ) -> None:
+        if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
+            return
+        text = f"entry {entry.number} runs {type(command).__name__} as {identity or 'anonymous'}"
+        if tables.credentials.get(credential) != identity:
+            raise Violation(ACCESS, f"{text} with an invalid credential")
+        for name in _names(command):
+            if not tables.allows(identity, "write", name):
+                raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
+
+    def _judge_waits(self, entry: Entry) -> None:
+        """Check ended waits against the old tables: deadlines fire before the entry's command."""
+        tables = self._history[-1]
+        for event in entry.events:
+            if event.kind not in ("lock.granted", "lock.wait-ended"):
+                continue
+            error = getattr(event.data, "error", None)
+            forbidden = isinstance(error, Forbidden | Unauthenticated)
+            for request in event.data.requests:
+                identity = self._waiting.pop(request, None)
+                if identity is None or identity == OPERATOR or not tables.credentials:
+                    continue
+                may = tables.allows(identity, "write", event.key)
+                if forbidden and may:
+                    text = f"entry {entry.number} ends {identity}'s wait for {event.key}"
+                    raise Violation(ACCESS, f"{text} as forbidden, although it is permitted")
+                if error is None and not may:
+                    text = f"entry {entry.number} grants {event.key} to the waiter {identity}"
+                    raise Violation(ACCESS, f"{text} after its permission was revoked")
+
+    # Responses to clients.
+
+    def invoked(self, time: float, line: Invoke) -> None:
+        if line.kind in _VERBS:
+            self._pending[line.id] = line
+
+    def completed(self, time: float, line: Result) -> None:
+        request = self._pending.pop(line.id, None)
+        if request is None or line.status is None or line.status >= 500 or line.revision is None:
+            return
+        if line.slug in (Forbidden.slug, Unauthenticated.slug):
+            return
+        public = str(request.arguments["credential"]).partition(".")[0]
+        name, verb = str(request.arguments["name"]), _VERBS[request.kind]
+        later = [tables for tables in self._history if tables.revision > line.revision]
+        then = self._history[len(self._history) - len(later) - 1]
+        for tables in (then, *later):
+            if not tables.credentials:
+                return
+            owner = tables.credentials.get(public)
+            if owner is not None and tables.allows(owner, verb, name):
+                return
+        text = f"{request.node} answers {request.kind} of {name} with {line.status} at revision"
+        raise Violation(ACCESS, f"{text} {line.revision}, but the caller lacks permission")
+
+
+def _names(command: AnyCommand) -> tuple[str, ...]:
+    """Return the locks that a command affects; an empty name requires a right to everything."""
+    if isinstance(command, AcquireLock | ReleaseLock | RefreshLock | CancelWait):
+        return (command.name,)
+    if isinstance(command, AcquireLocks):
+        return command.names
+    if isinstance(command, ReleaseLocks):
+        return tuple(command.tokens)
+    return ("",)

@@ -1,0 +1,122 @@
+"""Cluster time advances at the rate of the leader's clock.
+
+Lease guarantees are stated in cluster time; this judge ties them to elapsed time. Between two
+appends, cluster time advances by at most the elapsed time plus the tolerated clock error. Under one
+leader that was not paused, it also advances no less. A pause adds at most one clock step.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+from raftcoord.consensus.raft.core import HEADER, REGULAR
+from raftcoord.consensus.rules.clock import MAX_STEP
+
+LEASES = "leases"
+RATE_ERROR = 0.01
+SLACK = 15.0
+"""Allowance in ms for rounding and for time learned from a heartbeat."""
+MAX_LAG = 60.0
+"""Milliseconds by which a timestamp may lag: one loop iteration."""
+TICK = 0.5
+"""Virtual seconds between ticks; any longer pause is detected."""
+
+
+class _Leadership:
+    """Timestamps of one leader in one term.
+
+    Attributes:
+        base: (time, timestamp) of the first append since the last pause.
+        newest: (time, timestamp) of the latest append.
+        stopped: number of ticks since `newest` at which the leader was paused.
+        stretches: number of separate pauses since `newest`.
+    """
+
+    __slots__ = ("base", "newest", "stopped", "stretches", "term")
+
+    def __init__(self, term: int) -> None:
+        self.term = term
+        self.base: tuple[float, int] | None = None
+        self.newest: tuple[float, int] | None = None
+        self.stopped = 0
+        self.stretches = 0
+
+
+class ClusterTime(Observer):
+    """Comparison of each entry's timestamp with the time of its first append."""
+
+    def __init__(self) -> None:
+        self._world: Any = None
+        self._last = (0, 0)
+        self._lowest = float("inf")
+        self._leaderships: dict[str, _Leadership] = {}
+        self._was_stopped: set[str] = set()
+
+    def began(self, world: Any) -> None:
+        self._world = world
+
+    def role(self, time: float, member: str, role: str, term: int) -> None:
+        leadership = self._leaderships.get(member)
+        if role != "leader":
+            self._leaderships.pop(member, None)
+        elif leadership is None or leadership.term != term:
+            self._leaderships[member] = _Leadership(term)
+
+    def stopped(self, time: float, member: str, life: int, why: str) -> None:
+        self._leaderships.pop(member, None)
+
+    def tick(self, time: float, world: Any) -> None:
+        for member, leadership in self._leaderships.items():
+            if not world.hosts[member].paused:
+                self._was_stopped.discard(member)
+                continue
+            leadership.base = None
+            leadership.stopped += 1
+            if member not in self._was_stopped:
+                self._was_stopped.add(member)
+                leadership.stretches += 1
+
+    def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
+        leadership = self._leaderships.get(member)
+        leads = leadership is not None and leadership.term == term
+        copied = (term, index) <= self._last and not leads
+        if copied or command[:1] != REGULAR or not getattr(self._world, "clocks_honest", True):
+            return
+        stamp = int.from_bytes(command[1:HEADER], "big")
+        if (term, index) > self._last:
+            self._last = (term, index)
+            self._check_ahead(time, stamp, index)
+        if leadership is not None and leads:
+            self._check_pace(time, stamp, member, leadership)
+
+    def _check_ahead(self, time: float, stamp: int, index: int) -> None:
+        ahead = stamp - time * 1000 * (1 + RATE_ERROR)
+        if ahead > self._lowest + SLACK:
+            text = (
+                f"entry {index} is stamped {stamp} ms: cluster time ran {ahead - self._lowest:.0f}"
+                f" ms ahead of a clock that is fast by {RATE_ERROR:.0%}"
+            )
+            raise Violation(LEASES, text)
+        self._lowest = min(self._lowest, ahead)
+
+    def _check_pace(self, time: float, stamp: int, member: str, leadership: _Leadership) -> None:
+        leader = f"{member}, which leads term {leadership.term},"
+        if leadership.newest is not None and leadership.stretches == 1 and leadership.stopped > 1:
+            ran = time - leadership.newest[0] - (leadership.stopped - 1) * TICK
+            most = max(ran, 0.0) * 1000 * (1 + RATE_ERROR) + MAX_STEP + SLACK
+            if stamp - leadership.newest[1] > most:
+                text = (
+                    f"{leader} was paused and lets {stamp - leadership.newest[1]} ms pass at once"
+                )
+                raise Violation(LEASES, text)
+        leadership.newest, leadership.stopped, leadership.stretches = (time, stamp), 0, 0
+        if leadership.base is None:
+            leadership.base = (time, stamp)
+            return
+        since, first = leadership.base
+        least = (time - since) * 1000 * (1 - RATE_ERROR) - MAX_LAG
+        if stamp - first < least:
+            text = f"{leader} lets {stamp - first} ms pass in {time - since:.3f} s"
+            raise Violation(LEASES, text)

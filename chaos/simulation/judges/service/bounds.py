@@ -1,0 +1,132 @@
+"""No queue or table grows without bound, and nothing leaks.
+
+The limits assume the simulated load of some tens of operations per virtual second. They are far
+above any observed size. Queues must be empty once all operations have completed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from chaos.simulation.observer import Observer
+from chaos.simulation.profiles import Profile
+from chaos.simulation.violation import Violation
+
+BOUNDS = "bounds"
+DEFAULT_PROFILE = Profile("usual")
+
+LIMITS = {
+    "queued": 400,
+    "appended": 400,
+    "forwarded": 400,
+    "held": 1_500,
+    "submissions": 600,
+    "acquires": 300,
+    "decisions": 100,
+    "reads": 300,
+    "unsent": 1 << 20,
+    "journal": 1 << 18,
+    "answers": 1_000,
+    "timers": 500,
+    "tasks": 400,
+}
+"""Per-member limits under the default load: ten times the maximum seen in several hundred seeds.
+`unsent` and `journal` are in bytes, the others are counts.
+"""
+
+EMPTY = (
+    "queued",
+    "appended",
+    "forwarded",
+    "submissions",
+    "acquires",
+    "decisions",
+    "reads",
+)
+"""Queues that must be empty at the end of a run."""
+
+AT_REST = {"held": 16, "timers": 40, "tasks": 40, "answers": 200}
+"""Per-member limits at the end of a run. They allow for heartbeat responses held by a slow sync,
+periodic tasks, connections, and some seconds of stored replies that accumulated behind a waiting
+request and that no later request has released.
+"""
+
+
+class Bounds(Observer):
+    """Monitor of everything that can grow. `most` holds the largest sizes observed."""
+
+    def __init__(self) -> None:
+        self._scale = 1.0
+        self.most: dict[str, int] = dict.fromkeys(LIMITS, 0)
+
+    def began(self, world: Any) -> None:
+        profile = world.profile
+        self._scale = max(
+            1.0, profile.clients / DEFAULT_PROFILE.clients, profile.load / DEFAULT_PROFILE.load
+        )
+
+    def tick(self, time: float, world: Any) -> None:
+        for name, sizes in sizes_of(world).items():
+            for what, size in sizes.items():
+                if size > self.most[what]:
+                    self.most[what] = size
+                    limit = round(LIMITS[what] * self._scale)
+                    if size > limit:
+                        text = f"{name} has {size} {what}; the limit is {limit}"
+                        raise Violation(BOUNDS, text)
+
+    def ended(self, time: float, world: Any) -> None:
+        for name, sizes in sizes_of(world).items():
+            left = {what: sizes[what] for what in EMPTY if sizes[what]}
+            left |= {
+                what: sizes[what]
+                for what, most in AT_REST.items()
+                if sizes[what] > most * self._scale
+            }
+            if left:
+                text = f"{name} is idle but still holds {left}"
+                raise Violation(BOUNDS, text)
+
+
+def sizes_of(world: Any) -> dict[str, dict[str, int]]:
+    """Return member → resource → current size."""
+    timers = Counter(
+        timer.host.name
+        for *_, timer in world.loop._timers
+        if timer.host.alive and not timer.cancelled() and not _is_heartbeat(timer)
+    )
+    tasks = Counter(task.host.name for task in world.loop.tasks())
+    return {
+        name: {**_sizes(member), "timers": timers[name], "tasks": tasks[name]}
+        for name, member in world.members.items()
+        if member.node is not None
+    }
+
+
+def _is_heartbeat(timer: Any) -> bool:
+    """Return whether this is a WebSocket heartbeat; aiohttp keeps it after the socket dies."""
+    return getattr(timer._callback, "__name__", "") == "_send_heartbeat"
+
+
+def _sizes(member: Any) -> dict[str, int]:
+    raft, gateway = member.node.raft, member.gateway
+    journal, net = raft.log, member.node._net
+    reading = gateway.reading if gateway.is_open else None
+    return {
+        **raft.backlog(),
+        "submissions": len(gateway.submissions) if gateway.is_open else 0,
+        "acquires": len(gateway.acquires) if gateway.is_open else 0,
+        "decisions": sum(map(len, gateway.decisions._waits.values())),
+        "reads": (
+            len(raft._read_waits)
+            + sum(len(begun.reads) for begun in raft.reads._begun)
+            + len(raft.reads._fresh)
+            + sum(map(len, raft._asked_reads._asked.values()))
+            + len(raft._asked_reads._fresh)
+            + (0 if reading is None else reading._waiting + reading._asking)
+        ),
+        "unsent": sum(link.unsent + link.writer.size for link in net._links.values()),
+        "journal": sum(len(chunk) for batch in journal._batches for chunk in batch.chunks),
+        "answers": len(member.machine.answers.answers),
+    }

@@ -1,0 +1,38 @@
+"""Peer authentication: an authenticated connection really ends at the member it names.
+
+The simulated network knows the true host at each end, regardless of the handshake.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.simulation.observer import Observer
+from chaos.simulation.violation import Violation
+
+STRANGERS = "strangers"
+
+
+class PeerIdentity(Observer):
+    """Comparison of each peer link's claimed identity with its true remote host."""
+
+    def __init__(self) -> None:
+        self._world: Any = None
+
+    def began(self, world: Any) -> None:
+        self._world = world
+
+    def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
+        hosts = self._world.hosts
+        if source not in hosts and target in hosts:
+            self._check(target)
+
+    def tick(self, time: float, world: Any) -> None:
+        for member in world.hosts:
+            self._check(member)
+
+    def _check(self, member: str) -> None:
+        node = self._world.hosts[member].node
+        for name, link in ({} if node is None else node._net._links).items():
+            if link.is_linked and (caller := link._transport.peer.host.name) != name:
+                raise Violation(STRANGERS, f"{member} authenticated {caller} as {name}")
