@@ -14,6 +14,7 @@ from chaos.history import History, Invoke, Operation, Result, Unreadable
 from chaos.inputs import reading
 from chaos.report import report
 
+UNAVAILABLE = 69
 STRANGE = (
     LookupError,
     TypeError,
@@ -47,6 +48,13 @@ def verdict(found: History, files: Sequence[Path]) -> Verdict:
     return said
 
 
+def exit_code(result: Verdict) -> int:
+    """Return 0 for a valid history, 1 for a violation and 69 if a search was undecided."""
+    if not result.good:
+        return 1
+    return UNAVAILABLE if result.undecided else 0
+
+
 def _judge(options: argparse.Namespace) -> int:
     with reading(*options.file):
         found = history.load(*options.file)
@@ -56,7 +64,7 @@ def _judge(options: argparse.Namespace) -> int:
 
         page.write(options.report, found, said, dict(found.run))
         print(f"report: {options.report}")
-    return 0 if said.good else 1
+    return exit_code(said)
 
 
 def _blamed(found: History, files: Sequence[Path], error: Exception) -> Unreadable:

@@ -33,7 +33,6 @@ from chaos.checkers import (
     rings,
     sessions,
     sharing,
-    simple,
     transactions,
     watches,
 )
@@ -51,7 +50,6 @@ JUDGES: dict[str, Judge] = {
     "handoff": handoff.judge,
     "transactions": transactions.judge,
     "guards": guards.judge,
-    "simple protocol": simple.judge,
     "lateness": late.judge,
     "queues": queues.judge,
     "elections": elections.judge,
@@ -90,6 +88,15 @@ class Verdict:
     def good(self) -> bool:
         """Whether no rule was broken."""
         return not any(self.violations.values())
+
+    @property
+    def summary(self) -> str:
+        """The verdict in a few words, for headlines."""
+        if count := sum(map(len, self.violations.values())):
+            return f"{count} violation{'s' if count > 1 else ''}"
+        if count := sum(map(len, self.undecided.values())):
+            return f"validity unknown: {count} object{'s' if count > 1 else ''} undecided"
+        return "no violation"
 
 
 def judge(history: History) -> Verdict:

@@ -34,11 +34,8 @@ def judge(history: History) -> Iterator[Violation | Undecided]:
     """All rules about elections and slots."""
     if any(item.kind in _AS_LOCKS for item in history.operations):
         told = as_locks(history)
-        for ask in (locks.judge, queues.judge, late.judge):
+        for ask in (locks.judge, queues.judge, late.judge, linear.judge_locks):
             yield from ask(told)
-        # A proclamation that was tried again is answered at the entry of the last try.
-        without = [item for item in told.operations if item.kind != "lock.check"]
-        yield from linear.judge_locks(replace(told, operations=tuple(without)))
         for values in _values_of(history).values():
             yield from _shown_values(values)
     yield from _slots(history)
@@ -67,7 +64,9 @@ def _as_lock(item: Operation) -> Operation | None:
     elif item.kind == "election.proclaim":
         if not item.ok:
             return None  # a no to one who is not the leader says nothing about the term
-        arguments = {"name": arguments["name"], "token": arguments["token"]}
+        # Unlike a read, a write may take effect before the revision in its response, which is
+        # the revision of the last retry.
+        arguments = {"name": arguments["name"], "token": arguments["token"], "write": True}
         answer = {"holds": True}
     arguments = {key: value for key, value in arguments.items() if key != "value"}
     return replace(item, kind=_AS_LOCKS[item.kind], arguments=arguments, answer=answer)

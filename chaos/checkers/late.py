@@ -12,6 +12,7 @@ was something to give it to.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
@@ -21,7 +22,6 @@ from chaos.checkers.facts import SIMPLE_OWNER, listed_locks, session_of, token_o
 from chaos.checkers.locks import ROUNDING, Asked, acquires_of
 from chaos.checkers.passing import Passing, cluster_time
 from chaos.checkers.sessions import session_lives
-from chaos.checkers.simple import prepares_of
 from chaos.checkers.transactions import Asked as Transaction
 from chaos.checkers.transactions import transactions_of
 from chaos.checkers.violation import Violation, shown
@@ -317,14 +317,25 @@ def _begin(item: Operation) -> int:
 # Prepared values of the simple protocol.
 
 
+def _prepares(history: History) -> list[Operation]:
+    """Return the acknowledged prepares that are identified by a value used only once."""
+    by_value: dict[tuple[str, str], list[Operation]] = defaultdict(list)
+    for item in history.of("simple.prepare"):
+        if item.outcome != "never-sent":
+            by_value[str(item.arguments["key"]), str(item.arguments["value"])].append(item)
+    return [first for first, *others in by_value.values() if first.ok and not others]
+
+
+def _prepare_name(prepare: Operation) -> str:
+    return f"{prepare.arguments['key']} prepared with value {prepare.arguments['value']}"
+
+
 def _deals(history: History) -> Iterator[Term]:
     by_number: dict[int, Term] = {}
-    for (key, value), prepare in prepares_of(history).items():
-        for item, seconds in prepare.life.leases:
-            number = item.answer.get("transaction")
-            if isinstance(number, int):
-                name = f"{key} prepared with value {value}"
-                by_number[number] = Term(name, [(item, None)], [(item, seconds)])
+    for item in _prepares(history):
+        number, seconds = item.answer.get("transaction"), float(item.arguments["expire"])
+        if isinstance(number, int):
+            by_number[number] = Term(_prepare_name(item), [(item, None)], [(item, seconds)])
     for item in history.of("simple.prepare"):
         if item.slug == "already-prepared":
             term = by_number.get(item.answer.get("transaction", 0))
@@ -334,18 +345,27 @@ def _deals(history: History) -> Iterator[Term]:
 
 
 def _deals_committed_late(history: History, passing: Passing) -> Iterator[Violation]:
-    for prepare in prepares_of(history).values():
-        sight = next((item for item, what in prepare.decisions if what == "commit"), None)
-        commits = [item for item in prepare.life.enders if item.kind.endswith(".commit")]
+    # A prepare is decided by key and value, or through /v1 by its transaction id.
+    decisions: dict[object, list[Operation]] = defaultdict(list)
+    for item in history.of("transaction.commit", "transaction.rollback"):
+        decisions[item.arguments["id"]].append(item)
+    for item in history.of("simple.commit", "simple.rollback"):
+        value = item.arguments.get("value" if item.kind == "simple.commit" else "prepared")
+        decisions[item.arguments["key"], value].append(item)
+    for prepare in _prepares(history):
+        key, value = prepare.arguments["key"], prepare.arguments["value"]
+        requests = decisions[prepare.answer.get("transaction")] + decisions[key, value]
+        commits = [item for item in requests if item.sent and item.kind.endswith(".commit")]
         first = min(commits, key=_begin, default=None)
-        for begun, seconds in prepare.life.leases:
-            if sight is None or first is None or not passing.over(begun.end, seconds, first.begin):
-                continue
+        proof = next(filter(_proves_commit, requests), None)
+        seconds = float(prepare.arguments["expire"])
+        if proof and first and passing.over(prepare.end, seconds, first.begin):
             text = (
-                f"{prepare.life.name} for {seconds:g} s was committed"
-                f" {(first.begin - begun.end) / 1e9:.1f} s after it was prepared"
+                f"{_prepare_name(prepare)} for {seconds:g} s was committed"
+                f" {(first.begin - prepare.end) / 1e9:.1f} s after it was prepared"
             )
-            yield Violation(TOO_LATE, text, shown(begun, first, sight))
+            yield Violation(TOO_LATE, text, shown(prepare, first, proof))
 
 
-__all__ = ["Term", "judge"]
+def _proves_commit(item: Operation) -> bool:
+    return item.ok if item.kind.endswith(".commit") else item.slug == "transaction-decided"

@@ -56,7 +56,7 @@ def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str
         _section("Operations", counts_table(verdict.counts)),
         _section("What was run", words_list({**words, **_run(history, words)})),
     ]  # fmt: skip
-    title = f"{_verdict(verdict)}: a run of {seconds(series.seconds)}"
+    title = f"{verdict.summary.capitalize()}: a run of {seconds(series.seconds)}"
     return document(title, tag("main", *sections), resource("page.css"), resource("page.js"))
 
 
@@ -64,15 +64,8 @@ def _section(title: str, *parts: str, class_: str | None = None) -> str:
     return tag("section", tag("h2", title), *parts, class_=class_)
 
 
-def _verdict(verdict: Verdict) -> str:
-    found = sum(map(len, verdict.violations.values()))
-    if not found:
-        return "No violation"
-    return f"{found} violation{'s' if found > 1 else ''}"
-
-
 def _head(history: History, verdict: Verdict, series: Series, done: list[Window]) -> str:
-    class_ = "good" if verdict.good else "bad"
+    class_ = "good" if verdict.good and not verdict.undecided else "bad"
     judges = [_judge(name, len(broken), verdict) for name, broken in verdict.violations.items()]
     kinds = len({window.kind for window in done})
     nodes = f"{len(history.nodes)} nodes, " if history.nodes else ""
@@ -82,7 +75,7 @@ def _head(history: History, verdict: Verdict, series: Series, done: list[Window]
     )
     return tag(
         "header",
-        tag("h1", say(_verdict(verdict)), class_=class_),
+        tag("h1", say(verdict.summary.capitalize()), class_=class_),
         tag("p", say(sentence)),
         tag("ul", *judges, class_="judges"),
     )

@@ -35,12 +35,7 @@ def report(history: History, verdict: Verdict) -> Iterator[str]:
         for said in unknown:
             yield f"UNDECIDED ({name}) {said.of}: {said.text}"
     yield ""
-    found = sum(map(len, verdict.violations.values()))
-    judges = ", ".join(verdict.violations)
-    if found:
-        yield f"{found} violation{'s' if found > 1 else ''} (judges: {judges})"
-    else:
-        yield f"no violation (judges: {judges})"
+    yield f"{verdict.summary} (checkers: {', '.join(verdict.violations)})"
 
 
 def _counts(counts: dict[str, Counter[Outcome]]) -> Iterator[str]:

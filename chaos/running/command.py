@@ -18,7 +18,7 @@ from typing import Any
 from chaos import history
 from chaos.doors import OPEN, Door
 from chaos.inputs import reading
-from chaos.judging import verdict
+from chaos.judging import exit_code, verdict
 from chaos.nemesis import schedule, wires
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
@@ -55,7 +55,7 @@ def register(commands: Any) -> None:
         "run",
         help="hurt the nodes of a real cluster under load, and judge what was seen",
         epilog="exit status: 0 no rule was broken, 1 one was, 64 usage, 65 unreadable,"
-        " 69 it could not run, 130 Ctrl-C or SIGTERM",
+        " 69 could not run or undecided, 130 Ctrl-C or SIGTERM",
     )
     run.add_argument("--minutes", type=_above(0.0), help="how long faults begin; all kinds once")
     run.add_argument("--rounds", type=_from(1), help="faults (default: each kind once)")
@@ -177,7 +177,7 @@ class _Once:
         file = self._options.report or settings.folder / REPORT
         page.write(file, found, said, {"command": shlex.join(sys.argv[1:]), **found.run})
         _say(f"report: {file}")
-        self._code = 0 if said.good else 1
+        self._code = exit_code(said)
 
     def _tidy(self) -> None:
         folder = self._settings.folder

@@ -107,6 +107,11 @@ GOOD: dict[str, Story] = {
         read(4, 5, holder("a", 1), "v2", 1),
         read(6, 7, holder("a", 1), "v1", 1),
     ],
+    "a retried proclamation reports a revision after the term": lambda: [
+        campaign(0, 1, "a", 1, revision=1),
+        proclaim(2, 6, "a", 1, "v", revision=9),
+        resign(3, 4, "a", 1, revision=5),
+    ],
     "reads while a value is proclaimed": lambda: [
         campaign(0, 1, "a", 1),
         proclaim(1, 2, "a", 1, "v1"),
@@ -141,8 +146,12 @@ BAD: dict[str, tuple[str, Story]] = {
         "two holders",
         lambda: [campaign(0, 1, "a", 1), campaign(2, 3, "b", 2), proclaim(4, 5, "a", 1, "v")],
     ),
+    "a leader proclaims after resigning": (
+        "not linearizable",
+        lambda: [campaign(0, 1, "a", 1), resign(2, 3, "a", 1), proclaim(4, 5, "a", 1, "v")],
+    ),
     "a term that is lost": (
-        "grant lost or release undone",
+        "not linearizable",
         lambda: [
             campaign(0, 1, "a", 1, ttl=60.0),
             read(2, 3),

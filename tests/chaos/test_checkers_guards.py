@@ -120,7 +120,7 @@ BAD: dict[str, tuple[str, Story]] = {
 @pytest.mark.parametrize("name", GOOD)
 def test_a_good_history_breaks_no_rule(name: str) -> None:
     found = rules(*GOOD[name]())
-    assert not found & {"commit past a guard", "abort past a guard", "abort without a cause"}
+    assert not found & {"commit past a guard", "abort past a guard"}
     assert orderless(*GOOD[name]()) == []
 
 

@@ -17,8 +17,6 @@ from tests.chaos.histories import (
     rules,
 )
 
-LOST = "grant lost or release undone"
-
 GOOD: dict[str, Story] = {
     "one after the other": lambda: [
         acquire(0, 1, "a", 1),
@@ -129,6 +127,10 @@ BAD: dict[str, tuple[str, Story]] = {
             acquire(2.5, 2.7, "b", 2),
         ],
     ),
+    "a held lock granted again": (
+        "token repeated",
+        lambda: [acquire(0, 1, "a", 1), acquire(2, 3, "a", 1)],
+    ),
     "a token for two": (
         "token repeated",
         lambda: [acquire(0, 1, "a", 1), release(1, 2, "a", 1), acquire(2, 3, "b", 1)],
@@ -136,85 +138,6 @@ BAD: dict[str, tuple[str, Story]] = {
     "a token twice for one": (
         "token repeated",
         lambda: [acquire(0, 1, "a", 1), release(2, 3, "a", 1), acquire(4, 5, "a", 1)],
-    ),
-    "a lower token later": (
-        "tokens fall",
-        lambda: [acquire(0, 1, "a", 7), release(2, 3, "a", 7), acquire(4, 5, "b", 6)],
-    ),
-    "a token that was seen before it was granted": (
-        "tokens fall",
-        lambda: [read(0, 1, holder("a", 3)), acquire(2, 3, "a", 3)],
-    ),
-    "a grant that is gone": (LOST, lambda: [acquire(0, 1, "a", 1), check(2, 3, 1, False)]),
-    "a grant that a read does not show": (LOST, lambda: [acquire(0, 1, "a", 1), read(2, 3)]),
-    "a grant that a refusal of another shows as another's": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1),
-            acquire(0.5, None, "c"),
-            acquire(2, 3, "b", slug="lock-held", answer={"holders": [holder("c")]}),
-        ],
-    ),
-    "a grant that another is told to have": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1),
-            acquire(0, None, "b"),
-            acquire(2, 3, "b", slug="already-held", answer={"grant": holder("b", 2)}),
-        ],
-    ),
-    "a grant that a list shows as another's": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1),
-            acquire(0, None, "b"),
-            op(2, 3, "locks.list", answer={"locks": [{"name": "L", "holders": [holder("b", 2)]}]}),
-        ],
-    ),
-    "a refresh refused to the holder": (
-        LOST,
-        lambda: [acquire(0, 1, "a", 1), refresh(2, 3, "a", 1, slug="not-holder")],
-    ),
-    "a grant that was gone and is back": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1, ttl=1),
-            check(5, 6, 1, False),
-            check(7, 8, 1, True),
-        ],
-    ),
-    "a grant that is gone though its release was refused": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1),
-            release(1, 2, "a", 1, slug="no-leader", status=503),
-            check(3, 4, 1, False),
-        ],
-    ),
-    "a grant that is gone though its shortening was refused": (
-        LOST,
-        lambda: [
-            acquire(0, 1, "a", 1),
-            refresh(1, 2, "a", 1, ttl=0.1, slug="no-leader", status=503),
-            check(3, 4, 1, False),
-        ],
-    ),
-    "a release that is undone": (
-        LOST,
-        lambda: [acquire(0, 1, "a", 1), release(2, 3, "a", 1), read(4, 5, holder("a", 1))],
-    ),
-    "a release acknowledged twice": (
-        LOST,
-        lambda: [acquire(0, 1, "a", 1), release(2, 3, "a", 1), release(4, 5, "a", 1)],
-    ),
-    "a grant that outlives its session": (
-        LOST,
-        lambda: [
-            op(0, 1, "session.open", ttl=2.0, answer={"id": 5}),
-            acquire(1, 1.5, "a", 1, ttl=None, session=5),
-            op(1.6, 1.8, "session.close", id=5),
-            check(2, 3, 1, True),
-        ],
     ),
     "a grant of a session that ends early, though nobody asked for less": (
         "two holders",
@@ -235,14 +158,6 @@ BAD: dict[str, tuple[str, Story]] = {
             acquire(6, 7, "b", 2),
         ],
     ),
-    "a holder that was refused": (
-        "granted though refused",
-        lambda: [acquire(0, 1, "a", slug="no-leader"), read(2, 3, holder("a", 1))],
-    ),
-    "a holder that never asked": (
-        "granted though refused",
-        lambda: [read(2, 3, holder("a", 1)), acquire(4, 5, "a", 2)],
-    ),
     "a lease shorter than asked for": (
         "lease too short",
         lambda: [acquire(0, 1, "a", 1, ttl=10, got=1)],
@@ -256,6 +171,82 @@ BAD: dict[str, tuple[str, Story]] = {
         lambda: [acquire(0, 1, "a", 1, ttl=0.3, got=-0.1, wait=5)],
     ),
 }
+
+NOT_LINEARIZABLE: dict[str, Story] = {
+    "a lower token later": lambda: [
+        acquire(0, 1, "a", 7),
+        release(2, 3, "a", 7),
+        acquire(4, 5, "b", 6),
+    ],
+    "a token that was seen before it was granted": lambda: [
+        read(0, 1, holder("a", 3)),
+        acquire(2, 3, "a", 3),
+    ],
+    "a grant that is gone": lambda: [acquire(0, 1, "a", 1), check(2, 3, 1, False)],
+    "a grant that a read does not show": lambda: [acquire(0, 1, "a", 1), read(2, 3)],
+    "a grant that a refusal of another shows as another's": lambda: [
+        acquire(0, 1, "a", 1),
+        acquire(0.5, None, "c"),
+        acquire(2, 3, "b", slug="lock-held", answer={"holders": [holder("c")]}),
+    ],
+    "a grant that another is told to have": lambda: [
+        acquire(0, 1, "a", 1),
+        acquire(0, None, "b"),
+        acquire(2, 3, "b", slug="already-held", answer={"grant": holder("b", 2)}),
+    ],
+    "a grant that a list shows as another's": lambda: [
+        acquire(0, 1, "a", 1),
+        acquire(0, None, "b"),
+        op(2, 3, "locks.list", answer={"locks": [{"name": "L", "holders": [holder("b", 2)]}]}),
+    ],
+    "a refresh refused to the holder": lambda: [
+        acquire(0, 1, "a", 1),
+        refresh(2, 3, "a", 1, slug="not-holder"),
+    ],
+    "a grant that was gone and is back": lambda: [
+        acquire(0, 1, "a", 1, ttl=1),
+        check(5, 6, 1, False),
+        check(7, 8, 1, True),
+    ],
+    "a grant that is gone though its release was refused": lambda: [
+        acquire(0, 1, "a", 1),
+        release(1, 2, "a", 1, slug="no-leader", status=503),
+        check(3, 4, 1, False),
+    ],
+    "a grant that is gone though its shortening was refused": lambda: [
+        acquire(0, 1, "a", 1),
+        refresh(1, 2, "a", 1, ttl=0.1, slug="no-leader", status=503),
+        check(3, 4, 1, False),
+    ],
+    "a release that is undone": lambda: [
+        acquire(0, 1, "a", 1),
+        release(2, 3, "a", 1),
+        read(4, 5, holder("a", 1)),
+    ],
+    "a release acknowledged twice": lambda: [
+        acquire(0, 1, "a", 1),
+        release(2, 3, "a", 1),
+        release(4, 5, "a", 1),
+    ],
+    "a grant that outlives its session": lambda: [
+        op(0, 1, "session.open", ttl=2.0, answer={"id": 5}),
+        acquire(1, 1.5, "a", 1, ttl=None, session=5),
+        op(1.6, 1.8, "session.close", id=5),
+        check(2, 3, 1, True),
+    ],
+    "a holder that was refused": lambda: [
+        acquire(0, 1, "a", slug="no-leader"),
+        read(2, 3, holder("a", 1)),
+    ],
+    "a holder that never asked": lambda: [read(2, 3, holder("a", 1)), acquire(4, 5, "a", 2)],
+}
+
+
+@pytest.mark.parametrize("name", NOT_LINEARIZABLE)
+def test_search_rejects_invalid_history(name: str) -> None:
+    violations = found(*NOT_LINEARIZABLE[name]())
+    (violation,) = (each for each in violations if each.rule == "not linearizable")
+    assert 1 <= len(violation.operations) <= 4
 
 
 @pytest.mark.parametrize("name", GOOD)

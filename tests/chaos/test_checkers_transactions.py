@@ -221,66 +221,6 @@ BAD: dict[str, tuple[str, Story]] = {
         "decision lost",
         lambda: [*voted(), commit(4, 5), look(6, 7, state("open", votes=BOTH))],
     ),
-    "not decided by itself": (
-        "decision lost",
-        lambda: [
-            begin(0, 1, 1, "p", decide="auto"),
-            vote(1, 2, "p"),
-            look(3, 4, state("open", votes={"p": "commit"})),
-        ],
-    ),
-    "committed without a vote": (
-        "commit without all votes",
-        lambda: [begin(0, 1), vote(1, 2, "p"), commit(4, 5)],
-    ),
-    "committed with a refused vote": (
-        "commit without all votes",
-        lambda: [
-            begin(0, 1),
-            vote(1, 2, "p"),
-            vote(2, 3, "q", slug="no-leader", answer={}),
-            commit(4, 5),
-        ],
-    ),
-    "committed against a vote": (
-        "commit without all votes",
-        lambda: [
-            *voted(),
-            op(3, 4, "transaction.vote", id=1, participant="q", vote="abort", answer={}),
-            commit(4, 5),
-        ],
-    ),
-    "committed unasked": (
-        "commit unasked",
-        lambda: [*voted(), look(4, 5, state("committed", "commit", votes=BOTH))],
-    ),
-    "committed though the request for it was refused": (
-        "commit unasked",
-        lambda: [
-            *voted(),
-            commit(3, 4, slug="no-leader", status=503, answer={}),
-            look(4, 5, state("committed", "commit", votes=BOTH)),
-        ],
-    ),
-    "aborted though the request for it was refused": (
-        "abort without a cause",
-        lambda: [
-            *voted(),
-            rollback(3, 4, slug="no-leader", status=503, answer={}),
-            look(4, 5, state("aborted", "abort")),
-        ],
-    ),
-    "aborted before the cause": (
-        "abort without a cause",
-        lambda: [*voted(), look(4, 5, state("aborted", "abort")), rollback(6, 7)],
-    ),
-    "aborted without a cause": (
-        "abort without a cause",
-        lambda: [
-            *voted(),
-            commit(4, 5, slug="transaction-decided", answer=state("aborted", "abort")),
-        ],
-    ),
     "a vote is lost": (
         "vote lost",
         lambda: [*voted(), look(4, 5, state("open", votes={"p": "commit", "q": None}))],
@@ -329,71 +269,106 @@ BAD: dict[str, tuple[str, Story]] = {
             look(8, 9, state("committed", "commit", votes=BOTH)),
         ],
     ),
-    "a transaction is unknown": (
-        "transaction lost",
-        lambda: [begin(0, 1), look(2, 3, slug="unknown-transaction")],
-    ),
-    "a transaction is forgotten at once": (
-        "transaction lost",
-        lambda: [*voted(), rollback(4, 5), look(6, 7, slug="forgotten")],
-    ),
-    "a participant is unknown": (
-        "transaction lost",
-        lambda: [begin(0, 1), vote(2, 3, "p", slug="unknown-participant", answer={})],
-    ),
     "an id for two": ("transaction id repeated", lambda: [begin(0, 3, 5), begin(1, 3, 5)]),
     "a lower id later": ("transaction ids fall", lambda: [begin(0, 1, 5), begin(2, 3, 4)]),
-    "two simple holders": ("two holders", lambda: [lock(0, 1, "v1"), lock(2, 3, "v2")]),
-    "a simple lock is lost": (
-        "grant lost or release undone",
-        lambda: [lock(0, 1, "v1"), unlock(2, 3, "v1", slug="not-holder")],
-    ),
-    "a simple release is undone": (
-        "grant lost or release undone",
-        lambda: [lock(0, 1, "v1"), unlock(2, 3, "v1"), unlock(4, 5, "v1")],
-    ),
-    "a simple lock refused because it was got": (
-        "granted though refused",
-        lambda: [lock(0, 1, "v1", slug="lock-held"), unlock(2, 3, "v1")],
-    ),
-    "two prepared": ("two prepared", lambda: [prepare(0, 1, "v1"), prepare(2, 3, "v2", 2)]),
-    "a prepare is lost": (
-        "prepare lost",
-        lambda: [prepare(0, 1, "v1"), deal_commit(2, 3, "v1", slug="not-prepared")],
-    ),
-    "a prepare is lost though a rollback was refused": (
-        "prepare lost",
-        lambda: [
-            prepare(0, 1, "v1"),
-            deal_rollback(1, 2, None, slug="no-leader", status=503),
-            deal_commit(2, 3, "v1", slug="not-prepared"),
-        ],
-    ),
-    "a prepare is aborted unasked": (
-        "prepare lost",
-        lambda: [prepare(0, 1, "v1"), deal_commit(2, 3, "v1", slug="transaction-decided")],
-    ),
-    "a deal committed and rolled back": (
-        "two decisions",
-        lambda: [prepare(0, 1, "v1"), deal_commit(2, 3, "v1"), deal_rollback(4, 5, "v1")],
-    ),
-    "a deal's decision is gone": (
-        "decision lost",
-        lambda: [
-            prepare(0, 1, "v1"),
-            deal_commit(2, 3, "v1"),
-            deal_commit(4, 5, "v1", slug="not-prepared"),
-        ],
-    ),
-    "a deal decided in two ways through /v1": (
-        "two decisions",
-        lambda: [
-            prepare(0, 1, "v1", 5),
-            op(2, 3, "transaction.commit", id=5, answer={}),
-            deal_rollback(4, 5, "v1"),
-        ],
-    ),
 }
+
+NOT_LINEARIZABLE: dict[str, Story] = {
+    "not decided by itself": lambda: [
+        begin(0, 1, 1, "p", decide="auto"),
+        vote(1, 2, "p"),
+        look(3, 4, state("open", votes={"p": "commit"})),
+    ],
+    "committed without a vote": lambda: [begin(0, 1), vote(1, 2, "p"), commit(4, 5)],
+    "committed with a refused vote": lambda: [
+        begin(0, 1),
+        vote(1, 2, "p"),
+        vote(2, 3, "q", slug="no-leader", answer={}),
+        commit(4, 5),
+    ],
+    "committed against a vote": lambda: [
+        *voted(),
+        op(3, 4, "transaction.vote", id=1, participant="q", vote="abort", answer={}),
+        commit(4, 5),
+    ],
+    "committed unasked": lambda: [*voted(), look(4, 5, state("committed", "commit", votes=BOTH))],
+    "committed though the request for it was refused": lambda: [
+        *voted(),
+        commit(3, 4, slug="no-leader", status=503, answer={}),
+        look(4, 5, state("committed", "commit", votes=BOTH)),
+    ],
+    "aborted though the request for it was refused": lambda: [
+        *voted(),
+        rollback(3, 4, slug="no-leader", status=503, answer={}),
+        look(4, 5, state("aborted", "abort")),
+    ],
+    "aborted before the cause": lambda: [
+        *voted(),
+        look(4, 5, state("aborted", "abort")),
+        rollback(6, 7),
+    ],
+    "aborted without a cause": lambda: [
+        *voted(),
+        commit(4, 5, slug="transaction-decided", answer=state("aborted", "abort")),
+    ],
+    "a transaction is unknown": lambda: [begin(0, 1), look(2, 3, slug="unknown-transaction")],
+    "a transaction is forgotten at once": lambda: [
+        *voted(),
+        rollback(4, 5),
+        look(6, 7, slug="forgotten"),
+    ],
+    "a participant is unknown": lambda: [
+        begin(0, 1),
+        vote(2, 3, "p", slug="unknown-participant", answer={}),
+    ],
+    "two simple holders": lambda: [lock(0, 1, "v1"), lock(2, 3, "v2")],
+    "a simple lock is lost": lambda: [lock(0, 1, "v1"), unlock(2, 3, "v1", slug="not-holder")],
+    "a simple release is undone": lambda: [
+        lock(0, 1, "v1"),
+        unlock(2, 3, "v1"),
+        unlock(4, 5, "v1"),
+    ],
+    "a simple lock refused because it was got": lambda: [
+        lock(0, 1, "v1", slug="lock-held"),
+        unlock(2, 3, "v1"),
+    ],
+    "two prepared": lambda: [prepare(0, 1, "v1"), prepare(2, 3, "v2", 2)],
+    "a prepare is lost": lambda: [
+        prepare(0, 1, "v1"),
+        deal_commit(2, 3, "v1", slug="not-prepared"),
+    ],
+    "a prepare is lost though a rollback was refused": lambda: [
+        prepare(0, 1, "v1"),
+        deal_rollback(1, 2, None, slug="no-leader", status=503),
+        deal_commit(2, 3, "v1", slug="not-prepared"),
+    ],
+    "a prepare is aborted unasked": lambda: [
+        prepare(0, 1, "v1"),
+        deal_commit(2, 3, "v1", slug="transaction-decided"),
+    ],
+    "a deal committed and rolled back": lambda: [
+        prepare(0, 1, "v1"),
+        deal_commit(2, 3, "v1"),
+        deal_rollback(4, 5, "v1"),
+    ],
+    "a deal's decision is gone": lambda: [
+        prepare(0, 1, "v1"),
+        deal_commit(2, 3, "v1"),
+        deal_commit(4, 5, "v1", slug="not-prepared"),
+    ],
+    "a deal decided in two ways through /v1": lambda: [
+        prepare(0, 1, "v1", 5),
+        op(2, 3, "transaction.commit", id=5, answer={}),
+        deal_rollback(4, 5, "v1"),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", NOT_LINEARIZABLE)
+def test_search_rejects_invalid_history(name: str) -> None:
+    violations = found(*NOT_LINEARIZABLE[name]())
+    (violation,) = (each for each in violations if each.rule == "not linearizable")
+    assert 1 <= len(violation.operations) <= 4
 
 
 @pytest.mark.parametrize("name", GOOD)

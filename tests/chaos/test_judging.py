@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from chaos import history, main
+from chaos.checkers.linear import search
 from chaos.history import FORMAT, Header, Invoke, Line, Result
 
 LOCK = {"name": "L", "owner": "o", "ttl": 5.0}
@@ -54,3 +55,12 @@ def test_the_same_without_it_is_judged(tmp_path: Path) -> None:
     fine = ("lock.acquire", {**LOCK, "name": "fine"}, {**GRANT, "token": 1})
     file = saved(tmp_path / "fine.jsonl", fine, ("transaction.begin", BEGIN, {"id": 4}))
     assert main.main(["judge", str(file)]) == 0
+
+
+def test_undecided_search_does_not_pass(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(search, "AT_ONCE", 0)
+    file = saved(tmp_path / "history.jsonl", ("lock.acquire", LOCK, GRANT))
+    assert main.main(["judge", str(file)]) == main.UNAVAILABLE
+    assert capsys.readouterr().out.splitlines()[-1].startswith("validity unknown")

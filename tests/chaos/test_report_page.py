@@ -108,7 +108,7 @@ def test_what_a_judge_could_not_tell_is_neither_good_nor_bad() -> None:
     verdict = Verdict({"locks": [], "reads": []}, history.counts(), [], unknown)
     markup = page.page(history, verdict, {})
     shown = Outline(markup)
-    assert shown.all("h1") == ["No violation"]
+    assert shown.all("h1") == ["Validity unknown: 1 object undecided"]
     assert '<li class="open">reads' in markup
     assert "too many orders are possible" in shown.all("td")
     assert any("UNDECIDED (reads) lock/1" in line for line in report(history, verdict))

@@ -168,7 +168,11 @@ class _Reader:
             return Step(item, partial(model.not_held, token), read=True)
         holder = item.answer.get("holder")
         if not isinstance(holder, dict):
-            return Step(item, partial(model.held, token), read=True, limit=token)
+
+            def held(lock: Lock) -> States:
+                return self._alive(item, lock.session, partial(model.held, token))(lock)
+
+            return Step(item, held, read=not item.arguments.get("write"), limit=token)
         session = holder.get("session")
         return self.shown(item, [Holder(str(holder.get("owner")), session, token)])
 
