@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from chaos.nemesis.members import Members
     from chaos.nemesis.nodes import Nodes
 
-Needs = Literal["nothing", "root", "fuse"]
+Needs = Literal["nothing", "root"]
 Span = tuple[float, float]
 
 
@@ -150,6 +150,7 @@ class Fault(ABC):
     name: ClassVar[str]
     about: ClassVar[str]
     needs: ClassVar[Needs] = "nothing"
+    default: ClassVar[bool] = True
     takes: ClassVar[bool] = False
     alone: ClassVar[bool] = False
     spans: ClassVar[tuple[Span, ...]] = ((0.3, 1.5),)

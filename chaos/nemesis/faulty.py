@@ -15,10 +15,12 @@ import os
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
 from chaos.nemesis.faulty_control import Control, place_of
+from chaos.nemesis.unsynced import UnsyncedChanges
 from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
 LOOK = 0.005
@@ -32,16 +34,20 @@ def _error(number: int, what: str) -> OSError:
 class FaultyFile(RealFile):
     """A file of the operating system that fails when it is told to."""
 
-    def __init__(self, path: str, create: bool, control: Control) -> None:
+    def __init__(
+        self, path: str, create: bool, control: Control, unsynced: UnsyncedChanges | None = None
+    ) -> None:
         super().__init__(path, create)
         self._control = control
+        self._unsynced = unsynced
         self._place = place_of(path)
         self._at = 0
 
     def write(self, data: bytes) -> None:
         if self._control.armed:
             self._grow(self._at + len(data))
-        super().write(data)
+        with self._writing(self._at, self._at + len(data)):
+            super().write(data)
         self._at += len(data)
 
     def seek(self, offset: int) -> None:
@@ -50,11 +56,13 @@ class FaultyFile(RealFile):
 
     def write_durable(self, offset: int, data: bytes) -> None:
         if not self._control.armed:
-            super().write_durable(offset, data)
+            with self._writing(offset, offset + len(data), durable=True):
+                super().write_durable(offset, data)
             return
         self._grow(offset + len(data))
         # As a failed fsync leaves it: written, and nobody knows whether durable.
-        os.pwrite(self._fd, data, offset)
+        with self._writing(offset, offset + len(data)):
+            os.pwrite(self._fd, data, offset)
         self.sync()
 
     def read(self, offset: int, size: int) -> bytes:
@@ -69,12 +77,24 @@ class FaultyFile(RealFile):
     def allocate(self, size: int) -> None:
         if self._control.armed:
             self._grow(size)
-        super().allocate(size)
+        with self._writing(self.size(), self.size()):
+            super().allocate(size)
+
+    def truncate(self, size: int) -> None:
+        with self._writing(size, self.size()):
+            super().truncate(size)
 
     def sync(self) -> None:
         if self._control.armed:
             hold_up(self._control, self._place)
         super().sync()
+        if self._unsynced is not None:
+            self._unsynced.file_synced(self._fd)
+
+    def _writing(self, begin: int, end: int, durable: bool = False) -> AbstractContextManager[None]:
+        if self._unsynced is None:
+            return nullcontext()
+        return self._unsynced.writing(self._fd, begin, end, durable=durable)
 
     def _grow(self, size: int) -> None:
         if not self._control.take_room(size - self.size()):
@@ -95,25 +115,44 @@ def hold_up(control: Control, place: int) -> None:
 class FaultyDisk(RealDisk):
     """The file system of the operating system, failing when it is told to."""
 
-    def __init__(self, control: Control) -> None:
+    def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
         super().__init__()
         self._control = control
+        self._unsynced = unsynced
 
     def open(self, path: str, *, create: bool = False) -> RealFile:
-        return FaultyFile(path, create, self._control)
+        with self._changing_name(path) if create else nullcontext():
+            return FaultyFile(path, create, self._control, self._undo_log(path))
+
+    def rename(self, old: str, new: str) -> None:
+        with self._changing_name(old):
+            super().rename(old, new)
+
+    def remove(self, path: str) -> None:
+        with self._changing_name(path):
+            super().remove(path)
 
     def sync_dir(self, path: str) -> None:
         if self._control.armed:
             hold_up(self._control, place_of(path))
         super().sync_dir(path)
+        if log := self._undo_log(path):
+            log.folder_synced(path)
+
+    def _undo_log(self, path: str) -> UnsyncedChanges | None:
+        return self._unsynced if self._unsynced and self._unsynced.tracks(path) else None
+
+    def _changing_name(self, path: str) -> AbstractContextManager[None]:
+        log = self._undo_log(path)
+        return log.changing_name(path) if log else nullcontext()
 
 
 class FaultyEdges(RealEnvironment):
     """The edges of a real process with a disk that can fail and a clock that can be wrong."""
 
-    def __init__(self, control: Control) -> None:
+    def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
         super().__init__()
-        self.disk = FaultyDisk(control)
+        self.disk = FaultyDisk(control, unsynced)
         self._fields = control.fields
         self._known = 0
         self._jumps = self._fields.jumps
@@ -171,6 +210,7 @@ def main(argv: Sequence[str]) -> int:
         usage="%(prog)s --control FILE -- serve --config FILE",
     )
     parser.add_argument("--control", type=Path, required=True, help="made by the nemesis")
+    parser.add_argument("--track-unsynced", type=Path, help="data folder to prepare for power cuts")
     options = parser.parse_args(argv[:border])
     try:
         control = Control(options.control)
@@ -182,9 +222,10 @@ def main(argv: Sequence[str]) -> int:
     from raftcoord import cli
     from raftcoord.server import process
 
+    unsynced = UnsyncedChanges(options.track_unsynced) if options.track_unsynced else None
     names = vars(process)
-    assert names["RealEdges"] is RealEnvironment, "the node takes its edges from somewhere else"
-    names["RealEdges"] = lambda: FaultyEdges(control)
+    assert names["RealEnvironment"] is RealEnvironment, "cannot replace the node's environment"
+    names["RealEnvironment"] = lambda: FaultyEdges(control, unsynced)
     cli.main(list(argv[border + 1 :]), prog_name="raftcoord")
     return 0
 

@@ -90,11 +90,7 @@ class FaultyFault(Fault):
     @property
     def control(self) -> Control:
         """What its disk and clock obey."""
-        return self.control_at(self.node)
-
-    def control_at(self, node: str) -> Control:
-        """What the disk and clock of any node obey."""
-        return control_of(self.site, node)
+        return control_of(self.site, self.node)
 
     def stop(self) -> None:
         """No fault any more; a node that ended by it starts again."""
@@ -107,7 +103,7 @@ class FaultyFault(Fault):
     def give_up(self) -> None:
         """A node whose disk answers nothing could not end either."""
         for node in self.nodes:
-            self.control_at(node).clear()
+            control_of(self.site, node).clear()
 
     def choose(self, *, leader: float) -> str:
         """Hit one node: the leader with that probability, else a follower."""

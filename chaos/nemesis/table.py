@@ -56,7 +56,7 @@ def usual() -> dict[str, type[Fault]]:
     return {
         name: kind
         for name, kind in FAULTS.items()
-        if kind.needs == "nothing" and kind.missing() is None
+        if kind.default and kind.needs == "nothing" and kind.missing() is None
     }
 
 

@@ -1,19 +1,17 @@
-"""The product's command line on a disk that says "durable" of what it only wrote.
-
-For the test of power cuts: a node that acknowledges what it did not sync must be found out.
-"""
+"""A node that acknowledges writes without syncing them, which a power cut must expose."""
 
 from __future__ import annotations
 
-from raftcoord.cli import main
-from raftcoord.consensus.environment import RealFile
+import sys
+
+from chaos.nemesis.faulty import FaultyFile, main
 
 
-def write_and_hope(self: RealFile, offset: int, data: bytes) -> None:
+def write_without_sync(self: FaultyFile, offset: int, data: bytes) -> None:
     self.seek(offset)
     self.write(data)
 
 
 if __name__ == "__main__":
-    RealFile.write_durable = write_and_hope  # type: ignore[method-assign]
-    main(prog_name="raftcoord")
+    FaultyFile.write_durable = write_without_sync  # type: ignore[method-assign]
+    main(sys.argv[1:])

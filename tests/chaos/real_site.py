@@ -9,7 +9,7 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -64,7 +64,6 @@ class Nobody:
 def real_site(
     folder: Path,
     *kinds: type[Fault],
-    program: Sequence[str] = PROGRAM,
     start: bool = True,
     settings: str = "",
 ) -> Iterator[Site]:
@@ -74,14 +73,13 @@ def real_site(
         data.places.settings.write_text(settings)
         data.prepare(data.settle(3, free_port(3)))
         waits = Waits()
-        nodes = Nodes(data, list(program))
+        nodes = waits.nodes = Nodes(data, list(PROGRAM))
         site = Site(folder, nodes, Nobody(), waits, own=nodes)
         try:
             for kind in kinds:
                 kind.prepare(site)
             if start:
                 nodes.start(*nodes.ids)
-                waits.nodes = nodes
                 site.until_ready()
             yield site
         finally:

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from chaos.nemesis.disks import mounting
 from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.disks.small import FullTmpfs, fill
 from chaos.nemesis.fault import CannotInject
-from chaos.nemesis.fuse import mounting
 from cluster.environment import ROOT
 from tests.chaos.real_site import judged, real_site, status
 from tests.cluster.harness import wait_for

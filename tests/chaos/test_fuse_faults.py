@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,43 +9,19 @@ from pathlib import Path
 import pytest
 
 from chaos.nemesis.disks import (
-    FullTmpfs,
-    FuseFailedSync,
-    FuseFlippedRead,
-    FuseFullDisk,
-    FuseReadError,
-    FuseSlowSync,
     PowerCut,
     PowerCutAll,
 )
 from chaos.nemesis.fault import NotReached, Site
-from chaos.nemesis.fuse import mounting
-from cluster.member import last_line
-from tests.chaos.real_site import judged, of, real_site, status
-
-pytestmark = pytest.mark.skipif(
-    mounting.missing() is not None, reason=f"no FUSE here: {mounting.missing()}"
-)
-
-KINDS = (
-    FuseFailedSync,
-    FuseSlowSync,
-    FuseFullDisk,
-    FuseReadError,
-    FuseFlippedRead,
-    PowerCut,
-    PowerCutAll,
-)
-Patch = pytest.MonkeyPatch
+from chaos.nemesis.table import FAULTS, usual
+from tests.chaos.real_site import judged, real_site
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    folder = tmp_path_factory.mktemp("fuse-nodes")
-    with real_site(folder, *KINDS) as made:
+    folder = tmp_path_factory.mktemp("power")
+    with real_site(folder, PowerCut, PowerCutAll) as made:
         yield made
-    assert folder / "fuse" not in mounting.mounts()
-    assert any((folder / "data-of-fuse" / "n1" / "journal").iterdir())
 
 
 def test_a_cluster_on_it_is_quick_enough(site: Site) -> None:
@@ -58,39 +32,6 @@ def test_a_cluster_on_it_is_quick_enough(site: Site) -> None:
             begun = time.monotonic()
             load.more(100)
             rates.append(100 / (time.monotonic() - begun))
-
-
-def test_a_node_whose_fsync_fails_ends(site: Site, monkeypatch: Patch) -> None:
-    fault = of(FuseFailedSync, site, monkeypatch, leader=False)
-    with judged(site) as load:
-        fault.start()
-        assert "Input/output error" in last_line(site.nodes.place(fault.node).log)
-        load.more()
-        fault.stop()
-
-
-def test_a_node_does_not_start_on_a_flipped_bit(site: Site, monkeypatch: Patch) -> None:
-    fault = of(FuseFlippedRead, site, monkeypatch, leader=False)
-    with judged(site):
-        fault.start()
-        assert "at byte 0: the header" in last_line(site.nodes.place(fault.node).log)
-        fault.stop()
-
-
-def test_a_node_goes_on_where_its_disk_is_slow_or_full(site: Site, monkeypatch: Patch) -> None:
-    slow = of(FuseSlowSync, site, monkeypatch, leader=False)
-    full = of(FuseFullDisk, site, monkeypatch, leader=True)
-    with judged(site, pad=2_000) as load:
-        slow.start()
-        load.more()
-        assert slow.control.hits > 0
-        slow.stop()
-        full.start()
-        site.wait(lambda: status(site, full.node).get("full") is True, "it says that it is full")
-        site.wait(lambda: site.leader() != full.node, "another leads")
-        load.more()
-        full.stop()
-        site.wait(lambda: status(site, full.node).get("full") is False, "it has room again")
 
 
 def test_a_power_cut_takes_nothing_that_was_acknowledged(site: Site) -> None:
@@ -116,24 +57,19 @@ def test_a_cluster_that_acknowledges_what_it_did_not_sync_is_found_out(tmp_path:
                 fault.stop()
                 site.until_ready()
 
-    program = [sys.executable, "-m", "tests.chaos.careless_node"]
-    with real_site(tmp_path, PowerCutAll, program=program) as site:
+    with real_site(tmp_path, PowerCutAll, start=False) as site:
+        for launch in site.nodes.launch.values():
+            launch.program[2] = "tests.chaos.careless_node"
+        site.nodes.start(*site.nodes.ids)
+        site.until_ready()
         # Grants are gone, or so much is that a node says its journal is damaged.
         with pytest.raises((AssertionError, NotReached), match=r"lost, e\.g\.|ended by itself"):
             cut_and_judge(site)
 
 
-def test_the_last_node_can_lie_on_a_tmpfs_instead(tmp_path: Path) -> None:
-    if (reason := FullTmpfs.missing()) is not None:
-        pytest.skip(reason)
-    for order in ([PowerCut, FullTmpfs], [FullTmpfs, PowerCut]):
-        folder = tmp_path / order[0].name
-        folder.mkdir()
-        with real_site(folder, *order, start=False) as site:
-            places = {node: launch.data for node, launch in site.nodes.launch.items()}
-            assert places == {
-                "n1": folder / "fuse" / "n1",
-                "n2": folder / "fuse" / "n2",
-                "n3": folder / "tmpfs" / "n3",
-            }
-        shutil.rmtree(folder)
+@pytest.mark.parametrize(
+    "name", ["failed-sync", "slow-sync", "full-disk", "read-error", "flipped-read"]
+)
+def test_fuse_names_are_aliases(name: str) -> None:
+    assert issubclass(FAULTS[f"fuse-{name}"], FAULTS[name])
+    assert f"fuse-{name}" not in usual()

@@ -9,18 +9,18 @@
 from __future__ import annotations
 
 from chaos.nemesis.disks.damage import FlippedJournal, FlippedSnapshot
-from chaos.nemesis.disks.mounted import (
-    FuseFailedSync,
-    FuseFlippedRead,
-    FuseFullDisk,
-    FuseReadError,
-    FuseSlowSync,
-    PowerCut,
-    PowerCutAll,
-)
+from chaos.nemesis.disks.power import PowerCut, PowerCutAll
 from chaos.nemesis.disks.reads import FlippedRead, ReadError
 from chaos.nemesis.disks.small import FullTmpfs
 from chaos.nemesis.disks.syncs import FailedSync, FullDisk, SlowSync, StalledSync
+from chaos.nemesis.fault import Fault
+
+
+def _fuse_alias(kind: type[Fault]) -> type[Fault]:
+    """Return the same fault under the name `fuse-NAME`, which saved schedules may contain."""
+    fields = {"name": f"fuse-{kind.name}", "about": f"alias of {kind.name}", "default": False}
+    return type(kind.__name__, (kind,), fields)
+
 
 DISKS = (
     FailedSync,
@@ -32,11 +32,7 @@ DISKS = (
     FlippedJournal,
     FlippedSnapshot,
     FullTmpfs,
-    FuseFailedSync,
-    FuseSlowSync,
-    FuseFullDisk,
-    FuseReadError,
-    FuseFlippedRead,
+    *map(_fuse_alias, (FailedSync, SlowSync, FullDisk, ReadError, FlippedRead)),
     PowerCut,
     PowerCutAll,
 )

@@ -12,8 +12,8 @@ import sys
 import time
 from pathlib import Path
 
+from chaos.nemesis.disks import mounting
 from chaos.nemesis.fault import CannotInject
-from chaos.nemesis.fuse import mounting
 from cluster.environment import ROOT
 from cluster.member import last_line
 
@@ -42,17 +42,6 @@ class Helper:
         if self._heard() != "ready":
             self.close()
             raise CannotInject(f"{folder} could not be attached: {last_line(self._log)}")
-
-    def ask(self, line: str) -> str:
-        """The answer to a line. Raises CannotInject where there is none."""
-        assert self._process.stdin is not None
-        with contextlib.suppress(OSError):
-            self._process.stdin.write(line.encode() + b"\n")
-            self._process.stdin.flush()
-        answer = self._heard()
-        if not answer:
-            raise CannotInject(f"the helper of {self.folder} is gone: {last_line(self._log)}")
-        return answer
 
     def close(self) -> None:
         """Detach and end."""

@@ -12,12 +12,12 @@ import signal
 import sys
 from pathlib import Path
 
+from chaos.nemesis.disks import mounting
 from chaos.nemesis.disks.damage import FEW_ENTRIES, SNAPSHOT_EVERY
 from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.disks.syncs import SEGMENT
 from chaos.nemesis.fault import Fault, Site
 from chaos.nemesis.faulty_nodes import add_flags, other_program
-from chaos.nemesis.fuse import mounting
 
 SIZE = 64 << 20
 PIECE = 1 << 16
