@@ -1,4 +1,4 @@
-"""The client processes of a run, and what they write, read while they write it."""
+"""Starts the client processes of a run and follows their histories."""
 
 from __future__ import annotations
 
@@ -20,20 +20,22 @@ from cluster.member import last_line
 from cluster.processes import signalled_with_parent
 
 STOP_PATIENCE = 20.0
-"""Seconds for the agents to finish what they have begun; longer than any of them waits."""
+"""Seconds for agents to finish their current step; longer than any of their waits."""
 
 
 class ClientDied(Exception):
-    """A client process ended before it was told to; its last words are in the text."""
+    """Raised when a client process exits unexpectedly; includes its last log line."""
 
 
 class Clients:
-    """Starts client processes and follows their files.
+    """The client processes of a run.
 
     Args:
-        folder: takes the files and logs.
+        folder: location of their histories and logs.
 
-    `files`: what they write, also those that were killed. `counts`: of outcomes.
+    Attributes:
+        files: history files, including those of killed clients.
+        counts: number of operations by outcome.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -56,7 +58,7 @@ class Clients:
         """Start a client process. Raises OSError.
 
         Args:
-            spared: no fault hits it.
+            spared: exempt it from faults.
         """
         log = self._folder / f"{plan.client}.log"
         with log.open("ab") as out:
@@ -66,10 +68,10 @@ class Clients:
                 stdin=subprocess.PIPE,
                 stdout=out,
                 stderr=out,
-                # A Ctrl-C at the terminal reaches only the runner, which ends the clients' stdin.
+                # Ctrl-C must reach only the runner, which then closes the clients' stdin.
                 start_new_session=True,
-                # Whom a fault has stopped when the runner is killed, nobody else would ever wake:
-                # it would never hear that its stdin has ended.
+                # If the runner is killed, a paused client must resume to notice that its stdin is
+                # closed.
                 preexec_fn=signalled_with_parent(signal.SIGCONT),  # noqa: PLW1509
             )
         self._processes[plan.client] = process
@@ -83,7 +85,7 @@ class Clients:
         process.stdin.flush()
 
     def kill(self, client: str) -> None:
-        """SIGKILL, as a fault; one of a new name takes its place. Raises OSError."""
+        """Kill a client and start a replacement with a new name. Raises OSError."""
         process = self._processes.pop(client)
         process.kill()
         process.wait()
@@ -98,17 +100,17 @@ class Clients:
         self.start(msgspec.structs.replace(plan, client=name, history=str(file)))
 
     def pause(self, client: str) -> None:
-        """SIGSTOP, as a fault."""
+        """Send SIGSTOP."""
         self._processes[client].send_signal(signal.SIGSTOP)
 
     def resume(self, client: str) -> None:
-        """SIGCONT, where it still runs."""
+        """Send SIGCONT if the client is still running."""
         process = self._processes.get(client)
         if process is not None and process.poll() is None:
             process.send_signal(signal.SIGCONT)
 
     def follow(self) -> None:
-        """Read what was written meanwhile. Raises ClientDied."""
+        """Read new history lines. Raises ClientDied."""
         for client in self._tails:
             self._read(client)
         for client, process in self._processes.items():
@@ -118,21 +120,16 @@ class Clients:
                 raise ClientDied(f"client process {client} ended with {code}: {said}")
 
     def write_accepted(self, since: int) -> float | None:
-        """Seconds from `since` (monotonic nanoseconds) to the end of the first write that began
-        behind it and was accepted; None where there is none yet."""
+        """Return the seconds from `since` (monotonic ns) until a later write succeeded, or None."""
         end = min((end for begin, end in self._writes if begin >= since), default=FOREVER)
         return None if end == FOREVER else (end - since) / 1e9
 
     def forget_writes(self) -> None:
-        """Look only at writes from now on."""
+        """Discard the writes seen so far."""
         self._writes.clear()
 
     def stop(self, patience: float = STOP_PATIENCE) -> None:
-        """Let them finish, and end those that do not.
-
-        Args:
-            patience: seconds that all of them together have.
-        """
+        """Let the clients finish and kill those still running after `timeout` seconds."""
         until = time.monotonic() + patience
         for client, process in self._processes.items():
             self.resume(client)
@@ -148,13 +145,13 @@ class Clients:
         self._processes.clear()
 
     def kill_now(self) -> None:
-        """SIGKILL to all that run, without waiting; safe in a signal handler."""
+        """Kill all clients without waiting; safe in a signal handler."""
         for process in self._processes.values():
             if process.returncode is None:
                 process.kill()
 
     def lines_whole(self) -> None:
-        """Cut a line that a client which was killed had not finished. All are stopped."""
+        """Remove incomplete last lines left by killed clients. Call after `stop`."""
         for file in self.files:
             if file.exists():
                 data = file.read_bytes()
@@ -184,7 +181,7 @@ class _Tail:
         self._decoder: msgspec.json.Decoder[Line] = msgspec.json.Decoder(Line)
 
     def read(self) -> list[Line]:
-        """The lines that were completed since the last call."""
+        """Return the lines completed since the last call."""
         try:
             with self.file.open("rb") as stream:
                 stream.seek(self._offset)

@@ -1,4 +1,4 @@
-"""How the nodes of a cluster are spoken to: in plain text, or by TLS and with a credential."""
+"""HTTP connections to nodes: plaintext, or TLS with a credential."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from msgspec import Struct
 
 
 class Door(Struct, frozen=True):
-    """What callers need.
+    """Options for connecting to the nodes.
 
     Args:
-        secure: the nodes speak TLS.
-        ca: a PEM file with the authority of their certificates; what is usual here where empty.
-        credential: what callers show; nothing where empty.
+        secure: use TLS.
+        ca: PEM file of the certificate authority; empty for the system's defaults.
+        credential: bearer credential; empty for none.
     """
 
     secure: bool = False
@@ -25,23 +25,22 @@ class Door(Struct, frozen=True):
 
     @property
     def headers(self) -> dict[str, str]:
-        """Those of every request."""
+        """Headers to send with every request."""
         return {"Authorization": f"Bearer {self.credential}"} if self.credential else {}
 
     def url(self, address: str) -> str:
-        """The URL of "host:port"."""
+        """Return the URL of "host:port"."""
         return f"{'https' if self.secure else 'http'}://{address}"
 
     def connection(self, address: str, timeout: float) -> http.client.HTTPConnection:
-        """One to "host:port" that is not open yet. Raises OSError where the authority's file
-        cannot be read."""
+        """Return an unopened connection to "host:port". Raises OSError if `ca` is unreadable."""
         if not self.secure:
             return http.client.HTTPConnection(address, timeout=timeout)
         return http.client.HTTPSConnection(address, timeout=timeout, context=_trusting(self.ca))
 
 
 OPEN = Door()
-"""Plain text, and nobody is asked who he is."""
+"""No TLS and no authentication."""
 
 
 @lru_cache(8)
@@ -50,13 +49,13 @@ def _trusting(ca: str) -> ssl.SSLContext:
 
 
 def is_over(connection: http.client.HTTPConnection) -> bool:
-    """Whether an open connection on which nothing was asked has come to its end."""
+    """Return whether the peer has closed an idle connection."""
     wire = connection.sock
     if not select.select([wire], [], [], 0)[0]:
         return False
     if not isinstance(wire, ssl.SSLSocket):
         return True
-    # What came may be TLS's own: a ticket for the next connection.
+    # The readable data may be just a TLS session ticket.
     wire.settimeout(0)
     try:
         wire.recv(1)

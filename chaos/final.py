@@ -9,13 +9,13 @@ from chaos.workloads import everything
 from chaos.workloads.agent import Agent, drive
 
 QUIET = 0.5
-"""Seconds without a new revision after which the cluster counts as at rest."""
+"""Seconds without a new revision after which the cluster counts as idle."""
 
 
 def wait_for_rest(nodes: Members, seconds: float) -> bool:
-    """Wait until all nodes are ready, and at one revision that does not grow any more.
+    """Wait until all nodes are ready and stay at the same revision.
 
-    What has a lease ends meanwhile; each end is an entry.
+    Leases expire meanwhile, and each expiry adds a log entry.
     """
     until = time.monotonic() + seconds
     resting: int | None = None

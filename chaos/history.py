@@ -1,23 +1,23 @@
-"""What happened: every invocation with its outcome, and every fault, with times.
+"""The history of a run: every invocation, result and fault, with timestamps.
 
-A history is a file of JSON lines in the order of their times:
+A history is a file of JSON lines in time order:
 
-| line | says |
+| line | meaning |
 |---|---|
-| `history` | the first: format version, seed and what was run |
-| `invoke` | a client began a request |
-| `result` | what it heard, or that it heard nothing |
-| `fault` | the nemesis did something to a node, or saw it come back |
+| `history` | header: format version, seed and run parameters |
+| `invoke` | a client started a request |
+| `result` | the client received a response or gave up |
+| `fault` | the nemesis injected a fault or observed a recovery |
 
-Times are integer nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share. An
-invocation without a result counts as one whose outcome is unknown.
+Times are integer nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share.
 
-The outcome of a request:
+A request has one of four outcomes:
 
-- `ok`: it was executed, the answer says with what result;
-- `refused`: a definite no; nothing was executed;
-- `unknown`: it may have taken effect, may do so at any later time, or never;
-- `never-sent`: no connection was there, nothing left the client.
+- `ok`: it was executed, and the response holds the result.
+- `refused`: it was rejected and definitely not executed.
+- `unknown`: it may have taken effect, may do so later, or never. This also applies to an invocation
+  without a result.
+- `never-sent`: the client could not connect.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ FOREVER = (1 << 63) - 1
 SECOND = 1_000_000_000
 
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What a line is refused with; the last where it is nested too deep."""
+"""Errors from decoding a line; RecursionError means that it is nested too deeply."""
 
 _T = TypeVar("_T")
 
@@ -46,7 +46,7 @@ OUTCOMES: tuple[Outcome, ...] = ("ok", "refused", "unknown", "never-sent")
 
 
 class Unreadable(Exception):
-    """A file is not a history (or not a schedule); says where and why."""
+    """Raised for an invalid history or schedule, with the line and the reason."""
 
     def __init__(self, file: str, line: int, reason: str) -> None:
         super().__init__(f"{file}, line {line}: {reason}")
@@ -59,7 +59,7 @@ class _Line(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True,
 
 
 class Header(_Line, frozen=True, tag="history"):
-    """The first line. `nodes` are the ids of the cluster; `run` is what it was started with."""
+    """The first line, with the node ids and the run's parameters."""
 
     version: int
     nodes: tuple[str, ...] = ()
@@ -67,7 +67,7 @@ class Header(_Line, frozen=True, tag="history"):
 
 
 class Invoke(_Line, frozen=True, tag="invoke"):
-    """A request begins. `id` pairs it with its result."""
+    """Start of a request. `id` pairs it with its result."""
 
     at: int
     id: str
@@ -78,14 +78,14 @@ class Invoke(_Line, frozen=True, tag="invoke"):
 
 
 class Result(_Line, frozen=True, tag="result"):
-    """What became of it.
+    """Outcome of a request.
 
     Args:
-        status: of HTTP; None where no answer came.
-        slug: of the error, where the answer is one.
-        revision: of the answer's header.
-        answer: its body.
-        why: what broke, where no answer came.
+        status: HTTP status; None without a response.
+        slug: error slug, if the response is an error.
+        revision: revision in the response header.
+        answer: response body.
+        why: reason for the missing response.
     """
 
     at: int
@@ -99,12 +99,12 @@ class Result(_Line, frozen=True, tag="result"):
 
 
 class Fault(_Line, frozen=True, tag="fault"):
-    """Something was done to nodes, or seen of them.
+    """A nemesis event.
 
     Args:
-        what: kill, start, ready, recovered, no-recovery, or a word of a newer nemesis.
-        role: what the nodes were: leader, follower, all.
-        seconds: for `recovered`, from the kill to the end of the first write accepted after it.
+        what: event type, such as kill, start, ready, recovered or no-recovery.
+        role: role of the nodes (leader, follower, all), or the fault's name.
+        seconds: for `recovered`, the time from the fault until a later write was accepted.
     """
 
     at: int
@@ -121,12 +121,12 @@ Line = Header | Invoke | Result | Fault
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """A request and what became of it.
+    """An invocation paired with its result.
 
     Args:
-        begin: nothing of it happened before.
-        end: when the client knew its outcome or gave up; `FOREVER` where it never did. What an
-            operation of unknown outcome does is not bounded by it.
+        begin: time of the invocation.
+        end: time at which the client got a response or gave up; `FOREVER` if neither. An operation
+            with an unknown outcome may take effect later.
     """
 
     id: str
@@ -156,7 +156,7 @@ class Operation:
 
 @dataclass(frozen=True)
 class History:
-    """Operations in the order of their beginnings, and faults in the order of their times."""
+    """Operations in invocation order and faults in time order."""
 
     operations: tuple[Operation, ...]
     faults: tuple[Fault, ...] = ()
@@ -170,11 +170,11 @@ class History:
         return min(times, default=0)
 
     def of(self, *kinds: str) -> Iterator[Operation]:
-        """The operations of these kinds, in order."""
+        """Return the operations of these kinds, in order."""
         return (item for item in self.operations if item.kind in kinds)
 
     def counts(self) -> dict[str, Counter[Outcome]]:
-        """Kind → outcome → how many, kinds in order of their names."""
+        """Count operations by kind and outcome, sorted by kind."""
         counts: dict[str, Counter[Outcome]] = {}
         for item in self.operations:
             counts.setdefault(item.kind, Counter())[item.outcome] += 1
@@ -186,7 +186,7 @@ _decoder: msgspec.json.Decoder[Line] = msgspec.json.Decoder(Line)
 
 
 class Writer:
-    """Appends lines to a file; each line is one write, so threads may share a writer."""
+    """Appender for a history file. Each line is one write, so threads may share it."""
 
     def __init__(self, file: Path, header: Header) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
@@ -199,19 +199,18 @@ class Writer:
         os.write(self._fd, _encoder.encode(line) + b"\n")
 
     def close(self) -> None:
-        """Close the file."""
         os.close(self._fd)
 
 
 def read_checked(
     file: Path, kind: type[_T], problem: Callable[[_T, list[_T]], str | None]
 ) -> list[_T]:
-    """What the lines of a JSON lines file say; empty ones are passed over.
+    """Decode and validate a JSON lines file, skipping blank lines.
 
     Args:
-        problem: what is wrong with one, given those in front of it; None where nothing is.
+        problem: given an item and its predecessors, returns an error message or None.
 
-    Raises OSError, and Unreadable with the line that is wrong.
+    Raises OSError or Unreadable.
     """
     decoder = msgspec.json.Decoder(kind)
     found: list[_T] = []
@@ -231,7 +230,7 @@ def read_checked(
 
 
 def read_lines(file: Path) -> list[Line]:
-    """The lines of a history. Raises OSError, and Unreadable with the line that is wrong."""
+    """Read the lines of a history. Raises OSError or Unreadable."""
     lines: list[Line] = []
     with file.open("rb") as stream:
         for number, raw in enumerate(stream, 1):
@@ -252,10 +251,7 @@ def read_lines(file: Path) -> list[Line]:
 
 
 def load(*files: Path) -> History:
-    """One history of all that these files hold.
-
-    Raises OSError, and Unreadable with the line that is wrong.
-    """
+    """Load files as one history. Raises OSError or Unreadable."""
     lines: list[tuple[str, int, Line]] = []
     for file in files:
         lines += [(str(file), number, line) for number, line in enumerate(read_lines(file), 1)]
@@ -263,7 +259,7 @@ def load(*files: Path) -> History:
 
 
 def paired(lines: Iterable[Line]) -> History:
-    """One history of lines that are in no file. Raises Unreadable with the line that is wrong."""
+    """Build a history from lines in memory. Raises Unreadable."""
     return _pair([("memory", number, line) for number, line in enumerate(lines, 1)])
 
 
@@ -317,7 +313,7 @@ def _join(invoke: Invoke, result: Result | None) -> Operation:
 
 
 def save(file: Path, lines: Iterable[Line], header: Header) -> None:
-    """Write a history, its lines in the order of their times. Raises OSError."""
+    """Write a history in time order. Raises OSError."""
     ordered = sorted((line for line in lines if not isinstance(line, Header)), key=_time)
     with file.open("wb") as stream:
         stream.write(_encoder.encode(header) + b"\n")

@@ -1,4 +1,4 @@
-"""Files that the user named, to be read: what is wrong with one is not wrong with the machine."""
+"""Separates errors in the user's input files from other system errors."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from pathlib import Path
 
 
 class CannotRead(Exception):
-    """A file that was named cannot be read at all, so no line is to blame; says which and why."""
+    """Raised when an input file cannot be read at all, with its path and the reason."""
 
 
 @contextmanager
 def reading(*files: Path) -> Iterator[None]:
-    """While these are read, a system's error is `CannotRead`, with path and reason."""
+    """Convert an OSError inside the block to `CannotRead`."""
     try:
         yield
     except OSError as error:

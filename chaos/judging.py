@@ -1,4 +1,4 @@
-"""`chaos judge`: the verdict on saved histories, and on what a run has just saved."""
+"""`chaos judge`: check saved histories. `chaos run` also uses this for its verdict."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STRANGE = (
     ArithmeticError,
     RecursionError,
 )
-"""What a judge stumbles with over arguments or an answer that no node understands or gives."""
+"""Exceptions that checkers raise on malformed arguments or responses."""
 
 
 def register(commands: Any) -> None:
@@ -35,9 +35,9 @@ def register(commands: Any) -> None:
 
 
 def verdict(found: History, files: Sequence[Path]) -> Verdict:
-    """Ask all judges about what was read from these files, and print what they say.
+    """Check a history loaded from `files` and print the verdict.
 
-    Raises Unreadable with the line of the first operation that a judge can make nothing of.
+    Raises Unreadable with the line of the first operation that a checker cannot interpret.
     """
     try:
         said = checkers.judge(found)
@@ -68,12 +68,11 @@ def _judge(options: argparse.Namespace) -> int:
 
 
 def _blamed(found: History, files: Sequence[Path], error: Exception) -> Unreadable:
-    """The line over which a judge stumbles first: the last one of the shortest part of the history
-    over which it does."""
+    """Locate the malformed operation: the end of the shortest prefix that crashes a checker."""
     for name, judge in checkers.JUDGES.items():
         if _stumbles(judge, found) is None:
             continue
-        low, high = -1, len(found.operations)  # it stumbles over the first `high`
+        low, high = -1, len(found.operations)  # the first `high` operations crash it
         while high - low > 1:
             middle = (low + high) // 2
             if _stumbles(judge, _part(found, middle)) is None:
@@ -96,7 +95,7 @@ def _part(found: History, operations: int) -> History:
 
 
 def _stumbles(judge: Judge, found: History) -> Exception | None:
-    """With what, if it does."""
+    """Return the exception that the checker raises, if any."""
     try:
         for _ in judge(found):
             continue
@@ -106,7 +105,7 @@ def _stumbles(judge: Judge, found: History) -> Exception | None:
 
 
 def _place(files: Sequence[Path], item: Operation) -> tuple[str, int, int | None]:
-    """The file of an operation, and the lines of its begin and of its answer."""
+    """Return an operation's file and the line numbers of its invocation and result."""
     for file in files:
         lines: dict[type, int] = {}
         for number, line in enumerate(history.read_lines(file), 1):

@@ -24,11 +24,11 @@ INTERRUPTED = 130
 
 
 def main(argv: Sequence[str]) -> int:
-    """0 when no rule was broken, 1 when one was; 64 and above where nothing can be said.
+    """Run a command. Return 0 if valid, 1 on a violation, and 64 or above without a verdict.
 
-    An error that nobody foresaw is no broken rule: Python's own exit status for one is 1.
+    Unexpected exceptions are caught because Python would exit with 1, which means a violation.
     """
-    # Heard as a Ctrl-C is: what is known is said, and what was started is stopped.
+    # Treat SIGTERM like Ctrl-C: report the results so far and stop all child processes.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         options = _parser(argv).parse_args(list(argv))
@@ -45,7 +45,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 class _Parser(argparse.ArgumentParser):
-    """One whose complaints end with the exit code for wrong usage."""
+    """Argument parser that exits with `USAGE` on errors."""
 
     def error(self, message: str) -> Any:
         self.print_usage(sys.stderr)
@@ -53,8 +53,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def _parser(argv: Sequence[str]) -> argparse.ArgumentParser:
-    """What the command that is asked for needs, is imported, and no more: a history can be judged
-    where no cluster runs."""
+    """Build the parser, importing only the chosen command so that `judge` needs no cluster."""
     parser = _Parser(prog="python3 -m chaos", description=__doc__)
     commands = parser.add_subparsers(required=True)
     for name, register in REGISTERS.items():

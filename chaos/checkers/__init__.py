@@ -1,12 +1,14 @@
-"""The judges: each is a function from a history to the violations of one set of rules.
+"""Checkers: functions from a history to the violations of one set of rules.
 
-Two things hold for every judge. It is sound: a history that a correct cluster can produce gets no
-violation; a request of unknown outcome may take effect at any time after it was sent, or never.
-And it is not empty: the verdict says how many requests of each kind were acknowledged, and a
-history in which nothing was is a violation itself. What a judge could not tell within its bound it
-says, too.
+- `linear`: the linearizability search, with models of locks, rings and transactions.
+- `resources`: rules about one kind of resource that the search does not cover.
+- `counters`, `idempotency`, `revisions`, `recovery`, `coverage`: rules about the whole history.
+- `common`: response parsing and reasoning about time, shared by the checkers.
 
-`judge(history)` asks all of them.
+Every checker is sound: it accepts any history that a correct cluster can produce. A request with an
+unknown outcome may take effect at any time after it was sent, or never. A check cannot pass
+vacuously: the verdict counts acknowledged requests, a history without any is a violation, and a
+search that reaches its limit is reported as undecided.
 """
 
 from __future__ import annotations
@@ -65,18 +67,18 @@ JUDGES: dict[str, Judge] = {
     "coverage": coverage.judge_coverage,
 }
 SHOWN = 20
-"""Violations that a judge names at most: what is broken once is often broken everywhere."""
+"""Maximum number of violations per checker; one bug often causes many."""
 
 
 @dataclass(frozen=True)
 class Verdict:
-    """What the judges say.
+    """Combined result of all checkers.
 
     Args:
-        violations: judge → what it found.
-        counts: kind → outcome → how many.
-        recoveries: of each kill.
-        undecided: judge → what it could not tell.
+        violations: violations by checker.
+        counts: number of operations by kind and outcome.
+        recoveries: recovery time after each kill.
+        undecided: objects of unknown validity, by checker.
     """
 
     violations: dict[str, list[Violation]]
@@ -86,7 +88,7 @@ class Verdict:
 
     @property
     def good(self) -> bool:
-        """Whether no rule was broken."""
+        """Whether no violation was found. Objects may still be undecided."""
         return not any(self.violations.values())
 
     @property
@@ -100,7 +102,7 @@ class Verdict:
 
 
 def judge(history: History) -> Verdict:
-    """Ask all judges."""
+    """Run all checkers."""
     found: dict[str, list[Violation]] = {}
     undecided: dict[str, list[Undecided]] = {}
     for name, ask in JUDGES.items():

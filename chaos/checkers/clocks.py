@@ -1,9 +1,9 @@
-"""How early a lease may end by the callers' clock: what the cluster's clock may gain on theirs.
+"""Bounds on how early a lease may expire, measured on the clients' clock.
 
-Cluster time follows the leader's monotonic clock, whose rate is wrong by at most a hundredth. Where
-that clock leaps forward (a virtual machine that was moved, a fault of ours), one reading adds at
-most half a second (`raftcoord.consensus.rules.clock`). While nobody leads, cluster time stands still, so
-no bound says how late a lease may end.
+Cluster time follows the leader's monotonic clock, which drifts by at most 1%. If that clock jumps
+forward (a migrated virtual machine, an injected fault), one reading adds at most half a second
+(`raftcoord.consensus.rules.clock`). Cluster time stops without a leader, so there is no bound on
+how late a lease may expire.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from collections.abc import Sequence
 from chaos.history import SECOND, Fault, History
 
 RATE_ERROR = 0.01
-"""How much faster than real time the cluster's clock may run."""
+"""Maximum drift of the cluster's clock relative to real time."""
 MARGIN = SECOND // 50
-"""Nanoseconds, for rounding to milliseconds on the way."""
+"""Nanoseconds allowed for rounding to milliseconds."""
 LEAP = SECOND // 2
-"""Nanoseconds that a leap of the leader's clock may add to cluster time."""
+"""Nanoseconds that one jump of the leader's clock may add to cluster time."""
 HONEST = "clocks_honest"
-"""Stands in the `run` of a history; false: clocks went wrong by more, no lease is a promise."""
+"""Key in `History.run`; false if clocks exceeded these bounds, which voids lease guarantees."""
 
 
 class Clocks:
-    """What is known of the clocks of a history.
+    """Clock errors during a history.
 
     Args:
-        leaps: moments at which a clock may have leapt forward, ascending.
-        honest: whether their rates are right to a hundredth.
+        leaps: times at which a clock may have jumped forward, ascending.
+        honest: whether drift stayed within 1%.
     """
 
     def __init__(self, leaps: Sequence[int] = (), honest: bool = True) -> None:
@@ -36,7 +36,7 @@ class Clocks:
         self._honest = honest
 
     def surely_until(self, begin: int, seconds: float) -> int:
-        """When a lease of this length, asked for at `begin`, may end at the earliest."""
+        """Return the earliest expiry of a lease of `seconds` requested at `begin`."""
         if not self._honest:
             return begin
         until = begin + int(seconds * (1 - RATE_ERROR) * SECOND) - MARGIN
@@ -48,13 +48,13 @@ class Clocks:
 
 
 def clocks_of(history: History) -> Clocks:
-    """The clocks of a history, by what its faults say."""
+    """Derive the clock errors from the faults of a history."""
     leaps = tuple(fault.at for fault in history.faults if is_leap(fault))
     return Clocks(leaps, history.run.get(HONEST) is not False)
 
 
 def is_leap(fault: Fault) -> bool:
-    """Whether a clock may have leapt: by whatever is done to clocks but a change of their rate."""
+    """Return whether a clock may have jumped, as in any clock fault but a change of rate."""
     name = fault.role
     if "leap" in name or "jump" in name:
         return True
@@ -62,6 +62,6 @@ def is_leap(fault: Fault) -> bool:
 
 
 TRUE_CLOCKS = Clocks()
-"""No fault touched them."""
+"""Clocks unaffected by faults."""
 
 __all__ = ["HONEST", "RATE_ERROR", "TRUE_CLOCKS", "Clocks", "clocks_of", "is_leap"]

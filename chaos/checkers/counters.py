@@ -1,11 +1,9 @@
-"""Nothing is executed twice: ids and tokens are counted on by one, for each thing that was made.
+"""Detects requests that were executed twice, from gaps in ids and tokens.
 
-A number that no answer shows was made by a request of unknown outcome. Where more numbers are
-missing than such requests had been sent by then, one request was executed twice.
-
-Source of the counting: one counter for the cluster's grants, one for its transactions (a prepare
-of the simple protocol is one), one for its sessions. It holds for a cluster that began with the
-history.
+The cluster has one counter each for grants, transactions (including prepares of the simple
+protocol) and sessions. A number that appears in no response must belong to a request with an
+unknown outcome. If more numbers are missing than such requests were sent, one ran twice. This only
+holds for a cluster created at the start of the history.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from chaos.history import History, Operation
 
 KEY = "idempotency_key"
 FRESH = "fresh"
-"""Stands in the `run` of a history whose cluster was new."""
+"""Key in `History.run`; true if the cluster was new."""
 
 COUNTERS = {
     "token": {
@@ -38,11 +36,11 @@ COUNTERS = {
     },
     "session id": {"session.open": "id", "keyed.open": "id"},
 }
-"""Counter → kinds that count it on → the field of the answer with the number, or with several."""
+"""Counter → operation kind that increments it → response field with the number or numbers."""
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """No number is missing without a request that may have made it."""
+    """Check that an unacknowledged request can account for every missing number."""
     if not history.run.get(FRESH):
         return
     for counter, kinds in COUNTERS.items():
@@ -59,8 +57,11 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _once_a_key(made: dict[int, Operation], unheard: list[Operation]) -> list[Operation]:
-    """Those that may have made something nobody heard of. All attempts under a caller's key make
-    one thing, but for acquires: what one of them took may have been given back."""
+    """Return the unacknowledged requests that may each have consumed a number.
+
+    All attempts with one idempotency key consume one number together. Acquires are the exception:
+    the node may have released an earlier attempt's grant.
+    """
     settled = {item.arguments.get(KEY) for item in made.values()}
     left = []
     for item in unheard:

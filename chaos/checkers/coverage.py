@@ -1,4 +1,4 @@
-"""Whether the history says anything: answers that should not be, and things never acknowledged."""
+"""Checks that a history is meaningful: no unexpected errors, and requests did succeed."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from chaos.history import History
 from raftcoord.errors import ERRORS
 
 ENOUGH = 50
-"""A kind that was sent so often and never acknowledged is not tested at all."""
+"""Attempts without success after which an operation kind counts as untested."""
 ALLOWED = frozenset(("unknown-participant",))
-"""Blames of the caller that a load may earn: it votes in transactions it knows by their id only."""
+"""Expected client errors: workloads vote in transactions of which they only know the id."""
 RIGHTS = "rights."
-"""A load that does what it may not, and is to be told so."""
+"""Prefix of the operations that deliberately exceed their permissions."""
 
 
 def judge_answers(history: History) -> Iterator[Violation]:
-    """No answer says that a request is malformed, or that the server met a bug."""
+    """Check that no response reports a malformed request or an internal error."""
     seen: set[tuple[str, str | None]] = set()
     for item in history.operations:
         if item.status is None or (item.kind, item.slug) in seen:
@@ -36,7 +36,7 @@ def judge_answers(history: History) -> Iterator[Violation]:
 
 
 def judge_coverage(history: History) -> Iterator[Violation]:
-    """Something was acknowledged, of every kind of request."""
+    """Check that every kind of request was acknowledged at least once."""
     counts = history.counts()
     if not any(counts[kind]["ok"] for kind in counts if is_write(kind)):
         yield Violation("nothing acknowledged", "not one write was acknowledged in this history")

@@ -1,12 +1,11 @@
-"""Elections and slots.
+"""Checker for elections and run-once slots.
 
-An election is a lock with a value. So what is said of it is told anew as if it were said of a
-lock, and the judges of locks hear that: two leaders, a term that is lost, who is passed in the
-queue, an order that nothing explains.
+An election is a lock with a value, so its operations are translated to lock operations and passed
+to the lock checkers. These detect two leaders, lost terms, unfair queues and non-linearizable
+histories.
 
-What is left is the value: each is proclaimed once, so a read that shows one says who proclaimed it
-and what that came after. And slots: whoever is named as the claimant of one, by whatever answer, is
-always the same.
+Values are checked here. Each is proclaimed only once, so a read identifies the proclamation that it
+saw. For a slot, all responses must name the same claimant.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ _AS_LOCKS = {
 
 
 def judge(history: History) -> Iterator[Violation | Undecided]:
-    """All rules about elections and slots."""
     if any(item.kind in _AS_LOCKS for item in history.operations):
         told = as_locks(history)
         for ask in (locks.judge, queues.judge, late.judge, linear.judge_locks):
@@ -42,7 +40,7 @@ def judge(history: History) -> Iterator[Violation | Undecided]:
 
 
 def as_locks(history: History) -> History:
-    """What the history says of elections, said of locks; and of sessions, which hold them."""
+    """Translate election operations to lock operations, keeping session operations."""
     told = []
     for item in history.operations:
         if item.kind.startswith("session"):
@@ -63,7 +61,7 @@ def _as_lock(item: Operation) -> Operation | None:
         answer = {**answer, "holder": answer.get("leader")}
     elif item.kind == "election.proclaim":
         if not item.ok:
-            return None  # a no to one who is not the leader says nothing about the term
+            return None  # rejecting a non-leader reveals nothing about the term
         # Unlike a read, a write may take effect before the revision in its response, which is
         # the revision of the last retry.
         arguments = {"name": arguments["name"], "token": arguments["token"], "write": True}
@@ -77,12 +75,12 @@ def _as_lock(item: Operation) -> Operation | None:
 
 @dataclass(slots=True)
 class _Values:
-    """What is known of the values of one election.
+    """Writes and reads of one election's value.
 
     Args:
-        makers: value → who proclaimed it, or brought it along.
+        writers: the proclamation or campaign that set each value.
         proclaimed: acknowledged proclamations.
-        reads: (who saw it, the value, the token of its term).
+        reads: tuples of read, value and token of the value's term.
     """
 
     name: str
@@ -130,14 +128,14 @@ def _shown_values(values: _Values) -> Iterator[Violation]:
 def _newer(
     values: _Values, read: Operation, maker: Operation | None, token: int | None
 ) -> Operation | None:
-    """A proclamation that was acknowledged before the read, and surely came after what it shows."""
+    """Return a proclamation acknowledged before the read and newer than the value read."""
     for item in values.proclaimed:
         if item.end >= read.begin or item is maker:
             continue
         term = int(item.arguments["token"])
         if token is None or term > token:
             return item
-        # Within a term the value that was brought along is the first.
+        # The campaign's value is the first of its term.
         first = maker is not None and maker.kind == "election.campaign"
         behind = maker is not None and maker.ok and maker.end < item.begin
         if term == token and (first or behind):
@@ -172,7 +170,7 @@ def _slots(history: History) -> Iterator[Violation]:
 
 
 def _claimant(item: Operation) -> str | None:
-    """Who has the slot, by this answer."""
+    """Return the slot's owner according to this response."""
     if item.kind == "once.read":
         claimant = item.answer.get("claimant") if item.ok else None
         return None if claimant is None else str(claimant["owner"])

@@ -1,7 +1,7 @@
-"""What an answer says: the one place of the judges that knows the shape of the API's answers.
+"""Extracts holders, tokens, versions and decisions from API responses.
 
-Operations are named by kind; `chaos.workloads.requests` says what each sends. An answer that lacks
-what it should have says nothing; that it lacks it is `answers`' business.
+`chaos.workloads.requests` lists the operation kinds. A response that lacks an expected field yields
+nothing here; reporting bad responses is up to the `answers` checker.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 from chaos.history import SECOND, History, Operation
 
 PEEKS = {"lock.peek": "lock.read", "ring.peek": "ring.read"}
-"""Reads of what a node has, however old, and the reads that they are otherwise."""
+"""Stale reads and their linearizable counterparts."""
 READS = frozenset(
     (
         *PEEKS,
@@ -38,25 +38,24 @@ READS = frozenset(
 
 
 def is_write(kind: str) -> bool:
-    """Whether an acknowledged operation of this kind is an entry of the log."""
+    """Return whether an acknowledged operation of this kind is written to the log."""
     return kind not in READS
 
 
 FORGETFUL = "forgetful"
-"""Stands in the `run` of a history; true: what was decided is soon forgotten."""
+"""Key in `History.run`; true if decided transactions have a short retention."""
 
 
 def remembered_for(history: History) -> int:
-    """Nanoseconds for which a decided transaction is surely remembered (by default it is an
-    hour)."""
+    """Return the minimum retention of a decision in nanoseconds (the default is an hour)."""
     return 0 if history.run.get(FORGETFUL) else 3_000 * SECOND
 
 
 def may_have_held(operation: Operation) -> bool:
-    """Whether an acquire may have been granted, whatever it was answered.
+    """Return whether an acquire may have been granted, whatever its response.
 
-    A node that stops takes its waits back: where the grant came first, the caller is told that
-    nothing is held, which is true then, and was not a moment before.
+    A stopping node cancels its waiters. If the grant came first, the node releases it and rejects
+    the request, although the lock was briefly held.
     """
     taken_back = operation.slug == "not-ready" and bool(operation.arguments.get("wait"))
     return operation.sent or taken_back
@@ -64,7 +63,7 @@ def may_have_held(operation: Operation) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Who holds a lock. `token` is None where the answer does not show it."""
+    """Holder of a lock. `token` is None if the response omits it."""
 
     owner: str
     session: int | None
@@ -72,18 +71,18 @@ class Holder:
 
 
 def token_of(operation: Operation) -> int | None:
-    """The token of a grant, as an acquire answers it; of others, the one they name."""
+    """Return the token that an acquire received or that another operation sent."""
     if operation.kind in ("lock.acquire", "simple.lock"):
         return _number(operation.answer.get("token"))
     return _number(operation.arguments.get("token"))
 
 
 SHARING = "sharing/"
-"""In the names of locks that several may hold at once; what all names begin with comes first."""
+"""Part of the name of every shared lock and semaphore; the run's name prefix precedes it."""
 
 
 def holders_of(answer: dict[str, Any]) -> list[Holder] | None:
-    """The holders that a read of a lock, or a refused acquire, shows; None where it shows none."""
+    """Return the holders in a lock read or rejected acquire, or None if the field is absent."""
     holders = answer.get("holders")
     if not isinstance(holders, list):
         return None
@@ -91,20 +90,20 @@ def holders_of(answer: dict[str, Any]) -> list[Holder] | None:
 
 
 def listed_locks(operation: Operation) -> list[dict[str, Any]]:
-    """What a list of locks shows, without those that several may hold: `sharing` judges them."""
+    """Return the listed locks, except shared ones, which have their own checker."""
     items = [item for item in operation.answer.get("locks") or () if isinstance(item, dict)]
     return [item for item in items if SHARING not in str(item.get("name", SHARING))]
 
 
 def lock_states(operation: Operation) -> list[tuple[str, list[Holder]]]:
-    """(lock, its holders) for each lock that the operation shows as it stood."""
+    """Return the name and holders of each lock that the response describes."""
     if operation.kind == "lock.read" and operation.ok:
         holders = holders_of(operation.answer)
         return [] if holders is None else [(str(operation.arguments["name"]), holders)]
     if operation.kind == "locks.list" and operation.ok:
         return [(str(item["name"]), holders_of(item) or []) for item in listed_locks(operation)]
     if operation.kind.startswith(("election", "sharing")):
-        return []  # refused in the same words, and judged by others
+        return []  # same error slugs, but covered by other checkers
     name = str(operation.arguments.get("name", operation.arguments.get("key")))
     if operation.slug == "lock-held":
         holders = holders_of(operation.answer)
@@ -116,13 +115,13 @@ def lock_states(operation: Operation) -> list[tuple[str, list[Holder]]]:
 
 
 def check_says(operation: Operation) -> bool | None:
-    """What a check answered: whether the token still holds."""
+    """Return whether a token check found the token valid, or None if the check failed."""
     holds = operation.answer.get("holds")
     return holds if operation.ok and isinstance(holds, bool) else None
 
 
 def session_of(operation: Operation) -> int | None:
-    """The session that an operation opened, or speaks of."""
+    """Return the session that an operation opened or refers to."""
     if operation.kind == "session.open":
         return _number(operation.answer.get("id"))
     if operation.kind.startswith("session."):
@@ -131,12 +130,12 @@ def session_of(operation: Operation) -> int | None:
 
 
 def version_of(operation: Operation) -> int | None:
-    """The version of a ring that an answer carries."""
+    """Return the ring version in the response."""
     return _number(operation.answer.get("version"))
 
 
 def ring_members(answer: dict[str, Any]) -> dict[str, float] | None:
-    """Member → weight, as a read of a ring shows them."""
+    """Return the weight of each member in a ring read."""
     members = answer.get("members")
     if isinstance(members, dict):
         members = [{"id": key, **value} for key, value in members.items()]
@@ -147,7 +146,7 @@ def ring_members(answer: dict[str, Any]) -> dict[str, float] | None:
 
 
 def transaction_id(operation: Operation) -> int | None:
-    """The transaction that an operation began, or speaks of."""
+    """Return the transaction that an operation began or refers to."""
     if operation.kind == "transaction.begin":
         return _number(operation.answer.get("id"))
     return _number(operation.arguments.get("id"))
@@ -155,12 +154,12 @@ def transaction_id(operation: Operation) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class TransactionSeen:
-    """What an operation shows of a transaction.
+    """State of a transaction as reported in one response.
 
     Args:
-        decision: commit, abort, or None where it is undecided.
-        votes: participant → vote, None where there is none yet; None where votes are not shown.
-        missing: participants without a vote, where the answer lists them.
+        decision: "commit", "abort", or None if undecided.
+        votes: each participant's vote (None before voting), or None if the response omits votes.
+        missing: participants without a vote, if the response lists them.
     """
 
     operation: Operation
@@ -174,7 +173,7 @@ class TransactionSeen:
 
 
 def transactions_seen(operation: Operation) -> list[TransactionSeen]:
-    """What the answer shows of transactions: of one, or of a list of them."""
+    """Return all transaction states in a response."""
     if not operation.kind.startswith("transaction"):
         return []
     if operation.kind == "transactions.list":
@@ -222,7 +221,7 @@ def _holder(shown: dict[str, Any]) -> Holder:
 
 
 SIMPLE_OWNER = "simple protocol"
-"""Who is shown as the owner of a lock that the simple protocol took."""
+"""Owner reported for locks acquired through the simple protocol."""
 
 
 def _number(value: Any) -> int | None:

@@ -1,5 +1,8 @@
-"""Guarded transactions: no commit once the lock or the session it rests on was surely gone, and no
-abort by a guard that surely held."""
+"""Checker for guarded transactions.
+
+A transaction must not commit after its guarding lock or session has ended, and a guard that still
+holds must not abort it.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,20 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import FOREVER, History, Operation
 
 Key = tuple[str, int]
-"""A lock and a token."""
+"""Lock name and token."""
 
 
 _SHARING = frozenset(("mode", "permits", "limit"))
-"""Arguments of an acquire that others may hold the lock beside."""
+"""Acquire arguments that allow several holders."""
 
 
 class _Held:
-    """What the history says of grants and sessions.
+    """Index of the grants and sessions that guards can refer to.
 
     Attributes:
-        granted: the acquire of a grant. let_go: releases of it that may have been executed.
-        over: grant or session → what shows that it was over, and ended first.
+        granted: the acquire of each grant.
+        releases: each grant's releases that may have been executed.
+        over: the earliest operation proving that a grant or session had ended.
     """
 
     def __init__(self, history: History) -> None:
@@ -50,7 +54,7 @@ class _Held:
             if item.ok:
                 self._is_over(int(item.arguments["id"]), item)
         for keys in by_lock.values():
-            # The next holder's grant shows that the one before is over.
+            # A later grant proves that the previous one has ended.
             first: Operation | None = None
             for key in sorted(keys, key=lambda it: it[1], reverse=True):
                 if first is not None:
@@ -65,7 +69,6 @@ class _Held:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """Both rules."""
     held, clocks = _Held(history), clocks_of(history)
     for asked in transactions_of(history).values():
         begun, decided = asked.begun, asked.decided()
@@ -91,8 +94,7 @@ def _rightly_committed(
 
 
 def _earliest(asked: Asked, begun: Operation) -> int:
-    """Before this moment commit cannot have been decided: the votes and the request for it, where
-    one is needed, were not sent."""
+    """Return the earliest possible commit time: when all required requests had been sent."""
     for_it = asked.sent_votes("commit")
     moments = [
         min((item.begin for item in for_it.get(name, ())), default=begun.begin)
@@ -107,7 +109,7 @@ def _earliest(asked: Asked, begun: Operation) -> int:
 def _rightly_aborted(
     asked: Asked, begun: Operation, first: TransactionSeen, held: _Held, clocks: Clocks
 ) -> Iterator[Violation]:
-    """Judged where the guard that failed is on a lock with a lease of its own."""
+    """Check an abort, if the failed guard is on a lock with its own lease."""
     guard = first.operation.answer.get("guard")
     key = _guarded(guard) if isinstance(guard, dict) else None
     grant = held.granted.get(key) if isinstance(key, tuple) else None

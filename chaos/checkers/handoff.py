@@ -1,8 +1,8 @@
-"""Rings that hand over: no key has two owners who both may serve it.
+"""Checker for ring handoff: at most one owner may serve a key at any time.
 
-Who was told by a lookup that a key is settled for its session serves it until it acknowledges a
-later version, or its session ends: such a life is surely not over before. Two of them for one key
-exclude each other, and each has a greater token than the one before.
+Once a lookup reports a key as settled for a session, that session may serve it until it
+acknowledges a later version or ends. These ownerships must not overlap, and their tokens must
+increase.
 """
 
 from __future__ import annotations
@@ -18,11 +18,10 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import History, Operation
 
 Served = tuple[int, int]
-"""A session, and the token under which it serves a key."""
+"""Session and the token under which it serves a key."""
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """A settled key is one session's alone, and tokens grow from owner to owner."""
     for (ring, key), lives in _served(history).items():
         name = f"{key} of ring {ring}"
         for first, second in _together(lives):
@@ -47,7 +46,7 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _served(history: History) -> dict[tuple[str, str], dict[Served, Life]]:
-    """Ring and key → who served it, and what is known of that."""
+    """Return the lifetimes of all ownerships, by ring and key."""
     sessions = session_lives(history)
     found: dict[tuple[str, str], dict[Served, Life]] = defaultdict(dict)
     for item in history.of("ring.lookup"):
@@ -70,7 +69,7 @@ def _served(history: History) -> dict[tuple[str, str], dict[Served, Life]]:
 
 
 def _together(lives: dict[Served, Life]) -> Iterator[tuple[Life, Life]]:
-    """Pairs of different sessions that surely both served at some moment."""
+    """Yield pairs of ownerships of different sessions that certainly overlapped."""
     longest: dict[int, Life] = {}
     for (session, _), life in sorted(lives.items(), key=lambda item: item[1].first()):
         for other, before in longest.items():
@@ -81,7 +80,7 @@ def _together(lives: dict[Served, Life]) -> Iterator[tuple[Life, Life]]:
 
 
 def _ends(item: Operation, ring: str, token: int) -> bool:
-    """Whether this may let go of what was owned since the version `token`."""
+    """Return whether the operation may end an ownership that began at version `token`."""
     if not item.sent or item.kind == "session.close":
         return item.sent
     return item.arguments["ring"] == ring and int(item.arguments["version"]) > token

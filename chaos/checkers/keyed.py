@@ -1,12 +1,12 @@
-"""What is asked under a key is done once, and whoever asks again hears the same.
+"""Checker for idempotency keys: a request runs once and retries get the same response.
 
-- Who heard an answer hears no other one under that key: not another session, transaction or
-  grant, and no refusal but that the grant is over.
-- A lock is never refused to its holder for being held by that holder: that is the first attempt.
-  Nor for a grant that was given back because nobody heard of it.
-- Who was granted a lock can give it back, however often that has to be asked.
+- After a success, a retry returns the same session, transaction or grant. It may only be rejected
+  because the grant has ended.
+- A retry is never rejected because of an earlier attempt's grant, whether that is still held or was
+  released for lack of a recipient.
+- A holder can release its lock, however many attempts that takes.
 
-That nothing was done twice of which nobody heard, `counters` finds.
+`counters` detects duplicates that no response reveals.
 """
 
 from __future__ import annotations
@@ -18,14 +18,13 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import SECOND, History, Operation
 
 MADE = {"keyed.open": "id", "keyed.begin": "id", "keyed.acquire": "token", "keyed.release": "token"}
-"""Kind → the field that tells one thing from another."""
+"""Response field that identifies the result of each operation kind."""
 SURELY = 0.5
-"""The share of its TTL for which a grant surely lives, however clocks go."""
+"""Fraction of its TTL that a grant lasts even with faulty clocks."""
 _REFUSALS = frozenset(("lock-held", "already-held", "not-holder"))
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about keys."""
     keys: dict[str, list[Operation]] = defaultdict(list)
     for item in history.of(*MADE):
         keys[str(item.arguments["idempotency_key"])].append(item)

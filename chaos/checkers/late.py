@@ -1,12 +1,11 @@
-"""What lives too long: grants, sessions and open transactions are not met behind their end.
+"""Checks that grants, sessions and open transactions expire on time.
 
-When something ends at the latest no clock of the callers says: cluster time stands still while
-nobody leads. But where writes were accepted without a gap it did not (`passing`), and who is met
-alive long behind the end of all that was given to it has outlived it. So has what is committed
-then. And nothing has more time left than it was given.
+The clients' clock gives no upper bound, because cluster time stops without a leader. It does
+advance while writes are accepted continuously (see `cluster_time`). By that measure, an object must
+not be observed or committed long after its deadline. Nor may it report more remaining time than it
+was granted.
 
-A request of unknown outcome may have given more time at any moment behind its begin, while there
-was something to give it to.
+A request with an unknown outcome may extend a live object at any time after it was sent.
 """
 
 from __future__ import annotations
@@ -34,13 +33,13 @@ TOO_LATE = "committed too late"
 
 @dataclass(slots=True)
 class Term:
-    """Something that ends by itself.
+    """An object with a deadline.
 
     Args:
-        name: for people.
-        sights: who met it alive, and the seconds it had left, where that was said.
-        given: who gave it time, or may have, and how many seconds; None: as many as before.
-        others: seconds that somebody else may have given it, at its beginning.
+        name: description for messages.
+        observations: operations that saw it alive, with the remaining seconds if reported.
+        given: requests that may have set its lease, with the seconds; None repeats the last length.
+        others: initial lease lengths that it may have inherited from other requests, in seconds.
     """
 
     name: str
@@ -50,7 +49,6 @@ class Term:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """Nothing lives too long, or has too much time left."""
     passing = cluster_time(history)
     terms = chain(_grants(history), _sessions(history), _transactions(history), _deals(history))
     for term in terms:
@@ -62,7 +60,7 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _most(term: Term) -> float | None:
-    """The longest time that somebody gave it; None where that is not known."""
+    """Return the longest lease requested for the object, or None if unknown."""
     known = [seconds for _, seconds in term.given if seconds is not None]
     return max(chain(known, term.others), default=None)
 
@@ -81,17 +79,17 @@ def _too_much(term: Term) -> Violation | None:
 def _too_long(term: Term, passing: Passing) -> Violation | None:
     most = _most(term)
     if most is None or len(term.sights) < 2:
-        return None  # who met it first says only that it had begun
+        return None  # the first observation only proves that the object existed
     heard = sorted(item.end for item, _ in term.given if item.ok)
     known = [seconds for item, seconds in term.given if item.ok and seconds is not None]
     heard_of = max(chain(known, term.others), default=most)
     givers = {item.id for item, _ in term.given}
     first = min(item.end for item, _ in term.sights)
     for item, shows in term.sights:
-        # By then it had begun, and its time may have begun anew.
+        # The latest time at which the current lease can have started.
         at = bisect_left(heard, item.begin)
         since = max(first, heard[at - 1]) if at else first
-        # Who gives it time shows what is left with that.
+        # A renewal reports the time remaining after it took effect.
         left = 0.0 if shows is None or item.id in givers else shows
         if not passing.over(since, heard_of, item.begin, left) or _may_be_renewed(term, item):
             continue
@@ -108,7 +106,7 @@ def _too_long(term: Term, passing: Passing) -> Violation | None:
 
 
 def _may_be_renewed(term: Term, item: Operation) -> bool:
-    """Whether somebody gave it time while the operation was on its way."""
+    """Return whether an acknowledged renewal was concurrent with the operation."""
     return any(
         other is not item and other.ok and other.begin <= item.end and other.end >= item.begin
         for other, _ in term.given
@@ -118,10 +116,10 @@ def _may_be_renewed(term: Term, item: Operation) -> bool:
 def _unheard(
     term: Term, item: Operation, given: tuple[int, float, float], passing: Passing
 ) -> float:
-    """Seconds that requests of which nobody heard may have given it, on top of each other.
+    """Return the total seconds that unacknowledged renewals may have added.
 
     Args:
-        given: when it was given time last, how much at most, and by those of unknown outcome.
+        given: time of the last renewal, longest acknowledged lease, longest lease of any request.
     """
     since, heard_of, most = given
     more = 0.0
@@ -133,7 +131,7 @@ def _unheard(
 
 
 def _givers(term: Term, item: Operation) -> list[Operation]:
-    """The first and the last that gave it time before."""
+    """Return the first and last request that set the lease before the operation."""
     before = [other for other, _ in term.given if other.ok and other.end < item.begin]
     return before[:1] + before[-1:]
 
@@ -163,7 +161,6 @@ def _grants(history: History) -> Iterator[Term]:
 
 
 def _term(terms: dict[tuple[str, int], Term], key: tuple[str, int]) -> Term:
-    """That of a grant, made where it is new."""
     term = terms.get(key)
     if term is None:
         term = terms[key] = Term(f"lock {key[0]}, token {key[1]}")
@@ -193,7 +190,7 @@ def _take(
 
 
 def _holders(item: Operation) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The holders that an answer shows, each with its lock."""
+    """Yield the lock name and holder for each holder in a response."""
     if not item.kind.startswith("lock") or "consistency" in item.arguments:
         return
     answer = item.answer
@@ -214,7 +211,7 @@ def _holders(item: Operation) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def _is_leased(acquires: Asked, session: int | None) -> bool:
-    """Whether the grant surely has a lease of its own."""
+    """Return whether the grant certainly has its own lease."""
     return session is None or all(
         item.arguments.get("ttl") is not None
         for item in chain(acquires.requests, acquires.refused_waits)
@@ -222,8 +219,11 @@ def _is_leased(acquires: Asked, session: int | None) -> bool:
 
 
 def _may_have_begun(acquires: Asked, term: Term) -> list[float]:
-    """Leases that others of the same holder asked for: who waits may join the place of one that
-    nobody heard of, or that was refused later."""
+    """Return the lease lengths that a grant may have inherited from the same holder's requests.
+
+    A waiter can join the queue entry of an unacknowledged request, or of one that is rejected
+    later.
+    """
     first = min((item.end for item, _ in term.sights), default=FOREVER)
     since = min((item.begin for item, _ in term.sights), default=0)
     found = [seconds for begin, seconds in acquires.unheard_leases if begin <= first]
@@ -301,7 +301,7 @@ def _committed_late(history: History, passing: Passing) -> Iterator[Violation]:
 
 
 def _last_needed(asked: Transaction, begun: Operation) -> Operation | None:
-    """Of the requests without which it cannot be committed the one that began last."""
+    """Return the last to be sent of the requests that a commit requires."""
     votes = asked.sent_votes("commit")
     needed = [votes.get(str(name), []) for name in begun.arguments["participants"]]
     if begun.arguments.get("decide") != "auto":

@@ -1,15 +1,12 @@
-"""Things that begin once and end once: a grant, a session, a membership, a prepared value.
+"""Bounds on the lifetime of objects that begin and end once: grants, sessions, memberships.
 
-What is known of such a life comes from operations. Some met it alive at one of their moments, some
-met it not there, some may have ended it, some gave it a lease. Since it is alive without a gap from
-its beginning to its end, it is *surely* alive
+A lifetime has no gaps, so an object is certainly alive
 
-- from the end of the first operation that met it alive, by then it had begun,
-- to the begin of the last such operation, it had not ended before,
-- and beyond that while a lease surely runs, up to the moment somebody first tried to end it.
+- from the end of the first operation that observed it,
+- to the invocation of the last such operation,
+- and beyond that while its lease must be running, until the first attempt to end it.
 
-A lease counts from the begin of the request that gave it (it starts somewhere behind), less what
-the cluster's clock may gain on the callers'.
+A lease is counted from the invocation that requested it, minus the allowed clock error.
 """
 
 from __future__ import annotations
@@ -24,16 +21,16 @@ from chaos.history import FOREVER, Operation
 
 @dataclass(slots=True)
 class Life:
-    """What is known of one life.
+    """Evidence about one object's lifetime.
 
     Args:
-        name: for people.
-        alive: operations that met it alive.
-        gone: operations that met it not there.
-        enders: requests that may have ended it, whether or not they were heard of again.
-        leases: (request that gave or renewed the lease, seconds); also those of unknown outcome.
-        parent: what it ends with: the session of a grant.
-        clocks: those of the history.
+        name: description for messages.
+        alive: operations that observed the object.
+        gone: operations that found it absent.
+        enders: requests that may have ended it, acknowledged or not.
+        leases: requests that may have set or renewed the lease, with its seconds.
+        parent: the lifetime that bounds this one, such as a grant's session.
+        clocks: clock errors of the history.
     """
 
     name: str
@@ -45,14 +42,14 @@ class Life:
     clocks: Clocks = TRUE_CLOCKS
 
     def first(self) -> int:
-        """From when on it is sure that it had begun."""
+        """Return the time by which the object certainly existed."""
         return min((item.end for item in self.alive), default=FOREVER)
 
     def leased_until(self) -> int:
-        """Up to when it cannot end by itself; 0 where nothing acknowledged says so.
+        """Return the earliest expiry, or 0 if no lease was acknowledged.
 
-        A renewal may carry another length, and one of unknown outcome may be the last: the
-        shortest length counts.
+        The shortest lease counts: renewals may differ in length, and one with an unknown outcome
+        may have been applied last.
         """
         bounds = [self.parent.last()] if self.parent is not None else []
         if self.leases:
@@ -63,7 +60,7 @@ class Life:
         return min(bounds, default=0)
 
     def last(self) -> int:
-        """Up to when it is sure that it had not ended; 0 where nobody met it alive."""
+        """Return the time until which it certainly existed, or 0 if never observed."""
         if not self.alive:
             return 0
         met = max(item.begin for item in self.alive)
@@ -71,13 +68,13 @@ class Life:
         return max(met, min(self.leased_until(), tried))
 
     def witness(self) -> tuple[Operation | None, Operation | None]:
-        """The operations behind `first` and `last`."""
+        """Return the operations that determine `first` and `last`."""
         behind = list(self.alive) + [request for request, _ in self.leases if request.ok]
         return first_of(self.alive), max(behind, key=lambda item: item.begin, default=None)
 
 
 def lost(life: Life) -> Iterator[Operation]:
-    """Operations that met it gone wholly within the time in which it was surely alive."""
+    """Yield the operations that found the object absent while it was certainly alive."""
     first, last = life.first(), life.last()
     for item in life.gone:
         if first <= item.begin and item.end <= last:
@@ -85,7 +82,7 @@ def lost(life: Life) -> Iterator[Operation]:
 
 
 def overlaps(lives: list[Life]) -> Iterator[tuple[Life, Life]]:
-    """Pairs that were surely alive at the same moment, of lives that exclude each other."""
+    """Yield pairs of lifetimes that certainly overlap."""
     longest: Life | None = None
     until = 0
     for life in sorted(lives, key=Life.first):

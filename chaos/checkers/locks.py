@@ -1,7 +1,7 @@
-"""Locks: no two holders at once, no acknowledged grant lost, every answer according to its token.
+"""Lock checks that complement the linearizability search.
 
-A grant is (lock, token). Its life is put together from everything that names or shows its token:
-the acquire, refreshes, checks, releases, reads, and the refusals of others.
+The mutual exclusion check always reaches a verdict, even if the search is undecided. The search
+does not check repeated grants, lease lengths or the client library's view of a lock.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import FOREVER, SECOND, History, Operation
 
 ROUNDING = 0.002
-"""Seconds."""
+"""Tolerance for rounded durations, in seconds."""
 
 
 def judge(history: History) -> Iterator[Violation]:
@@ -80,7 +80,7 @@ def _grants(history: History) -> dict[str, dict[int, Life]]:
 def _lease(life: Life, item: Operation) -> None:
     asked = item.arguments.get("ttl")
     if asked is not None:
-        # Who joined a place of its own got the lease that was asked for first.
+        # A request that joins its holder's queue entry inherits that entry's lease.
         life.leases.append((item, min(float(asked), float(item.answer.get("expires_in", asked)))))
     elif item.kind == "lock.refresh" and life.leases:
         life.leases.append((item, life.leases[0][1]))
@@ -88,13 +88,12 @@ def _lease(life: Life, item: Operation) -> None:
 
 @dataclass(slots=True)
 class Asked:
-    """The acquires of one holder that may have been granted.
+    """One holder's acquires of one lock that may have been granted.
 
     Args:
-        tokens: those that were answered. nameless: whether an answer came without one.
-        unheard: when the first began of which nobody heard.
-        unheard_leases: when each of those began that asked for a lease, and its seconds.
-        refused_waits: those that waited in vain; others may have joined their place.
+        unacked: invocation time of the first unacknowledged request.
+        unacked_leases: invocation time and TTL of each unacknowledged request with a TTL.
+        refused_waits: rejected waits; other requests may have joined their queue entry.
     """
 
     requests: list[Operation] = field(default_factory=list)
@@ -103,7 +102,6 @@ class Asked:
     refused_waits: list[Operation] = field(default_factory=list)
 
     def take(self, item: Operation) -> None:
-        """One more."""
         self.requests.append(item)
         if not item.ok:
             self.unheard = min(self.unheard, item.begin)
@@ -117,7 +115,7 @@ AskedBy = dict[tuple[str, str, int | None], Asked]
 
 @once
 def acquires_of(history: History) -> AskedBy:
-    """(lock, owner, session) → the acquires that may have been granted."""
+    """Group the acquires by lock, owner and session."""
     asked: AskedBy = defaultdict(Asked)
     for item in history.of("lock.acquire", "simple.lock"):
         waited = item.outcome == "refused" and bool(item.arguments.get("wait"))
@@ -133,11 +131,10 @@ def acquires_of(history: History) -> AskedBy:
 
 
 def _lease_as_asked(acquires: Asked, clocks: Clocks) -> Iterator[Violation]:
-    """A grant's lease is as long as it was asked for; unless one whose answer nobody heard came
-    first, and this one joined it.
+    """Check that each lease is as long as requested, unless inherited from an earlier request.
 
-    Who waits may be told of a grant in entries that its node was not shown (a snapshot took their
-    place): then what is left of the lease is told, which ends no earlier for that.
+    If a waiter's node learns of the grant from a snapshot, it reports only the remaining time. The
+    lease must still not end early.
     """
     for item in acquires.requests:
         asked, got = item.arguments.get("ttl"), item.answer.get("expires_in")

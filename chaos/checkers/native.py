@@ -18,7 +18,12 @@ CALLER_PAUSED = "pause-client"
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about what `chaos.workloads.native` wrote down."""
+    """Check that the client library never reports two holders at once, and that tokens increase.
+
+    The library reports a lock as held until its lease may expire by the client's clock. That is
+    reliable while the process runs and clocks drift by at most 1%. Otherwise only tokens order the
+    holders.
+    """
     held: dict[str, list[Operation]] = defaultdict(list)
     for item in history.of("native.hold"):
         held[str(item.arguments["name"])].append(item)

@@ -1,4 +1,4 @@
-"""What several judges reckon of the same history, reckoned once."""
+"""Cache for values that several checkers derive from the same history."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def once(reckon: Callable[[History], T]) -> Callable[[History], T]:
-    """Keeps the result for the last history, as long as that lives. Nobody may change it."""
+    """Cache the result for the most recent history while it lives. Callers must not mutate it."""
     kept: list[tuple[weakref.ref[History], T]] = []
 
     @wraps(reckon)

@@ -1,7 +1,7 @@
-"""Numbers that never fall: tokens, versions, ids, revisions.
+"""Checks for monotonic numbers: tokens, versions, ids and revisions.
 
-Of two operations of which one had ended before the other began, the later one saw everything that
-the earlier one saw. Operations that overlap say nothing about each other.
+An operation invoked after another one ended must see everything that the earlier one saw.
+Concurrent operations do not constrain each other.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from chaos.history import Operation
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """An operation saw the number at some moment between its begin and its end.
+    """A number observed during an operation.
 
     Args:
-        made: the number came into being by this very operation, so nobody saw it earlier.
+        created: this operation created the number, so no earlier one can have seen it.
     """
 
     operation: Operation
@@ -26,10 +26,9 @@ class Seen:
 
 
 def falls(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
-    """Pairs (earlier, later) that contradict the order.
+    """Yield pairs (earlier, later) that violate monotonicity, at most one per later observation.
 
-    The later one's number is below the earlier one's; or equal, though the later one made it. For
-    each later one at most one pair is given.
+    The later number is either lower, or equal although the later operation created it.
     """
     all_seen = list(seen)
     by_end = sorted(all_seen, key=lambda item: item.operation.end)
@@ -47,7 +46,7 @@ def falls(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
 
 
 def repeats(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
-    """Pairs of operations that both made the same number."""
+    """Yield pairs of operations that created the same number."""
     makers: dict[int, Seen] = {}
     for item in seen:
         if item.made:

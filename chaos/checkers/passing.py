@@ -1,13 +1,11 @@
-"""How much cluster time has surely passed between two moments: what says that something is late.
+"""Lower bounds on elapsed cluster time, for detecting late expiry.
 
-Cluster time follows the leader's clock and stands still while nobody leads. That somebody led is
-told by accepted writes. Between two of them that are close the clock ran, or stood no longer than
-from one to the other; a longer time without one, a *lull*, may have passed without the cluster
-noticing any of it. What may be lost otherwise (a change of the leader between two writes, a clock
-that is slow by a hundredth) is less than `SHARE` of the time and `SLACK` together; within that
-nobody is called late.
+Cluster time follows the leader's clock and stops without a leader. Accepted writes prove that there
+was a leader, so time between closely spaced writes counts as elapsed and longer gaps do not.
+`LOST_FRACTION` and `SLACK` together allow for the remaining losses: a leader change between two
+writes, or a clock that is 1% slow.
 
-Where clocks went wrong by more than leases allow for, nothing has surely passed.
+If clocks exceeded their error bounds, no time counts as elapsed.
 """
 
 from __future__ import annotations
@@ -21,16 +19,17 @@ from chaos.checkers.once import once
 from chaos.history import FOREVER, SECOND, History, Operation
 
 NEAR = SECOND // 4
-"""Nanoseconds: two accepted writes so near to each other leave no lull between them. A write that
-took longer says too little about when it was accepted."""
+"""Maximum nanoseconds between two writes that count as continuous. A write that takes longer is
+ignored, because its time of acceptance is too imprecise.
+"""
 SLICE = SECOND // 10
-"""Nanoseconds to which a moment is looked for."""
+"""Resolution of `ElapsedTime.after` in nanoseconds."""
 SHARE = 0.05
-"""Of the time: what may be lost where there is no lull."""
+"""Fraction of the time that may be lost outside gaps."""
 SLACK = 5.0
-"""Seconds that may be lost besides."""
+"""Additional seconds that may be lost."""
 COLLECTED = 1.0
-"""Seconds of cluster time behind its deadline within which everything that is over ends."""
+"""Seconds of cluster time within which an expired object is collected."""
 WRITES = frozenset(
     (
         "lock.acquire",
@@ -53,15 +52,15 @@ WRITES = frozenset(
         "simple.rollback",
     )
 )
-"""What a leader surely had a hand in, where it was acknowledged."""
+"""Operations that prove a working leader when acknowledged."""
 
 
 class Passing:
-    """Time without its lulls.
+    """A clock that stops during gaps between operations.
 
     Args:
-        signs: operations that show that time passed, as they were answered.
-        counts: whether time can be told at all.
+        signs: operations that prove by their response that time was advancing.
+        counts: false if no time may be counted at all.
     """
 
     def __init__(self, signs: Iterable[Operation], counts: bool = True) -> None:
@@ -73,17 +72,17 @@ class Passing:
             lulls.append((ends[-1], FOREVER))
         self._begins = [begin for begin, _ in lulls]
         self._lengths = [end - begin for begin, end in lulls]
-        # What was accepted at the edge of a lull may have been stamped a little before its end.
+        # A write next to a gap may have been timestamped slightly before its response.
         self._lost = [0, *accumulate(length + NEAR for length in self._lengths)]
 
     def between(self, since: int, until: int) -> float:
-        """Seconds that have surely passed, before what is allowed for."""
+        """Return the elapsed seconds, before subtracting tolerances."""
         if not self._counts or until <= since:
             return 0.0
         return max(self._reading(until) - self._reading(since), 0) / SECOND
 
     def after(self, since: int, seconds: float) -> int:
-        """The first moment at which so many seconds have surely passed; `FOREVER` for none."""
+        """Return the first time at which `seconds` have elapsed, or `FOREVER`."""
         if not self._counts:
             return FOREVER
         low, high = since, self._begins[-1]
@@ -106,8 +105,8 @@ class Passing:
         return moment - self._lost[number] - inside - NEAR
 
     def over(self, since: int, seconds: float, at: int, left: float = 0.0) -> bool:
-        """Whether what had at most so many seconds to live at `since` had surely ended before
-        `at`, or could not have `left` seconds of its life left then."""
+        """Return whether a lease of `seconds` at `since` cannot have `left` seconds left at
+        `at`."""
         late = seconds + COLLECTED + SLACK - left
         if not self._counts or at - since <= late * SECOND:
             return False
@@ -116,7 +115,7 @@ class Passing:
 
 @once
 def cluster_time(history: History) -> Passing:
-    """Told by what a leader accepted."""
+    """Return the elapsed time proven by accepted writes."""
     honest = history.run.get(HONEST) is not False
     writes = (item for item in history.operations if item.ok and item.kind in WRITES)
     return Passing(writes, honest)
@@ -124,7 +123,7 @@ def cluster_time(history: History) -> Passing:
 
 @once
 def calm_time(history: History) -> Passing:
-    """The same, without the time from a fault until all was well again."""
+    """Return the same as `cluster_time`, excluding the time from each fault to its recovery."""
     troubled = _merged(_troubles(history))
     begins = [begin for begin, _ in troubled]
 
@@ -137,12 +136,12 @@ def calm_time(history: History) -> Passing:
 
 
 def _troubles(history: History) -> list[tuple[int, int]]:
-    """From the first to the last that is said of each round of faults."""
+    """Return the times of the first and last event of each round of faults."""
     rounds: dict[int, tuple[int, int]] = {}
     for fault in history.faults:
         begin, _ = rounds.get(fault.round, (fault.at, fault.at))
         rounds[fault.round] = (begin, FOREVER if fault.what == "no-recovery" else fault.at)
-    rounds.pop(0, None)  # of no round: a moment each
+    rounds.pop(0, None)  # events outside rounds are instantaneous
     return sorted(rounds.values())
 
 

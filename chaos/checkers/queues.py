@@ -1,13 +1,12 @@
-"""Who waits for a lock: first come first served, as many as there can be, and not for ever.
+"""Checker for lock queues: first in, first out, correct lengths and bounded waits.
 
-Answers do not say who stands in a queue, but how many do. Where that many can stand there and no
-more, each of them surely does. And who waited in vain for as long as he wanted stood there so long
-before he was told, at least. Whoever asks for the lock later is not served while one of them still
-waits, and who counts them misses none.
+Responses report a queue's length but not its members. Membership is inferred in two cases. If the
+length equals the number of possible waiters, all of them are queued. A waiter that timed out was
+queued for its full wait before the response. Such waiters must be counted and must not be
+overtaken.
 
-An end of a wait is told when it comes by the cluster's clock, which may stand still (`passing`),
-and by a node that may be cut off from the others, or stopped: as long as neither was the case,
-nobody waits much longer than he asked for.
+A wait must not last much longer than requested, unless cluster time stopped (see `cluster_time`) or
+the waiter's node was partitioned or paused.
 """
 
 from __future__ import annotations
@@ -36,23 +35,23 @@ NOT_ANSWERED = "wait without an end"
 Holder = tuple[str, int | None]
 
 LINGERS = 120 * SECOND
-"""Nanoseconds, besides its wait, for which one of unknown outcome may stand in a queue: nodes give
-up after seconds, and nothing here holds what they sent for minutes."""
+"""Nanoseconds beyond its wait that a request with an unknown outcome may stay queued. Nodes give up
+after seconds, and no fault delays messages for minutes.
+"""
 LATE = 4.0
-"""Seconds behind its end in which the end of a wait is told: one in which the cluster notices, and
-some for the way of the request."""
+"""Seconds allowed for reporting a timeout: one for the cluster to notice, the rest for transit."""
 CALLER_PAUSED = "pause-client"
-"""The fault in whose time answers wait for their callers."""
+"""The fault during which clients read their responses late."""
 
 
 @dataclass(slots=True)
 class Queue:
-    """What is known of the queue of one lock, each in the order of begins.
+    """Operations on one lock's queue, in invocation order.
 
     Args:
-        waits: acquires that may wait in it.
-        grants: all acquires that were granted.
-        sights: who saw how many wait.
+        waits: acquires that may have been queued.
+        grants: successful acquires.
+        observations: operations with the queue length that they reported.
     """
 
     name: str
@@ -62,7 +61,6 @@ class Queue:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about waiting."""
     clocks, entries = clocks_of(history), Entries(history)
     for queue in _queues(history).values():
         yield from _as_many_as_can(queue)
@@ -92,7 +90,7 @@ def _queues(history: History) -> dict[str, Queue]:
                 queue.waits.append(item)
             if item.ok and token_of(item) is not None:
                 queue.grants.append(item)
-            # Who waited is not counted among the others.
+            # The length reported to a waiter excludes that waiter.
             count = item.answer.get("queue") if item.slug == "lock-held" and not waits else None
             if count is not None:
                 queue.sights.append((item, int(count)))
@@ -115,12 +113,12 @@ def _holder(item: Operation) -> Holder:
 
 
 def _leaves(item: Operation) -> int:
-    """When a wait is surely over."""
+    """Return the time by which a wait has certainly ended."""
     return FOREVER if item.outcome == "unknown" else item.end
 
 
 def _as_many_as_can(queue: Queue) -> Iterator[Violation]:
-    """A queue is no longer than there are holders who may wait."""
+    """Check that the queue is not longer than the number of possible waiters."""
     at = 0
     waiting: list[Operation] = []
     lingering: dict[Holder, int] = {}
@@ -146,12 +144,12 @@ def _as_many_as_can(queue: Queue) -> Iterator[Violation]:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A wait that surely was in the queue.
+    """A request that was certainly queued.
 
     Args:
-        since: whoever asked for the lock behind it came later.
-        until: up to then, at least, it waited, where it was not granted.
-        sight: who saw it wait, if that is what says so.
+        since: any acquire invoked after this time is behind it.
+        until: it waited at least until this time, unless granted.
+        observation: the operation that proves it was queued, if any.
     """
 
     waiter: Operation
@@ -161,7 +159,7 @@ class Place:
 
 
 def _waited_in_vain(queue: Queue, clocks: Clocks) -> Iterator[Place]:
-    """Those that were refused when their wait was over: so long before, they were in the log."""
+    """Yield the waits that timed out; each was in the log a full wait before its response."""
     for item in queue.waits:
         if item.slug == "lock-held":
             until = clocks.surely_until(item.begin, float(item.arguments["wait"]))
@@ -180,7 +178,7 @@ def _cut_short(queue: Queue, in_vain: list[Place]) -> Iterator[Violation]:
 
 
 class Entries:
-    """The acknowledged operations that are an entry of their own in the log."""
+    """Acknowledged operations that each have their own log entry."""
 
     def __init__(self, history: History) -> None:
         entries = [item for item in history.operations if item.ok and appends(item)]
@@ -189,14 +187,16 @@ class Entries:
         self._earliest = list(ends)[::-1]
 
     def first_after(self, moment: int) -> int:
-        """When the first of those that began behind the moment was there for everybody, and all
-        that was in the log before it."""
+        """Return the earliest response to an operation invoked after `moment`.
+
+        By then, all earlier log entries are visible to every client.
+        """
         at = bisect_right(self._begins, moment)
         return self._earliest[at] if at < len(self._earliest) else FOREVER
 
 
 def _as_many_as_must(queue: Queue, in_vain: list[Place], entries: Entries) -> Iterator[Violation]:
-    """A queue is no shorter than those that surely stand in it."""
+    """Check that the reported length includes all known waiters."""
     begins = [item.begin for item, _ in queue.sights]
     there: dict[int, list[Operation]] = defaultdict(list)
     for place in in_vain:
@@ -213,7 +213,7 @@ def _as_many_as_must(queue: Queue, in_vain: list[Place], entries: Entries) -> It
 
 
 def _in_order(queue: Queue, places: list[Place]) -> Iterator[Violation]:
-    """Nobody who came later is served before one that surely waited."""
+    """Check that no later request overtakes a known waiter."""
     begins = [item.begin for item in queue.grants]
     for place in places:
         waiter = place.waiter
@@ -235,7 +235,7 @@ def _in_order(queue: Queue, places: list[Place]) -> Iterator[Violation]:
 
 
 def _may_have_joined(queue: Queue, item: Operation) -> bool:
-    """Whether its holder may have had a place of an earlier request."""
+    """Return whether the request may have joined an earlier queue entry of its holder."""
     return any(
         other is not item
         and _holder(other) == _holder(item)
@@ -246,7 +246,7 @@ def _may_have_joined(queue: Queue, item: Operation) -> bool:
 
 
 def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[Place]:
-    """Those that were seen to wait, because nobody else can have been."""
+    """Yield the waiters that a reported queue length identifies unambiguously."""
     at = 0
     waiting: list[tuple[Operation, int]] = []
     told: set[str] = set()
@@ -256,7 +256,7 @@ def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[Place]:
             at += 1
         if not count:
             continue
-        # Those that left before this one began may be needed by one that began still earlier.
+        # Keep ended waits: an observation that was invoked earlier may still need them.
         waiting = [pair for pair in waiting if pair[1] >= item.begin - LINGERS]
         by_holder: dict[Holder, list[Operation]] = defaultdict(list)
         for other, until in waiting:
@@ -265,7 +265,7 @@ def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[Place]:
         if len(by_holder) != count:
             continue
         for requests in by_holder.values():
-            # Of several of one holder nobody knows which one the place is of.
+            # With several requests of one holder, it is unknown which created the entry.
             if len(requests) == 1 and requests[0].id not in told:
                 waiter = requests[0]
                 told.add(waiter.id)
@@ -280,7 +280,7 @@ def _may_wait_until(item: Operation) -> int:
 
 
 def _free_but_refused(history: History) -> Iterator[Violation]:
-    """Who is refused a lock is refused because of a holder, or of somebody in front."""
+    """Check that a lock is only refused because of a holder or an earlier waiter."""
     for item in history.of("lock.acquire", "simple.lock"):
         if item.slug != "lock-held" or item.answer.get("queue") != 0:
             continue
@@ -291,7 +291,7 @@ def _free_but_refused(history: History) -> Iterator[Violation]:
 
 
 def _answered(history: History) -> Iterator[Violation]:
-    """A wait ends when its time is over."""
+    """Check that waits time out on time."""
     waits = [
         item
         for item in history.of("lock.acquire", "transaction.read")
@@ -325,7 +325,7 @@ def _took_too_long(item: Operation) -> bool:
 
 
 def _served(history: History, node: str) -> Passing:
-    """The time in which a node knew what is current: told by what it answered."""
+    """Return the time during which a node's responses prove that it was up to date."""
     return Passing(
         item
         for item in history.operations

@@ -1,6 +1,4 @@
-"""Answers as functions of the log: revisions never fall, one revision has one content, and in the
-end all nodes show the same.
-"""
+"""Checks that revisions never decrease, each has one state, and all nodes converge."""
 
 from __future__ import annotations
 
@@ -17,12 +15,12 @@ from chaos.history import History, Operation
 from raftcoord.errors import ERRORS
 
 FINAL = "final"
-"""The client that reads everything through every node when the load is over."""
+"""Name of the client that reads everything from every node after the workload."""
 
 ENTRIES_OF_THEIR_OWN = frozenset(
     ("session.open", "transaction.begin", "simple.lock", "simple.prepare")
 )
-"""Writes that are always a new entry; so are acquires that do not wait."""
+"""Writes that always create a log entry, as do acquires without a wait."""
 VOLATILE = frozenset(
     (
         "expires_in",
@@ -36,16 +34,15 @@ VOLATILE = frozenset(
         "opens_in",
     )
 )
-"""Fields that may be counted at the moment of the answer."""
+"""Fields that may be computed at response time."""
 
 _WHEN = frozenset(("wait", "min_revision"))
-"""Arguments that say when a question is answered, and not by what."""
+"""Arguments that affect when a read returns, but not its content."""
 
 _to_json = msgspec.json.Encoder(order="deterministic").encode
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about reads and revisions."""
     yield from _revisions(history)
     yield from _reached(history)
     yield from _one_content(history)
@@ -53,7 +50,7 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _evaluated(item: Operation) -> bool:
-    """Whether the answer rests on the state: refusals of the door or of the cluster do not."""
+    """Return whether the response depends on the state, unlike HTTP or availability errors."""
     if item.revision is None:
         return False
     error = ERRORS.get(item.slug or "")
@@ -86,7 +83,7 @@ def _reached(history: History) -> Iterator[Violation]:
 
 
 def appends(item: Operation) -> bool:
-    """Whether it is an entry of its own in the log, where it was acknowledged."""
+    """Return whether the operation has its own log entry if acknowledged."""
     if item.kind in ("lock.acquire", "sharing.acquire", "sharing.acquire-all", "election.campaign"):
         return not item.arguments.get("wait")
     return item.kind in ENTRIES_OF_THEIR_OWN
@@ -118,9 +115,9 @@ def _steady(value: Any) -> Any:
 
 
 def _same_in_the_end(history: History) -> Iterator[Violation]:
-    """Every question of the last round was answered by every node at one and the same revision.
+    """Check that all nodes served each final read at a common revision.
 
-    That the answers are then equal is what `_one_content` holds.
+    `_one_content` checks that these responses are equal.
     """
     answers: dict[bytes, dict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
     examples: dict[bytes, list[Operation]] = defaultdict(list)

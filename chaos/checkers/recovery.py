@@ -1,7 +1,7 @@
-"""Whether the cluster came back after each fault, and how soon.
+"""Checks and measures the cluster's recovery from each fault.
 
-A fault that lasts is told by two lines, `begin` and `end`, with its name as their role; a kill by
-`kill` and `recovered`. What a caller notices of a fault is the time without an accepted write.
+A fault is recorded as `begin` and `end` lines with its name as the role, a kill as `kill` and
+`recovered`. Its impact on clients is the time without an accepted write.
 """
 
 from __future__ import annotations
@@ -16,18 +16,17 @@ from chaos.checkers.violation import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 
 PATIENCE = "patience"
-"""Stands in the `run` of a history: seconds within which a write must be accepted again."""
+"""Key in `History.run`: seconds within which the cluster must accept a write again."""
 DEFAULT_PATIENCE = 60.0
 AFTERMATH = 5 * SECOND
-"""Nanoseconds behind the end of a fault that count as its own: what it delayed comes then."""
+"""Nanoseconds after a fault that are attributed to it, because delayed messages arrive then."""
 ENDS = {"begin": "end", "kill": "recovered"}
-"""The line that begins a fault, and the one that ends it."""
+"""The closing event for each event that starts a fault."""
 
 
 @dataclass(frozen=True)
 class Recovery:
-    """A kill, and the seconds to the end of the first write that began behind it and was accepted;
-    None where there was none."""
+    """A kill and the seconds until a later write was accepted; None if none was."""
 
     kill: Fault
     seconds: float | None
@@ -35,17 +34,16 @@ class Recovery:
 
 @dataclass(frozen=True)
 class Window:
-    """A fault, and what callers noticed of it.
+    """A fault and its impact on clients.
 
     Args:
-        kind: its name; `kill-leader`, `kill-follower`, `kill-all` for kills.
-        begin, end: in nanoseconds; `end` is the last moment of the history where nothing says
-            that it ended.
-        seconds: from its begin to the end of the first write that began behind it and was
-            accepted; None where there was none.
-        gap: the longest time without an accepted write, in seconds, from its begin to 5 s behind
-            its end, or to the begin of the next fault.
-        ended: whether the history says when it ended.
+        kind: fault name; `kill-leader`, `kill-follower` or `kill-all` for kills.
+        begin: start in nanoseconds.
+        end: end in nanoseconds, or the end of the history if none was recorded.
+        seconds: time from `begin` until a later write was accepted; None if none was.
+        gap: longest time without an accepted write, in seconds, from `begin` until 5 s after `end`
+            or until the next fault.
+        ended: whether the end was recorded.
     """
 
     kind: str
@@ -72,32 +70,32 @@ class _Writes:
             self.earliest[at] = min(self.earliest[at], self.earliest[at + 1])
 
     def next_after(self, moment: int) -> int | None:
-        """When the first of those that began behind the moment was accepted."""
+        """Return the earliest response to a write invoked after `moment`."""
         at = bisect_left(self.begins, moment)
         return self.earliest[at] if at < len(self.begins) else None
 
     def longest_gap(self, begin: int, end: int) -> int:
-        """The longest time between two acceptances, or one and an edge of the time asked for."""
+        """Return the longest time without an accepted write between `begin` and `end`."""
         inside = self.ends[bisect_left(self.ends, begin) : bisect_right(self.ends, end)]
         moments = [begin, *inside, max(begin, end)]
         return max(b - a for a, b in pairwise(moments))
 
 
 def recoveries(history: History) -> list[Recovery]:
-    """One for each kill, in the order of their times."""
+    """Return the recovery from each kill, in order."""
     writes = _Writes(history)
     kills = [fault for fault in history.faults if fault.what == "kill"]
     return [Recovery(kill, _seconds(kill.at, writes.next_after(kill.at))) for kill in kills]
 
 
 def windows(history: History) -> list[Window]:
-    """One for each fault, in the order of their begins."""
+    """Return the window of each fault, in order."""
     writes, last, asked = _Writes(history), _last_moment(history), _last_asked(history)
     found = []
     begins = sorted(item.at for item in history.faults if item.what in ENDS)
     for begin, end in _pairs(history.faults):
         over = max(begin.at, last) if end is None else end.at
-        # What comes behind the begin of the next fault is that one's.
+        # Time after the start of the next fault is attributed to that fault.
         following = next((at for at in begins if at > over), over + AFTERMATH)
         until = min(over + AFTERMATH, following, max(asked, begin.at))
         kind = f"kill-{begin.role}" if begin.what == "kill" else begin.role
@@ -121,7 +119,7 @@ def _seconds(begin: int, end: int | None) -> float | None:
 
 
 def _last_asked(history: History) -> int:
-    """Until when somebody asked for writes: that none is accepted behind the load says nothing."""
+    """Return the time of the last write attempt; a gap after the workload is no outage."""
     writes = [item for item in history.operations if is_write(item.kind)]
     return max(map(_moment, writes), default=_last_moment(history))
 
@@ -131,13 +129,13 @@ def _moment(item: Operation) -> int:
 
 
 def _last_moment(history: History) -> int:
-    """The last moment at which somebody was seen to ask, or to be answered."""
+    """Return the time of the last event in the history."""
     moments = map(_moment, history.operations)
     return max([*moments, *(fault.at for fault in history.faults)], default=0)
 
 
 def _pairs(faults: Iterable[Fault]) -> Iterator[tuple[Fault, Fault | None]]:
-    """Each fault's first line with the one that ends it, in the order of the first ones."""
+    """Yield the start and end event of each fault, ordered by start."""
     ends: dict[int, Fault] = {}
     begun: list[Fault] = []
     for fault in faults:
@@ -154,11 +152,10 @@ def _pairs(faults: Iterable[Fault]) -> Iterator[tuple[Fault, Fault | None]]:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """After every fault the cluster accepts writes again, and its nodes come back.
+    """Check that the cluster accepts writes and its nodes return after every fault.
 
-    One that leaves a majority untouched has no effect on it for longer than the patience, counted
-    from its begin; any other none for longer than that behind its end. What the history is too
-    short for is not judged.
+    The recovery timeout runs from the start of a fault that spares a majority, and otherwise from
+    its end. A timeout beyond the end of the history is not checked.
     """
     for fault in history.faults:
         if fault.what == "no-recovery":

@@ -19,7 +19,11 @@ _LOOK = frozenset(("ring.read", "ring.lookup"))
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about rings that were made or deleted by name."""
+    """Check creation, deletion and settings of explicitly managed rings.
+
+    A recreated ring continues above all versions of the deleted one, so an older version after a
+    deletion is stale data.
+    """
     rings: dict[str, list[Operation]] = defaultdict(list)
     for item in history.of("ring.delete", "ring.leave", *_MAKE, *_LOOK):
         rings[str(item.arguments["ring"])].append(item)
@@ -31,7 +35,7 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _gone(name: str, items: list[Operation]) -> Iterator[Violation]:
-    """What began behind a delete knows no version up to the deleted one's."""
+    """Check that operations after a deletion only see higher versions."""
     deletes = [item for item in items if item.kind == "ring.delete" and item.ok]
     for delete in deletes:
         last = version_of(delete) or 0
@@ -44,7 +48,7 @@ def _gone(name: str, items: list[Operation]) -> Iterator[Violation]:
 
 
 def _there(name: str, items: list[Operation]) -> Iterator[Violation]:
-    """What was made is there until somebody may have deleted it."""
+    """Check that a ring exists until it may have been deleted."""
     deletes = [item for item in items if item.kind == "ring.delete" and item.sent]
     missed = [item for item in items if item.slug == "unknown-ring"]
     for made in items:
@@ -65,7 +69,7 @@ def _there(name: str, items: list[Operation]) -> Iterator[Violation]:
 
 
 def _settings(name: str, items: list[Operation]) -> Iterator[Violation]:
-    """A version that a put made has what was asked for."""
+    """Check that the version created by a put has the requested settings."""
     puts = {
         version_of(item): item
         for item in items

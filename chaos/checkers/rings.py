@@ -1,7 +1,10 @@
-"""Rings: a version names one content, versions never fall, an acknowledged change stays.
+"""Checker for rings: one content per version, increasing versions, no lost changes.
 
-What a member is in some version follows from the last change of it with a version up to that one;
-or from a change of unknown outcome, at any time after it was sent.
+Unlike the linearizability search, it covers rings that were explicitly created or deleted
+(including those with handoff) and rings that do not start at version 1.
+
+A member's state in a version follows from its last change up to that version, or from any earlier
+request with an unknown outcome.
 """
 
 from __future__ import annotations
@@ -20,22 +23,22 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import History, Operation
 
 VIRTUAL_NODES = 128
-"""The default; reads show another one."""
+"""The default; reads report any other value."""
 _KINDS = ("ring.put", "ring.delete", "ring.join", "ring.leave", "ring.read", "ring.lookup")
 Content = dict[str, float]
-"""Member → weight."""
+"""Weight of each member."""
 OUT = None
-"""What a member is that is not in the ring; else it is its weight."""
+"""Stands for the weight of a member that is not in the ring."""
 
 
 @dataclass(slots=True)
 class Changes:
-    """What was asked of one member of one ring.
+    """Requested changes of one ring member.
 
     Args:
-        claims: (version, what the member is in it, who was told so), acknowledged.
-        floating: (request of unknown outcome, what the member would be).
-        sessions: the sessions it was joined with: it leaves with them unasked.
+        claims: acknowledged changes, as (version, weight, operation).
+        unacked: changes with an unknown outcome, as (operation, weight).
+        sessions: sessions that it joined with; it leaves when they end.
     """
 
     claims: list[tuple[int, float | None, Operation]] = field(default_factory=list)
@@ -45,8 +48,7 @@ class Changes:
 
 @dataclass(slots=True)
 class Ring:
-    """All that is known of a ring: changes by member, reads, sights of its version, lookups;
-    `remade`: it was deleted, perhaps, and what was in it was lost."""
+    """Operations on one ring. `recreated` is true if a deletion may have removed its members."""
 
     name: str
     changes: dict[str, Changes] = field(default_factory=dict)
@@ -57,7 +59,7 @@ class Ring:
 
 
 def rings_of(history: History) -> dict[str, Ring]:
-    """Ring → what is known of it."""
+    """Group the ring operations by ring."""
     rings: dict[str, Ring] = {}
     for item in history.of(*_KINDS):
         ring = rings.setdefault(str(item.arguments["ring"]), Ring(str(item.arguments["ring"])))
@@ -91,7 +93,6 @@ def _changed(ring: Ring, item: Operation, version: int | None) -> None:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about rings."""
     sessions = session_lives(history)
     for ring in rings_of(history).values():
         yield from _versions(ring)
@@ -139,7 +140,7 @@ def _one_content(ring: Ring) -> Iterator[Violation]:
 
 
 def _changes_stay(ring: Ring) -> Iterator[Violation]:
-    """In the order of versions, each read shows what the acknowledged changes up to it made."""
+    """Check that each read reflects all acknowledged changes up to its version."""
     claims = sorted(
         (
             (version, member, into, item)
@@ -167,7 +168,7 @@ def _changes_stay(ring: Ring) -> Iterator[Violation]:
             shows, should = content.get(member, OUT), expected.get(member, OUT)
             changes = ring.changes.get(member)
             if changes is not None and shows is OUT and changes.sessions:
-                # It left with its session, and does not come back by itself.
+                # The member left with its session and does not return by itself.
                 del expected[member]
             elif member not in told and not _explained(changes, shows, item):
                 told.add(member)
@@ -175,7 +176,7 @@ def _changes_stay(ring: Ring) -> Iterator[Violation]:
 
 
 def _explained(changes: Changes | None, shows: float | None, item: Operation) -> bool:
-    """Whether a change of which nobody heard can have made it so."""
+    """Return whether a change with an unknown outcome can explain the weight."""
     if changes is None:
         return False
     return any(sent.begin <= item.end and shows == into for sent, into in changes.floating)
@@ -201,7 +202,7 @@ def _lost_change(
 
 
 def _changes_once(ring: Ring) -> Iterator[Violation]:
-    """The first change of a member changes something: that it did not shows that it came twice."""
+    """Check that a member's first join reports a change; otherwise it ran twice."""
     for member, changes in ring.changes.items():
         requests = [item for _, _, item in changes.claims] + [item for item, _ in changes.floating]
         for _, into, item in changes.claims:
@@ -217,7 +218,7 @@ def _said(weight: float | None) -> str:
 
 
 def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Violation]:
-    """A member is there while its session lives, and not after it."""
+    """Check that a member stays exactly as long as its session."""
     showing: dict[str, list[Operation]] = defaultdict(list)
     for item, _, content in ring.reads:
         for member in content:
@@ -235,7 +236,7 @@ def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Viola
         alive = [join, *showing[member]]
         life = Life(f"member {member} of ring {ring.name}", alive, leaves[:], leaves[:])
         life.parent = session
-        # One whose session ran out stays until that is collected; a closed one takes it along.
+        # Closing removes members at once; after expiry they stay until collected.
         life.gone += [item for item in session.gone if item.kind == "session.close" and item.ok]
         first, behind = bisect_left(begins, life.first()), bisect_right(begins, life.last())
         life.gone += [

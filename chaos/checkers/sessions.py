@@ -1,7 +1,4 @@
-"""Sessions: an acknowledged one lives while it is kept alive, and never comes back.
-
-Who names a living session in a command meets it alive too; who is told `session-gone`, gone.
-"""
+"""Checker for sessions: they last while kept alive, never return, and have increasing ids."""
 
 from __future__ import annotations
 
@@ -18,7 +15,10 @@ from chaos.history import History, Operation
 
 @once
 def session_lives(history: History) -> dict[int, Life]:
-    """Session → what is known of its life, for those whose opening was acknowledged."""
+    """Return the lifetime of each session with an acknowledged open.
+
+    Any successful request that names a session proves it alive; `session-gone` proves it ended.
+    """
     lives: dict[int, Life] = {}
     lengths: dict[int, float] = {}
     clocks = clocks_of(history)
@@ -51,7 +51,6 @@ def _met(life: Life, item: Operation, length: float) -> None:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """Acknowledged sessions are not lost, do not come back, and their ids are never given twice."""
     for life in session_lives(history).values():
         before, behind = life.witness()
         for item in lost(life):

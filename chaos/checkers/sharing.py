@@ -1,8 +1,7 @@
-"""Locks with several holders: never more at once than there is room for.
+"""Checker for shared locks and semaphores: concurrent grants never exceed the capacity.
 
-A grant is (lock, token), and takes permits: as many as were asked for of a semaphore, one of a lock
-that is shared, all where it is wanted alone. Its life is put together from its acquires, its
-releases and the reads that show it; whatever is surely held at one moment must fit together.
+A grant takes the requested permits of a semaphore, one permit of a shared lock, or all permits if
+exclusive. Its lifetime is derived from acquires, releases and reads.
 """
 
 from __future__ import annotations
@@ -17,16 +16,18 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import History, Operation
 
 ALL = 10**9
-"""Permits of a lock that is no semaphore."""
+"""Capacity of a lock that is not a semaphore."""
 
 
 @dataclass(slots=True)
 class _Lock:
-    """What is known of a lock.
+    """Operations on one lock.
 
     Args:
-        lives: token → its life. permits: token → what it takes; only of grants that were heard of.
-        tokens: every sight of one. reads: with the tokens that they show.
+        lifetimes: lifetime of each token.
+        permits: permits taken by each acknowledged token.
+        tokens: observations of tokens.
+        reads: reads with the tokens that they reported.
     """
 
     name: str
@@ -38,14 +39,13 @@ class _Lock:
     reads: list[tuple[Operation, set[int]]] = field(default_factory=list)
 
     def life(self, token: int) -> Life:
-        """The life of a grant, made where it is new."""
+        """Return the lifetime of a grant, creating it if needed."""
         if token not in self.lives:
             self.lives[token] = Life(f"lock {self.name}, token {token}", clocks=self.clocks)
         return self.lives[token]
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about such locks."""
     locks: dict[str, _Lock] = {}
     clocks = clocks_of(history)
 
@@ -79,7 +79,7 @@ def _acquire(lock: _Lock, item: Operation) -> None:
         lock.permits[token] = ALL if alone else int(asked.get("permits", 1))
         lock.life(token).alive.append(item)
         lock.life(token).leases.append((item, float(answer["expires_in"])))
-        if "count" not in answer:  # who has it once more has it by the same token
+        if "count" not in answer:  # a reentrant acquire returns the same token
             lock.tokens.append(Seen(item, token, made=True))
 
 
@@ -100,18 +100,18 @@ def _read(lock: _Lock, item: Operation) -> None:
 
 
 def _force(lock: _Lock, item: Operation) -> None:
-    """It ended what was held then: those that it names, where it was heard of."""
+    """Record a forced release; if acknowledged, it ended only the tokens in its response."""
     for token, life in lock.lives.items():
         if item.ok:
             ended = token in item.answer["tokens"]
-        else:  # of unknown outcome: it may take effect at any time
+        else:  # with an unknown outcome it may take effect at any time
             ended = item.sent
         if ended:
             life.enders.append(item)
 
 
 def _fits(lock: _Lock) -> Iterator[Violation]:
-    """Go through the moments at which grants surely began and had not ended."""
+    """Check that the grants certainly held at any one time fit the capacity."""
     moments = []
     for token, permits in lock.permits.items():
         first, last = lock.lives[token].first(), lock.lives[token].last()

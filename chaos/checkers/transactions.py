@@ -1,4 +1,8 @@
-"""Transactions: one decision, by its rule, seen by everybody and never lost; so are the votes."""
+"""Transaction checks that do not need to know the participants.
+
+Ids increase, there is one decision, and votes and acknowledgements are neither lost nor invented.
+Unlike the linearizability search, this covers transactions with an unacknowledged begin.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +22,11 @@ from chaos.history import History, Operation
 
 @dataclass(slots=True)
 class Asked:
-    """All that was asked and seen of one transaction.
+    """Operations on one transaction.
 
     Args:
-        begun: its begin, where that was acknowledged.
-        votes: participant → requests with a vote of theirs, and the vote.
-        lost: operations that were told it is unknown or forgotten.
+        begun: its begin, if acknowledged.
+        votes: each participant's requests, with the vote that they carry.
     """
 
     id: int
@@ -34,11 +37,11 @@ class Asked:
     seen: list[TransactionSeen] = field(default_factory=list)
 
     def decided(self) -> list[TransactionSeen]:
-        """Sights of a decision."""
+        """Return the observations that include a decision."""
         return [sight for sight in self.seen if sight.decision is not None]
 
     def sent_votes(self, vote: str) -> dict[str, list[Operation]]:
-        """Participant → requests with this vote that may have been executed."""
+        """Return each participant's requests with this vote that may have been executed."""
         found: dict[str, list[Operation]] = {}
         for name, requests in self.votes.items():
             sent = [item for item, what in requests if what == vote and item.sent]
@@ -49,7 +52,7 @@ class Asked:
 
 @once
 def transactions_of(history: History) -> dict[int, Asked]:
-    """Transaction → what was asked and seen of it."""
+    """Group the transaction operations by id."""
     found: dict[int, Asked] = {}
     for item in history.operations:
         for sight in transactions_seen(item):
@@ -74,7 +77,6 @@ def transactions_of(history: History) -> dict[int, Asked]:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about transactions."""
     begun = [
         Seen(item, number, made=True)
         for item in history.of("transaction.begin")
@@ -116,7 +118,7 @@ def _one_decision(asked: Asked) -> Iterator[Violation]:
 
 
 def _votes_kept(asked: Asked, unheard: Set[tuple[str, str]]) -> Iterator[Violation]:
-    """`unheard`: votes that may have come with a beginning of which nobody knows the id."""
+    """Check votes. `unacked` holds those sent with a begin that never returned an id."""
     for name, requests in asked.votes.items():
         kept = [(item, vote) for item, vote in requests if item.ok]
         first = first_of(item for item, _ in kept)

@@ -1,4 +1,4 @@
-"""What a judge finds."""
+"""Results of a checker."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ class Violation:
     """A rule that the history breaks.
 
     Args:
-        rule: its short name.
-        text: one sentence: what should be, and what was.
-        operations: the piece of history that shows it, at most a handful.
-        faults: the same of what the nemesis saw.
+        rule: short name of the rule.
+        text: one sentence with the expected and the observed behaviour.
+        operations: the few operations that prove it.
+        faults: the nemesis events that prove it.
     """
 
     rule: str
@@ -27,11 +27,11 @@ class Violation:
 
 @dataclass(frozen=True)
 class Undecided:
-    """What a judge could not tell within its bound.
+    """An object of unknown validity, because a checker reached its limit.
 
     Args:
-        of: the object.
-        text: one sentence.
+        of: name of the object.
+        text: one sentence of explanation.
     """
 
     of: str
@@ -39,11 +39,11 @@ class Undecided:
 
 
 def shown(*operations: Operation | None) -> tuple[Operation, ...]:
-    """The operations that are there, each once, in the order of their beginnings."""
+    """Return the distinct operations in invocation order, skipping None."""
     there: dict[str, Operation] = {item.id: item for item in operations if item is not None}
     return tuple(sorted(there.values(), key=lambda item: item.begin))
 
 
 def first_of(operations: Iterable[Operation]) -> Operation | None:
-    """The one that ended first."""
+    """Return the operation that ended first."""
     return min(operations, key=lambda item: item.end, default=None)

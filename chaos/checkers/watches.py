@@ -1,11 +1,11 @@
-"""Watches: every change under the prefix, once and in order, also for who goes on elsewhere.
+"""Checker for watches: every change is delivered once and in order, also across nodes.
 
-What a watcher was told covers an interval of revisions: behind `since`, up to what it had `seen`.
+Each watch response covers the revisions after `since` up to `seen`.
 
-- In it, revisions grow.
-- Two watchers who cover the same revision saw the same of it, as far as both their prefixes go.
-- A grant that was answered happened behind all that was answered before it was asked for, and not
-  behind its own answer. Whoever covers that whole stretch was told of it, once.
+- Revisions increase within that interval.
+- Watchers that cover the same revision see the same events under their common prefix.
+- A grant happens after all responses that precede its request, and no later than its own response.
+  A watcher that covers this range receives it exactly once.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Change = tuple[str, str, str]
 
 @dataclass(frozen=True)
 class Heard:
-    """What one listening was told: revisions behind `since` up to `seen`."""
+    """Events that one watch received for the revisions after `since` up to `seen`."""
 
     operation: Operation
     prefix: str
@@ -37,7 +37,6 @@ class Heard:
 
 
 def judge(history: History) -> Iterator[Violation]:
-    """All rules about watches."""
     heard = [_heard(item) for item in history.of("watch.listen") if "told" in item.answer]
     for one in heard:
         yield from _in_order(one)
@@ -62,7 +61,7 @@ def _in_order(one: Heard) -> Iterator[Violation]:
     asked = one.operation.arguments.get("since", 0)
     steps = [one.since, *one.revisions]
     grow = all(before < after for before, after in pairwise(steps))
-    # It may begin later than it was asked to, where it says so: the state was told anew.
+    # A watch may report a later start than requested if it received the full state again.
     if not grow or steps[-1] > one.seen or one.since < asked:
         yield Violation(
             "a watch tells revisions in their order, each once",

@@ -1,1 +1,7 @@
-"""Faults: what is done to the nodes, when, and how it is undone."""
+"""The nemesis: faults injected into real processes.
+
+- `fault`, `registry`, `schedule`: the base class, all faults by name, and their timing.
+- `processes`, `clocks`, `network`, `disks`: the faults.
+- `faulty`: a wrapper that gives a node a controllable disk and clock.
+- `members`, `nodes`: status queries and process control for the cluster under test.
+"""

@@ -6,7 +6,7 @@ from chaos.nemesis.fault import Fault
 
 
 class KillClient(Fault):
-    """A client process dies in the midst of its requests; another takes its place."""
+    """Crash of a client with requests in flight; a new client replaces it."""
 
     name = "kill-client"
     about = "SIGKILL to a client in the midst of its requests; what it held runs out"
@@ -14,17 +14,16 @@ class KillClient(Fault):
     foreign = True
 
     def start(self) -> None:
-        """Kill one."""
         client = self.random.choice(self.site.clients.working)
         self.detail = client
         self.site.clients.kill(client)
 
     def stop(self) -> None:
-        """Its place is taken already."""
+        """Do nothing: the replacement is already running."""
 
 
 class PauseClient(Fault):
-    """A client stands still for longer than its leases, and goes on believing in them."""
+    """Pause of a client, which may resume believing that it holds expired leases."""
 
     name = "pause-client"
     about = "SIGSTOP to a client, for less or more than its leases last"
@@ -32,10 +31,8 @@ class PauseClient(Fault):
     foreign = True
 
     def start(self) -> None:
-        """Stop one where it stands."""
         self.detail = self.random.choice(self.site.clients.working)
         self.site.clients.pause(self.detail)
 
     def stop(self) -> None:
-        """Let it go on."""
         self.site.clients.resume(self.detail)

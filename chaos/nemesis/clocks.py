@@ -1,8 +1,8 @@
-"""Clocks that are wrong.
+"""Clock faults.
 
-A node decides by its monotonic clock alone. It may be up to one in a hundred fast or slow, as far
-as the judges allow (`chaos.checkers.clocks`), and one that jumps ahead, as after the
-machine was suspended, must not make a follower lead. The wall clock decides nothing.
+A node uses only its monotonic clock for decisions, never the wall clock. The checkers allow 1% of
+drift (`chaos.checkers.clocks`). A forward jump, as after a suspend, must not make a follower
+leader.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ import time
 from chaos.nemesis.faulty_nodes import FaultyFault, control_of
 
 RATE = (0.004, 0.008)
-"""How much faster or slower a clock runs: under what the judges allow, for their own rounding."""
+"""Range of the drift; below the checkers' limit to leave a margin for rounding."""
 JUMP = (0.6, 20.0)
-"""Seconds: longer than an election timeout and than most leases of the loads."""
+"""Range of a jump in seconds; exceeds an election timeout and most workload leases."""
 WALL = 7 * 86_400.0
-"""Seconds that a wall clock is off, at most."""
+"""Maximum offset of a wall clock in seconds."""
 
 
 class FastClock(FaultyFault):
-    """A node's monotonic clock runs fast, and goes on rightly in the end from where it came."""
+    """A monotonic clock that runs fast and keeps the gained offset afterwards."""
 
     name = "clock-fast"
     about = "the clock of one node runs 0.4 to 0.8 % fast"
@@ -28,20 +28,18 @@ class FastClock(FaultyFault):
     sign = 1
 
     def start(self) -> None:
-        """Bend it."""
         self.choose(leader=0.7)
         rate = 1 + self.sign * self.random.uniform(*RATE)
         self.control.set_rate(rate)
         self.detail = f"{(rate - 1) * 100:+.2f} %"
 
     def stop(self) -> None:
-        """Right it."""
         if self.nodes:
             self.control.set_rate(1.0)
 
 
 class SlowClock(FastClock):
-    """The same, slow."""
+    """A monotonic clock that runs slow."""
 
     name = "clock-slow"
     about = "the clock of one node runs 0.4 to 0.8 % slow"
@@ -49,10 +47,10 @@ class SlowClock(FastClock):
 
 
 class ClockJump(FaultyFault):
-    """A node's monotonic clock jumps ahead.
+    """A forward jump of one node's monotonic clock.
 
-    A follower must not make an election of it. Of a leader the cluster believes half a second at
-    most (`raftcoord.consensus.rules.clock`), which the judges of leases know (`chaos.checkers.clocks`).
+    A follower must not start an election. On a leader, cluster time gains at most half a second
+    (`raftcoord.consensus.rules.clock`), which the checkers allow for (`chaos.checkers.clocks`).
     """
 
     name = "clock-jump"
@@ -60,27 +58,25 @@ class ClockJump(FaultyFault):
     spans = ((0.2, 1.0),)
 
     def start(self) -> None:
-        """Let it jump."""
         self.choose(leader=0.5)
         seconds = self.random.uniform(*JUMP)
         self.control.jump(seconds)
-        # Behind it: whatever is asked for later was stamped by the clock that had jumped.
+        # Taken after the jump, so that all later requests see the new clock.
         self.at = time.monotonic_ns()
         self.detail = f"{seconds:.1f} s"
 
     def stop(self) -> None:
-        """It stays ahead: it is a clock whose zero means nothing."""
+        """Keep the offset: a monotonic clock has no defined zero."""
 
 
 class WallClock(FaultyFault):
-    """The wall clocks of all nodes are off, each by another time of up to a week."""
+    """A different wall clock offset of up to a week on each node."""
 
     name = "wall-clock"
     about = "the wall clocks of all nodes are wrong by up to a week, each by its own"
     spans = ((0.5, 2.0), (2.0, 10.0))
 
     def start(self) -> None:
-        """Set them."""
         self.nodes = self.site.nodes.ids
         said = []
         for node in self.nodes:
@@ -90,7 +86,7 @@ class WallClock(FaultyFault):
         self.detail = ", ".join(said)
 
     def stop(self) -> None:
-        """Set them right, which is a step too."""
+        """Reset the wall clocks, which is another jump."""
         for node in self.nodes:
             control_of(self.site, node).set_wall(0.0)
 

@@ -1,10 +1,10 @@
-"""What a fault is, and what it works on.
+"""The base class of faults and the interfaces that they act on.
 
-A fault is a small class: `start` does the damage, `stop` undoes it. Both may wait, by `site.wait`
-and `site.rest` only, so that the run goes on looking at its clients and nodes meanwhile. All that
-is random in a fault follows from `pick`, a number of its step in the schedule.
+`start` injects a fault and `stop` heals it. Both may wait only through `testbed.wait` and
+`testbed.sleep`, so that the runner keeps monitoring clients and nodes. All randomness derives from
+`pick`, a number in the schedule step.
 
-The classes are gathered in `chaos.nemesis.table`.
+`chaos.nemesis.table` lists all faults.
 """
 
 from __future__ import annotations
@@ -28,64 +28,64 @@ Span = tuple[float, float]
 
 
 class NotReached(Exception):
-    """The cluster did not get where it should be, in the time it has: a violation."""
+    """Raised when the cluster does not reach an expected state in time; this is a violation."""
 
 
 class CannotInject(Exception):
-    """A fault could not be done, which says nothing about the cluster."""
+    """Raised when a fault cannot be injected; this is not a violation."""
 
 
 class Waiting(Protocol):
-    """How a fault lets time pass. Both raise NotReached where a node ends by itself meanwhile."""
+    """Waiting methods for faults. Both raise NotReached if a node exits unexpectedly."""
 
     def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
-        """Until `reached()`; raises NotReached, with `what`, when the patience is over."""
+        """Wait until `reached()`. Raises NotReached with the message `what` on timeout."""
 
     def rest(self, seconds: float) -> None:
-        """For so many seconds."""
+        """Sleep while monitoring the nodes."""
 
 
 class Network(Protocol):
-    """The links between the members, however they are hurt."""
+    """Control over the links between nodes."""
 
     nodes: tuple[str, ...]
 
     def disturb(self, who: object, rules: Iterable[Rule]) -> object:
-        """Have rules hold until `who` takes them back. Raises CannotInject."""
+        """Apply rules until `heal(owner)` is called. Raises CannotInject."""
 
     def calm(self, who: object) -> object:
-        """Take back what `who` asked for. Raises CannotInject."""
+        """Remove the owner's rules. Raises CannotInject."""
 
     def pairs(self, *nodes: str) -> list[tuple[str, str]]:
-        """All pairs, in both directions, that have one of these nodes; without names, all."""
+        """Return the directed links that touch these nodes, or all links if none are given."""
 
 
 class Crowd(Protocol):
-    """The client processes, as faults see them: each is named and was started by the run."""
+    """Control over the run's client processes, by name."""
 
     @property
     def working(self) -> tuple[str, ...]:
         """The clients that may be hit."""
 
     def kill(self, client: str) -> None:
-        """SIGKILL; another of a new name takes its place at once."""
+        """Kill a client and start a replacement with a new name."""
 
     def pause(self, client: str) -> None:
-        """SIGSTOP."""
+        """Send SIGSTOP."""
 
     def resume(self, client: str) -> None:
-        """SIGCONT, where it still runs."""
+        """Send SIGCONT if the client is still running."""
 
 
 @dataclass
 class Site:
-    """What faults work on.
+    """Everything that faults act on.
 
     Args:
-        folder: scratch room for the faults, of this run only.
-        members: the nodes, to be asked.
-        own: their processes, where the run started them.
-        links: between the nodes, where a fault of the run works on them.
+        folder: scratch folder of this run.
+        members: status queries for the nodes.
+        own: the node processes, if the run started them.
+        links: the network, if the run includes network faults.
     """
 
     folder: Path
@@ -97,7 +97,7 @@ class Site:
 
     @property
     def nodes(self) -> Nodes:
-        """The nodes' processes; `nodes.launch[node]` says how one is started."""
+        """The node processes; `nodes.launch[node]` controls how each is started."""
         assert self.own is not None, "only processes that the run started are touched"
         return self.own
 
@@ -106,11 +106,11 @@ class Site:
         self.waiting.wait(reached, what, seconds)
 
     def rest(self, seconds: float) -> None:
-        """See `Waiting.rest`."""
+        """See `Waiting.sleep`."""
         self.waiting.rest(seconds)
 
     def leader(self) -> str:
-        """The node that leads; waits for one. Raises NotReached."""
+        """Wait for a leader and return it. Raises NotReached."""
         found: list[str] = []
 
         def lead() -> bool:
@@ -122,29 +122,33 @@ class Site:
         return found[-1]
 
     def until_ready(self, *nodes: str) -> None:
-        """Wait until these nodes are ready; without names, all. Raises NotReached."""
+        """Wait until these nodes (by default all) are ready. Raises NotReached."""
         asked = nodes or self.members.ids
         self.wait(lambda: self.members.ready(*asked), f"{', '.join(asked)}: not ready")
 
 
 class Fault(ABC):
-    """A fault.
+    """Base class of all faults.
 
-    Attributes of a class:
-        name: in schedules and histories: small letters and dashes.
-        about: one line for people.
-        needs: what the machine must offer.
-        takes: whether a node is gone for the others meanwhile; of those, one at a time.
-        alone: whether it waits for the cluster itself, so that no other may go on meanwhile.
-        spans: seconds it may last, each a lowest and a highest; the first is the shortest.
-        linked: whether it works on the links between the nodes (`site.links`).
-        proxied: whether it can be done by the link proxy only, not by dropping packets.
-        foreign: whether it can be done to a cluster that is not the run's own.
-        words: what the history calls its begin and its end; `role` is the fault's name there.
+    Class attributes:
+        name: name in schedules and histories; lowercase letters and dashes.
+        description: one line for `--kinds list`.
+        needs: required privileges.
+        default: whether a run without `--kinds` may include it.
+        disables_node: it makes a node unavailable; two such faults never overlap.
+        exclusive: it waits for the cluster itself, so no other fault may overlap it.
+        durations: ranges of its duration in seconds; its first occurrence uses the first.
+        uses_links: it acts on `testbed.links`.
+        needs_proxy: it needs the link proxy; dropping packets is not enough.
+        external: it can be used with an external cluster.
+        events: names of its start and end events in the history.
+        role: role of these events; defaults to `name`.
 
-    Attributes of an object, set by `start`: `nodes`, those that are hit; `detail`; and `at`, when
-    they were, in monotonic ns, where that is not when `start` was called: looking for the leader
-    takes time, in which writes are still accepted.
+    Attributes set by `start`:
+        nodes: the affected nodes.
+        detail: parameters for the report.
+        at: time of the injection in monotonic ns, if later than the call to `start`. Finding the
+            leader takes time, during which writes still succeed.
     """
 
     name: ClassVar[str]
@@ -170,45 +174,46 @@ class Fault(ABC):
 
     @classmethod
     def missing(cls) -> str | None:
-        """Why it cannot be done on this machine; None where it can."""
+        """Return why this machine cannot inject the fault, or None if it can."""
         if cls.needs != "nothing" and os.geteuid() != 0:
             return "it needs root"
         return None
 
     @classmethod
     def prepare(cls, site: Site) -> None:
-        """Called once before the nodes are started for the first time, and only where the run has
-        this kind of fault."""
-        return  # most need nothing
+        """Set up once before the nodes first start, if the run includes this fault."""
+        return
 
     @classmethod
     def clear(cls, site: Site) -> None:
-        """Called once when all nodes are stopped, after `prepare`, however the run ended."""
+        """Undo `prepare` after all nodes have stopped, however the run ended."""
         return
 
     @abstractmethod
     def start(self) -> None:
-        """Do it. Raises NotReached, CannotInject."""
+        """Inject the fault. Raises NotReached or CannotInject."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Undo it, so that the cluster can recover. Raises NotReached, CannotInject."""
+        """Heal the fault so that the cluster can recover. Raises NotReached or CannotInject."""
 
     def give_up(self) -> None:
-        """Called in place of `stop` where the run ends in the midst of it. What lies in the run's
-        own processes and files ends with them, so most have nothing to undo."""
+        """Clean up instead of `stop` if the run ends during the fault.
+
+        Most faults need nothing here, because they end with the run's processes and files.
+        """
         return
 
     def leader(self) -> str:
-        """The leader."""
+        """Wait for a leader and return it."""
         return self.site.leader()
 
     def follower(self) -> str:
-        """One that does not lead, by `pick`."""
+        """Return the follower selected by `pick`."""
         leader = self.leader()
         others = [node for node in self.site.members.ids if node != leader]
         return others[min(int(self.pick * len(others)), len(others) - 1)]
 
     def anyone(self) -> str:
-        """One of the nodes."""
+        """Return a random node."""
         return self.random.choice(self.site.members.ids)

@@ -1,10 +1,10 @@
-"""Runs the product's command line in this interpreter, on a disk and by clocks that can fail.
+"""Runs a node with a disk and clock that the nemesis controls.
 
     python3 -m chaos.nemesis.faulty --control FILE -- serve --config n1.toml
 
-The node is the one that runs without this: only the edges it is given are others, and those ask the
-control file before each operation. It needs no root, and costs nothing measurable while no fault
-is set. What it cannot do is lose what the operating system holds: that needs `chaos.nemesis.fuse`.
+Only the node's `Environment` is replaced; it consults the control file before each operation. This
+needs no root and has no measurable cost while no fault is set. With `--track-unsynced`, the node
+also keeps the undo log that power cuts need.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from chaos.nemesis.unsynced import UnsyncedChanges
 from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
 LOOK = 0.005
-"""Seconds between two looks at the control of a sync that is held up."""
+"""Seconds between polls of the control during a delayed sync."""
 
 
 def _error(number: int, what: str) -> OSError:
@@ -32,7 +32,7 @@ def _error(number: int, what: str) -> OSError:
 
 
 class FaultyFile(RealFile):
-    """A file of the operating system that fails when it is told to."""
+    """A real file with injectable faults."""
 
     def __init__(
         self, path: str, create: bool, control: Control, unsynced: UnsyncedChanges | None = None
@@ -60,7 +60,7 @@ class FaultyFile(RealFile):
                 super().write_durable(offset, data)
             return
         self._grow(offset + len(data))
-        # As a failed fsync leaves it: written, and nobody knows whether durable.
+        # Mimic a failed fsync: the data is written but may not be durable.
         with self._writing(offset, offset + len(data)):
             os.pwrite(self._fd, data, offset)
         self.sync()
@@ -102,7 +102,7 @@ class FaultyFile(RealFile):
 
 
 def hold_up(control: Control, place: int) -> None:
-    """What a sync meets before it is done. Raises OSError where it fails."""
+    """Delay a sync or raise OSError, as set in the control."""
     begun = time.monotonic()
     delay = control.sync_delay(place)
     while control.armed and time.monotonic() - begun < delay:
@@ -113,7 +113,7 @@ def hold_up(control: Control, place: int) -> None:
 
 
 class FaultyDisk(RealDisk):
-    """The file system of the operating system, failing when it is told to."""
+    """The real file system with injectable faults."""
 
     def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
         super().__init__()
@@ -148,7 +148,7 @@ class FaultyDisk(RealDisk):
 
 
 class FaultyEdges(RealEnvironment):
-    """The edges of a real process with a disk that can fail and a clock that can be wrong."""
+    """The real environment with a faulty disk and clock."""
 
     def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
         super().__init__()
@@ -166,7 +166,7 @@ class FaultyEdges(RealEnvironment):
         return self._shown + (now - self._true) * self._rate
 
     def _turn(self, now: float) -> None:
-        """The control says something new of the clock: go on from here, so that it never falls."""
+        """Apply new clock settings from the current reading on, keeping the clock monotonic."""
         fields = self._fields
         self._shown += (now - self._true) * self._rate
         self._true = now
@@ -177,10 +177,10 @@ class FaultyEdges(RealEnvironment):
 
 
 def bend_wall_clock(control: Control) -> None:
-    """Put this interpreter's wall clock off by what the control says.
+    """Offset this interpreter's wall clock as set in the control.
 
-    `time.time`, `time.time_ns`, and `gmtime` and `localtime` of now; what asks the operating system
-    without them (`datetime.now`, a library in C) sees the right time.
+    This affects `time.time`, `time.time_ns`, `time.gmtime` and `time.localtime`. `datetime.now` and
+    C libraries still see the real time.
     """
     fields = control.fields
     seconds, nanoseconds = time.time, time.time_ns
@@ -202,7 +202,7 @@ def bend_wall_clock(control: Control) -> None:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run the product; its exit code."""
+    """Run the raftcoord command line and return its exit code."""
     border = argv.index("--") if "--" in argv else len(argv)
     parser = argparse.ArgumentParser(
         prog="python3 -m chaos.nemesis.faulty",
@@ -218,7 +218,7 @@ def main(argv: Sequence[str]) -> int:
         parser.error(str(error))
     bend_wall_clock(control)
 
-    # Behind the wall clock: who imports `time.time` by name gets the one that is bent.
+    # Import after patching, so that `from time import time` gets the skewed clock.
     from raftcoord import cli
     from raftcoord.server import process
 

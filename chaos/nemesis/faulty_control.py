@@ -1,8 +1,6 @@
-"""A small shared file through which a nemesis tells a process how its disk and clock are to fail.
+"""Shared memory through which the nemesis controls a faulty node's disk and clock.
 
-The nemesis writes, the process reads: both map the same page, so that asking costs a load from
-memory. Two kinds of processes ask: a node that runs under `chaos.nemesis.faulty`, and the file
-system of `chaos.nemesis.fuse`.
+Both processes map the same page of a file, so checking for a fault costs one memory load.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ class _Fields(ctypes.Structure):
 
 
 def place_of(path: str) -> int:
-    """JOURNAL, SNAPSHOTS or OTHER: which of a node's files a path names."""
+    """Classify a path as JOURNAL, SNAPSHOTS or OTHER."""
     name = os.path.basename(path)
     if name.startswith("journal"):
         return JOURNAL
@@ -55,15 +53,10 @@ def place_of(path: str) -> int:
 
 
 class Control:
-    """One process's control. With nothing set, the process works as if it were not there.
-
-    Attributes:
-        armed: whether any fault of the disk is set; the only thing asked while there is none.
-        hits: how many operations were hit since the last `clear`.
-    """
+    """Fault settings of one node. With no fault set, the node behaves normally."""
 
     def __init__(self, file: Path, *, create: bool = False) -> None:
-        """Map the file. Raises OSError, and ValueError where it is no control."""
+        """Map the file. Raises OSError, or ValueError if it is not a control file."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         descriptor = os.open(file, flags, 0o600)
         try:
@@ -83,49 +76,48 @@ class Control:
         if self.fields.magic != _MAGIC:
             raise ValueError(f"{file} is no control of faults")
 
-    # What a nemesis says.
+    # Called by the nemesis.
 
     def fail_syncs(
         self, error: int = errno.EIO, *, times: int = UNLIMITED, where: int = EVERYWHERE
     ) -> None:
-        """Syncs of files in `where` fail, the next `times` of them."""
+        """Fail the next `times` syncs of the files in `where`."""
         self.fields.where = where
         self.fields.sync_times = times
         self.fields.sync_errno = error
         self.fields.armed = 1
 
     def slow_syncs(self, seconds: float, *, where: int = EVERYWHERE) -> None:
-        """Each sync takes that much longer; one that is under way when this ends, ends too."""
+        """Delay each sync. `clear` also ends a delay in progress."""
         self.fields.where = where
         self.fields.sync_delay = seconds
         self.fields.armed = 1
 
     def stall_syncs(self, *, where: int = EVERYWHERE) -> None:
-        """No sync ends until `clear`."""
+        """Block syncs until `clear`."""
         self.fields.where = where
         self.fields.stalled = 1
         self.fields.armed = 1
 
     def fail_reads(self, error: int = errno.EIO, *, where: int = EVERYWHERE) -> None:
-        """Reads fail."""
         self.fields.where = where
         self.fields.read_errno = error
         self.fields.armed = 1
 
     def flip_reads(self, seed: int, *, times: int = UNLIMITED, where: int = EVERYWHERE) -> None:
-        """One bit of what is read is another one, in the next `times` reads that hold something."""
+        """Flip one bit in each of the next `times` reads that return non-zero data."""
         self.fields.where = where
         self.fields.flip_seed = seed
         self.fields.flip_times = times
         self.fields.armed = 1
 
     def limit_room(self, room: int) -> None:
-        """Files may grow by that many bytes together; then there is no space (ENOSPC)."""
+        """Fail with ENOSPC once files have grown by `space` bytes in total."""
         self.fields.room = room
         self.fields.armed = 1
 
     def clear(self) -> None:
-        """No fault of the disk; what waits for it goes on. The clocks stay as they are."""
+        """Remove all disk faults and release blocked syncs. Clocks are unaffected."""
         fields = self.fields
         fields.armed = 0
         fields.where = EVERYWHERE
@@ -136,34 +128,34 @@ class Control:
         fields.room = UNLIMITED
 
     def set_rate(self, rate: float) -> None:
-        """The monotonic clock runs `rate` times as fast from now on; 1 is right."""
+        """Set the speed of the monotonic clock; 1 is normal."""
         self.fields.rate = rate
         self.fields.clock += 1
 
     def jump(self, seconds: float) -> None:
-        """The monotonic clock goes ahead by that much, once."""
+        """Advance the monotonic clock once."""
         self.fields.jump = seconds
         self.fields.jumps += 1
         self.fields.clock += 1
 
     def set_wall(self, seconds: float) -> None:
-        """The wall clock is off by that much; below 0 it is late."""
+        """Set the wall clock's offset; a negative one sets it back."""
         self.fields.wall = seconds
 
-    # What the process asks, where `armed`.
+    # Called by the node.
 
     @property
     def armed(self) -> bool:
-        """Whether any fault of the disk is set."""
+        """Whether any disk fault is set. If not, the node reads no other disk setting."""
         return bool(self.fields.armed)
 
     @property
     def hits(self) -> int:
-        """How many operations were hit since the last `clear`."""
+        """Number of operations affected since the last `clear`."""
         return int(self.fields.hits)
 
     def sync_error(self, place: int) -> int:
-        """The error number with which a sync of that place fails now; 0 where it does not."""
+        """Return the errno with which a sync fails now, or 0."""
         fields = self.fields
         if not fields.sync_errno or not fields.where & place or not fields.sync_times:
             return 0
@@ -173,7 +165,7 @@ class Control:
         return int(fields.sync_errno)
 
     def sync_delay(self, place: int) -> float:
-        """Seconds that a sync of that place takes longer; infinite where it is stalled."""
+        """Return the delay of a sync in seconds; infinite if stalled."""
         fields = self.fields
         if not fields.where & place:
             return 0.0
@@ -182,7 +174,7 @@ class Control:
         return delay
 
     def read_error(self, place: int) -> int:
-        """The error number with which a read of that place fails; 0 where it does not."""
+        """Return the errno with which a read fails, or 0."""
         fields = self.fields
         if not fields.read_errno or not fields.where & place:
             return 0
@@ -190,7 +182,7 @@ class Control:
         return int(fields.read_errno)
 
     def flipped(self, place: int, data: bytes) -> bytes:
-        """What is read of that place instead of `data`: other by a bit, or the same."""
+        """Return `data`, with one bit flipped if that fault is set."""
         fields = self.fields
         written = len(data.rstrip(b"\0"))
         if not fields.flip_times or not fields.where & place or not written:
@@ -204,7 +196,7 @@ class Control:
         return bytes(changed)
 
     def take_room(self, count: int) -> bool:
-        """Use `count` bytes of the room that is left; False where there are not as many."""
+        """Consume `count` bytes of free space; return False if there is not enough."""
         fields = self.fields
         if fields.room == UNLIMITED or count <= 0:
             return True

@@ -1,4 +1,4 @@
-"""Nodes of a run that are started under `chaos.nemesis.faulty`, and the words they end with."""
+"""Starts nodes under the faulty wrapper and defines the base class of faults that use it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from cluster.member import last_line
 from cluster.up import PROGRAM
 
 PRODUCT = ["-m", "raftcoord"]
-"""The end of a program that runs the product's own command line."""
+"""Last arguments of a command that runs raftcoord itself."""
 
 
 def wrap(site: Site) -> None:
-    """Have all nodes start under `faulty` from now on, each with a control of its own.
+    """Make all nodes start under the wrapper, each with its own control file.
 
-    Raises CannotInject where the nodes run another program than the product's.
+    Raises CannotInject if the nodes run a program other than raftcoord.
     """
     for node, launch in site.nodes.launch.items():
         file = _file(site, node)
@@ -37,7 +37,7 @@ def wrap(site: Site) -> None:
 
 
 def control_of(site: Site, node: str) -> Control:
-    """The control of a node that was wrapped."""
+    """Return the control of a wrapped node."""
     return _opened(_file(site, node))
 
 
@@ -51,7 +51,7 @@ def _opened(file: Path) -> Control:
 
 
 def add_flags(site: Site, **flags: int) -> None:
-    """Start nodes with these flags of `serve`, where they do not have them yet."""
+    """Add `serve` flags to all nodes, unless already present."""
     for launch in site.nodes.launch.values():
         for name, value in flags.items():
             flag = f"--{name.replace('_', '-')}"
@@ -60,7 +60,7 @@ def add_flags(site: Site, **flags: int) -> None:
 
 
 def other_program() -> str | None:
-    """Why the nodes cannot be wrapped: they run another program than the product's."""
+    """Return an error message if the nodes run a program that cannot be wrapped."""
     program = shlex.split(os.environ.get(PROGRAM, ""))
     if not program or program[-2:] == PRODUCT:
         return None
@@ -68,54 +68,52 @@ def other_program() -> str | None:
 
 
 class FaultyFault(Fault):
-    """A fault of one node that runs under `faulty`. `ends`: whether the node ends by it."""
+    """A disk or clock fault of a wrapped node. `fatal` is true if it makes the node exit."""
 
     ends: ClassVar[bool] = False
 
     @classmethod
     def missing(cls) -> str | None:
-        """Why it cannot be done with these nodes."""
         return other_program()
 
     @classmethod
     def prepare(cls, site: Site) -> None:
-        """Wrap the nodes."""
         wrap(site)
 
     @property
     def node(self) -> str:
-        """The one that is hit."""
+        """The affected node."""
         return self.nodes[0]
 
     @property
     def control(self) -> Control:
-        """What its disk and clock obey."""
+        """The affected node's control."""
         return control_of(self.site, self.node)
 
     def stop(self) -> None:
-        """No fault any more; a node that ended by it starts again."""
+        """Clear the fault and restart the node if the fault made it exit."""
         if not self.nodes:
-            return  # it was never begun
+            return  # never started
         self.control.clear()
         if self.ends and not self.site.nodes.running(self.node):
             self.site.nodes.start(self.node)
 
     def give_up(self) -> None:
-        """A node whose disk answers nothing could not end either."""
+        """Clear the fault, because a node with a stalled disk cannot shut down."""
         for node in self.nodes:
             control_of(self.site, node).clear()
 
     def choose(self, *, leader: float) -> str:
-        """Hit one node: the leader with that probability, else a follower."""
+        """Select the target: the leader with probability `leader`, otherwise a follower."""
         node = self.leader() if self.random.random() < leader else self.follower()
         self.nodes = (node,)
         self.at = time.monotonic_ns()
         return node
 
     def until_ended(self, *reasons: str) -> None:
-        """Wait until the node's process ended by itself, and check its last words.
+        """Wait for the node to exit with one of `reasons` in its last log line.
 
-        Raises NotReached where it does not end, or says none of `reasons`.
+        Raises NotReached otherwise.
         """
         node = self.node
         self.site.wait(lambda: not self.site.nodes.running(node), f"{node} did not end")

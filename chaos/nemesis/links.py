@@ -1,4 +1,4 @@
-"""The links between the members, as the runner sees them: it sets rules, the proxy obeys."""
+"""The runner's interface to the link proxy."""
 
 from __future__ import annotations
 
@@ -17,22 +17,21 @@ from cluster.environment import ROOT
 from cluster.member import last_line
 
 PATIENCE = 10.0
-"""Seconds within which the proxy answers."""
+"""Response timeout of the proxy in seconds."""
 Pair = tuple[str, str]
 
 
 class LinksFailed(Exception):
-    """The proxy is gone or silent, which says nothing about the cluster."""
+    """Raised when the proxy has exited or does not respond; this is not a violation."""
 
 
 class Links:
-    """The proxy's process, and what every disturbance asks of it.
+    """The proxy process and the rules of all active faults.
 
     Args:
-        ports: node → (the port that its peers call, the port where it listens).
-        log: takes what the proxy has to complain about.
-        words: node → an argument that its process alone is started with; needed where they speak
-            TLS.
+        ports: for each node, the port that its peers dial and the port that it listens on.
+        log: file for the proxy's stderr.
+        markers: for each node, a command-line argument unique to its process; needed with TLS.
     """
 
     def __init__(
@@ -49,7 +48,7 @@ class Links:
         self._asked: dict[object, tuple[Rule, ...]] = {}
 
     def start(self) -> None:
-        """Start the proxy, and wait until it takes calls. Raises OSError, LinksFailed."""
+        """Start the proxy and wait until it listens. Raises OSError or LinksFailed."""
         with self._log.open("ab") as out:
             self._process = subprocess.Popen(
                 proxy.program(),
@@ -62,7 +61,6 @@ class Links:
         self._say(self._table)
 
     def stop(self) -> None:
-        """End the proxy."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -77,17 +75,17 @@ class Links:
             process.wait()
 
     def kill_now(self) -> None:
-        """SIGKILL, without waiting; safe in a signal handler."""
+        """Kill the proxy without waiting; safe in a signal handler."""
         if self._process is not None and self._process.returncode is None:
             self._process.kill()
 
     def disturb(self, who: object, rules: Iterable[Rule]) -> Counters:
-        """Add rules; `who` takes them back with `calm`. Those of several add up."""
+        """Apply rules until `heal(owner)` is called. Rules of different owners add up."""
         self._asked[who] = tuple(rules)
         return self._put()
 
     def calm(self, who: object) -> Counters:
-        """Take back what `who` asked for."""
+        """Remove the owner's rules."""
         self._asked.pop(who, None)
         return self._put()
 
@@ -96,11 +94,11 @@ class Links:
         return self._put(tuple(pairs))
 
     def counters(self) -> Counters:
-        """What passed so far."""
+        """Return the traffic counters."""
         return self._put()
 
     def pairs(self, *nodes: str) -> list[Pair]:
-        """All pairs, in both directions, that have one of these nodes; without names, all."""
+        """Return the directed links that touch these nodes, or all links if none are given."""
         both = itertools.permutations(self.nodes, 2)
         return [pair for pair in both if not nodes or set(pair) & set(nodes)]
 

@@ -1,4 +1,4 @@
-"""What the nodes of a cluster say of themselves, whoever started them."""
+"""Status queries for the nodes of a local or external cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.doors import OPEN, Door
 
 @dataclass(frozen=True)
 class Said:
-    """What a node says of itself; `role` as in /v1/status."""
+    """Selected fields of /v1/status."""
 
     role: str
     term: int
@@ -22,8 +22,12 @@ class Said:
 
 
 class Members:
-    """Nodes that can be asked. `addresses`: node → "host:port" for callers; `door`: how they are
-    spoken to."""
+    """The nodes of a cluster.
+
+    Args:
+        addresses: each node's client address as "host:port".
+        connect: connection options.
+    """
 
     def __init__(self, addresses: Mapping[str, str], door: Door = OPEN) -> None:
         self.door = door
@@ -31,11 +35,11 @@ class Members:
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """The nodes, in their order."""
+        """The node ids, in order."""
         return tuple(self.addresses)
 
     def said(self, node: str, timeout: float = 1.0) -> Said | None:
-        """What the node says of itself now; None where it does not answer."""
+        """Return the node's status, or None if it does not respond."""
         status = status_of(self.addresses[node], timeout, self.door)
         try:
             return Said(
@@ -48,12 +52,12 @@ class Members:
             return None
 
     def ready(self, *nodes: str) -> bool:
-        """Whether these nodes say that they are ready; without names, all."""
+        """Return whether these nodes (by default all) are ready."""
         said = (self.said(node) for node in nodes or self.ids)
         return all(what is not None and what.ready for what in said)
 
     def leader(self) -> str | None:
-        """The node that calls itself leader, of two the one of the higher term."""
+        """Return the ready leader with the highest term, if any."""
         said = {node: self.said(node) for node in self.ids}
         leading = [
             (what.term, node)
@@ -64,7 +68,7 @@ class Members:
 
 
 def status_of(address: str, timeout: float, door: Door = OPEN) -> dict[str, Any]:
-    """The body of /v1/status at "host:port"; empty where there is none."""
+    """Return the body of /v1/status at "host:port", or an empty dict on failure."""
     connection = door.connection(address, timeout)
     try:
         connection.request("GET", "/v1/status")

@@ -1,7 +1,6 @@
-"""The cluster under test: its node processes.
+"""The node processes of the cluster under test.
 
-Only processes that were started here are ever signalled; each is a child that was not waited for
-yet, so that its number cannot be another's.
+Only unreaped child processes are signalled, so a process id cannot have been reused.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ __all__ = ["Launch", "Nodes", "Said"]
 
 @dataclass
 class Launch:
-    """How one node's process is started; a fault changes it for the starts that come.
+    """A node's command line. Faults may change it for later starts.
 
     Args:
-        program: what runs the node, before `serve --config …`.
-        before: words in front of all, as `["ip", "netns", "exec", "n1"]`.
-        environment: variables on top of the run's own.
-        flags: of `serve`; they win over the configuration's file.
-        data: the folder of its data, where it is not the configuration's.
+        program: command that runs the node, without `serve --config …`.
+        before: command prefix, such as `["ip", "netns", "exec", "n1"]`.
+        environment: additional environment variables.
+        flags: `serve` flags, which override the configuration file.
+        data: data folder, if different from the configured one.
     """
 
     program: list[str]
@@ -46,7 +45,7 @@ class Launch:
     data: Path | None = None
 
     def command(self, serve: list[str]) -> list[str]:
-        """The whole command, of the words behind the program."""
+        """Return the full command for these `serve` arguments."""
         variables = [f"{name}={value}" for name, value in self.environment.items()]
         env = ["env", *variables] if variables else []
         moved = [] if self.data is None else ["--data", str(self.data)]
@@ -55,7 +54,7 @@ class Launch:
 
 @dataclass(frozen=True)
 class _Moved(NodePlace):
-    """A place whose data lies elsewhere."""
+    """A node location with a different data folder."""
 
     elsewhere: Path = Path()
 
@@ -65,14 +64,15 @@ class _Moved(NodePlace):
 
 
 class Nodes(Members):
-    """The nodes of a data folder that is prepared and held.
+    """The node processes of a prepared and locked data folder.
 
     Args:
-        program: what runs a node, before `serve --config …`.
-        addresses: node → "host:port" for callers, where that is not the folder's.
-        door: how they are spoken to.
+        program: command that runs a node, without `serve --config …`.
+        addresses: client addresses as "host:port", if different from the folder's.
+        connect: connection options.
 
-    `launch`: node → how it is started.
+    Attributes:
+        launch: each node's command line.
     """
 
     def __init__(
@@ -92,23 +92,23 @@ class Nodes(Members):
 
     @property
     def ports(self) -> dict[str, int]:
-        """Node → its port for callers."""
+        """Each node's client port."""
         return {node: place.port for node, place in self._places.items()}
 
     def place(self, node: str) -> NodePlace:
-        """Its files and ports."""
+        """Return the node's paths and ports."""
         place, elsewhere = self._places[node], self.launch[node].data
         if elsewhere is None:
             return place
         return _Moved(place.number, place.folder, place.port, place.secure, elsewhere)
 
     def pid(self, node: str) -> int | None:
-        """Its process, where one was started that nobody waited for yet."""
+        """Return the node's process id, or None if it has been reaped or never started."""
         process = self._processes.get(node)
         return None if process is None else process.pid
 
     def start(self, *nodes: str) -> None:
-        """Start their processes. Raises OSError, and cluster.problem.Problem for lost data."""
+        """Start nodes. Raises OSError, or cluster.problem.Problem if data is missing."""
         for node in nodes:
             place = self.place(node)
             serve = ["serve", "--config", str(place.config), *self._folder.start_flags(place)]
@@ -116,7 +116,7 @@ class Nodes(Members):
             self._processes[node] = spawn(self.launch[node].command(serve), ROOT, place.log)
 
     def kill(self, *nodes: str) -> int:
-        """SIGKILL, to all before any is waited for; when all were sent, in monotonic ns."""
+        """Send SIGKILL to all nodes before reaping any; return that time in monotonic ns."""
         processes = [self._processes.pop(node) for node in nodes if node in self._processes]
         for process in processes:
             process.send_signal(signal.SIGKILL)
@@ -126,33 +126,32 @@ class Nodes(Members):
         return killed
 
     def kill_now(self) -> None:
-        """SIGKILL to all that run, without waiting; safe in a signal handler."""
+        """Kill all nodes without waiting; safe in a signal handler."""
         for process in self._processes.values():
             if process.returncode is None:
                 process.send_signal(signal.SIGKILL)
 
     def pause(self, *nodes: str) -> None:
-        """SIGSTOP."""
+        """Send SIGSTOP."""
         for node in nodes:
             self._processes[node].send_signal(signal.SIGSTOP)
 
     def resume(self, *nodes: str) -> None:
-        """SIGCONT, to those that still run."""
+        """Send SIGCONT to those that are still running."""
         for node in nodes:
             if node in self._processes and self._processes[node].poll() is None:
                 self._processes[node].send_signal(signal.SIGCONT)
 
     def expect_end(self, *nodes: str) -> None:
-        """These may end by themselves until they are started anew."""
+        """Allow these nodes to exit until their next start."""
         self._may_end.update(nodes)
 
     def running(self, node: str) -> bool:
-        """Whether its process runs."""
         process = self._processes.get(node)
         return process is not None and process.poll() is None
 
     def ended(self) -> dict[str, int]:
-        """Node → return code, of those whose process ended by itself and should not have."""
+        """Return the exit code of each node that exited unexpectedly."""
         codes = {node: process.poll() for node, process in self._processes.items()}
         return {
             node: code
@@ -161,11 +160,7 @@ class Nodes(Members):
         }
 
     def stop(self, *nodes: str, patience: float = STOP_PATIENCE) -> None:
-        """Stop these cleanly, without names all; kill those that do not stop.
-
-        Args:
-            patience: seconds that all of them together have.
-        """
+        """Stop these nodes (by default all), killing any left after `timeout` seconds."""
         asked = nodes or tuple(self._processes)
         processes = {
             node: process
@@ -174,7 +169,7 @@ class Nodes(Members):
         }
         for process in processes.values():
             process.send_signal(signal.SIGTERM)
-            # One that a fault has paused hears it only when it goes on.
+            # A paused process handles SIGTERM only after it resumes.
             process.send_signal(signal.SIGCONT)
         until = time.monotonic() + patience
         for process in processes.values():
@@ -183,14 +178,13 @@ class Nodes(Members):
         self.kill(*asked)
 
     def set_aside(self, node: str) -> None:
-        """Take the data of a node that does not run away for good: it is to come back empty, by
-        the documented way (`serve --join`)."""
+        """Delete a stopped node's data, so that it next starts with `serve --join`."""
         aside = self._folder.begin_rejoin(self.place(node))
         if aside is not None:
             shutil.rmtree(aside)
 
     def note_joined(self, node: str) -> bool:
-        """Whether a node that came back empty is a voter again; from then on it starts as any."""
+        """Return whether a wiped node is a voter again; if so, later starts omit --join."""
         said = self.said(node)
         if said is None or not said.ready or said.role not in ("leader", "follower"):
             return False

@@ -10,9 +10,9 @@ from chaos.nemesis.fault import Fault, Span
 BLINK: Span = (0.05, 0.4)
 """Shorter than an election timeout (0.5 to 1 s)."""
 ELECTION: Span = (1.2, 2.5)
-"""Longer than one: another leads meanwhile."""
+"""Longer than an election timeout, so another node becomes leader."""
 LEASES: Span = (5.0, 7.0)
-"""Longer than the leases of the loads' locks and sessions."""
+"""Longer than the workloads' lock and session leases."""
 
 
 class _Pause(Fault):
@@ -20,50 +20,44 @@ class _Pause(Fault):
     spans: ClassVar[tuple[Span, ...]] = (ELECTION, BLINK, LEASES)
 
     def start(self) -> None:
-        """Stop it where it stands."""
         self.nodes = self.victims()
         self.site.nodes.pause(*self.nodes)
         self.at = time.monotonic_ns()
 
     def stop(self) -> None:
-        """Let it go on as if nothing had been."""
         self.site.nodes.resume(*self.nodes)
 
     def victims(self) -> tuple[str, ...]:
-        """Whom it hits."""
+        """Return the nodes to pause."""
         raise AssertionError
 
 
 class PauseLeader(_Pause):
-    """The leader stands still, and wakes as one who believes that it leads."""
+    """Pause of the leader, which resumes believing that it still leads."""
 
     name = "pause-leader"
     about = "SIGSTOP to the leader, for less or more than an election timeout, or than leases"
 
     def victims(self) -> tuple[str, ...]:
-        """The leader."""
         return (self.leader(),)
 
 
 class PauseFollower(_Pause):
-    """A follower stands still."""
-
     name = "pause-follower"
     about = "SIGSTOP to a follower, for as long"
 
     def victims(self) -> tuple[str, ...]:
-        """One follower."""
         return (self.follower(),)
 
 
 class PauseAll(_Pause):
-    """All stand still: cluster time does, too."""
+    """Pause of all nodes, which also stops cluster time."""
 
     name = "pause-all"
     about = "SIGSTOP to all nodes"
     spans = (BLINK, ELECTION)
 
     def victims(self) -> tuple[str, ...]:
-        """All, when somebody led them."""
+        """Return all nodes, once there is a leader."""
         self.leader()
         return self.site.nodes.ids

@@ -1,16 +1,15 @@
-"""The link proxy: all that members say to each other passes here, and can be held, slowed, broken.
+"""The link proxy, which relays all peer traffic and can hold, delay or reset it.
 
-    member a ── its peers' configured addresses ──► proxy ──► the port where member b listens
+    node a ── configured peer address of b ──► proxy ──► port on which b listens
 
-It runs as a process of its own (`python -m chaos.nemesis.proxy`), so that a busy runner slows no
-link. Its first line of stdin is a `Table`; each later one is a `Change`, answered by one line with
-`Counters`. When stdin ends, it ends.
+It is a separate process (`python -m chaos.nemesis.proxy`), so a busy runner does not slow the
+links. It reads a `ProxyConfig` line from stdin, then `Change` lines, and responds to each with
+`Counters`. It exits when stdin closes.
 
-Who calls is read from the first bytes of the handshake, which name the caller; where those are
-TLS's, the kernel is asked. Nothing else of what passes is looked at. A direction that is held reads
-on until LIMIT bytes wait and then no more, as a network that swallows packets looks to the two
-kernels: nobody is told, and what waits arrives late when the network heals. A call made meanwhile
-is answered by nobody until then.
+The first bytes of the handshake identify the dialling node; with TLS, the proxy finds its process
+in proc(5) instead. It inspects nothing else. A held direction buffers up to LIMIT bytes and then
+stops reading. To both kernels this looks like packet loss: there is no error, and the data arrives
+late when the link heals. New connections get no response until then.
 """
 
 from __future__ import annotations
@@ -30,15 +29,17 @@ HOST = "127.0.0.1"
 HELLO = len(Hello("c", "n", "t", 0, 0, b"").pack())
 """Bytes of the first part of a handshake."""
 TLS = b"\x16"
-"""With which what is encrypted begins (RFC 8446, §5.1: a record of the handshake)."""
+"""First byte of a TLS connection: a handshake record (RFC 8446, §5.1)."""
 
 __all__ = ["LIMIT", "Change", "Counters", "Rule", "Table"]
 
 
 class Table(Struct, frozen=True):
-    """Node → (the port that its peers call, the port where it listens).
+    """Configuration of the proxy.
 
-    words: node → an argument that its process alone is started with.
+    Args:
+        nodes: for each node, the port that its peers dial and the port that it listens on.
+        markers: for each node, a command-line argument unique to its process.
     """
 
     nodes: dict[str, tuple[int, int]]
@@ -47,11 +48,11 @@ class Table(Struct, frozen=True):
 
 
 class Change(Struct, frozen=True):
-    """What holds from now on, in place of all that held; and links to be broken now.
+    """A command that replaces all rules and may reset connections.
 
     Args:
-        rules: one for a pair at most.
-        broken: pairs of nodes whose connections are reset, whoever called.
+        rules: at most one per directed link.
+        broken: pairs of nodes to disconnect now, whichever side dialled.
     """
 
     rules: tuple[Rule, ...] = ()
@@ -59,7 +60,7 @@ class Change(Struct, frozen=True):
 
 
 class Caller(asyncio.Protocol):
-    """A call until it has said who calls; then its link takes over."""
+    """A connection from a node not yet identified; a `Link` then takes over."""
 
     def __init__(self, proxy: Proxy, target: str) -> None:
         self._proxy = proxy
@@ -68,12 +69,10 @@ class Caller(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A member calls."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
 
     def data_received(self, data: bytes) -> None:
-        """The first bytes."""
         self._said += data
         transport = self._transport
         assert transport is not None
@@ -102,25 +101,25 @@ class Proxy:
         self._storms: dict[Rule, asyncio.TimerHandle] = {}
 
     async def listen(self) -> None:
-        """Take calls for all nodes. Raises OSError."""
+        """Listen on the peer ports of all nodes. Raises OSError."""
         loop = asyncio.get_running_loop()
         for node, (port, _) in self._table.nodes.items():
             await loop.create_server(lambda node=node: Caller(self, node), HOST, port)  # type: ignore[misc]
 
     def who_calls(self, transport: asyncio.Transport) -> str | None:
-        """The node whose process is at the other end; None where it is gone."""
+        """Return the node at the other end, or None if its process has exited."""
         port = transport.get_extra_info("peername")[1]
         return who_calls(port, transport.get_extra_info("sockname")[1], self._table.words)
 
     def link(self, transport: asyncio.Transport, source: str, target: str, said: bytes) -> None:
-        """A call has said who calls."""
+        """Start relaying an identified connection."""
         port = self._table.nodes[target][1]
         link = Link(self._rules, source, target, (HOST, port), self._links.discard)
         self._links.add(link)
         link.begin(transport, said)
 
     def change(self, change: Change) -> Counters:
-        """Put other rules in force."""
+        """Replace the rules."""
         self._rules.set(change.rules)
         for pair in change.broken:
             self._break(pair)
@@ -164,7 +163,7 @@ def _answer(counters: Counters) -> None:
 
 
 def program() -> list[str]:
-    """The command that runs it; the working folder is the project's."""
+    """Return the command that runs the proxy from the project's root folder."""
     return [sys.executable, "-m", "chaos.nemesis.proxy"]
 
 

@@ -1,4 +1,4 @@
-"""One connection through the link proxy: two directions, each with the rule of its pair."""
+"""Relays one proxied connection, applying a separate rule to each direction."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from random import Random
 from msgspec import Struct
 
 LIMIT = 1 << 20
-"""Bytes of one direction that wait in the proxy; then its sender has to wait."""
+"""Bytes buffered per direction before the proxy stops reading."""
 RETRANSMISSION = 0.2
-"""Seconds until what was lost is sent again, as Linux's TCP has it at the least; then doubled."""
+"""Initial retransmission timeout in seconds (the minimum of Linux TCP); doubles on each loss."""
 GIVEN_UP = 2.0
-"""Nothing is lost again that waited this long: more would be a cut."""
+"""Retransmission timeout at which losses stop; more would amount to a partition."""
 _RESET = struct.pack("ii", 1, 0)
 
 
 class Rule(Struct, frozen=True):
-    """What happens to what `source` sends to `target`, on connections called from either side.
+    """Treatment of traffic from `source` to `target`, whichever side dialled.
 
     Args:
-        hold: nothing arrives, until it may again.
-        delay, jitter: seconds that all takes longer, and at most so many more at random.
-        loss: share of pieces that are lost and sent again after RETRANSMISSION; what follows
-            waits, as on TCP.
-        reset: share of pieces at which the connection is reset instead.
-        storm: seconds between two resets of all connections of the pair; 0: none.
+        hold: deliver nothing until the rule is removed.
+        delay: added latency in seconds.
+        jitter: maximum additional random latency in seconds.
+        loss: fraction of chunks that are lost and retransmitted; later data waits, as in TCP.
+        reset: fraction of chunks that reset the connection.
+        storm: seconds between resets of all connections of the pair; 0 disables this.
     """
 
     source: str
@@ -43,7 +43,7 @@ class Rule(Struct, frozen=True):
 
 
 class Counters(Struct):
-    """What passed: connections, resets, pieces, bytes; and pieces held, delayed or lost."""
+    """Traffic counters. `affected` counts chunks that were held, delayed or lost."""
 
     connections: int = 0
     resets: int = 0
@@ -53,7 +53,7 @@ class Counters(Struct):
 
 
 class Rules:
-    """The rules in force, and what is random in them."""
+    """The active rules and their source of randomness."""
 
     def __init__(self, seed: str) -> None:
         self.random = Random(seed)
@@ -61,11 +61,11 @@ class Rules:
         self._rules: dict[tuple[str, str], Rule] = {}
 
     def set(self, rules: Iterable[Rule]) -> None:
-        """Only these from now on."""
+        """Replace all rules."""
         self._rules = {(rule.source, rule.target): rule for rule in rules}
 
     def of(self, source: str, target: str) -> Rule | None:
-        """The rule for what one sends to the other."""
+        """Return the rule for traffic from `source` to `target`."""
         return self._rules.get((source, target))
 
 
@@ -79,7 +79,6 @@ class Side(asyncio.Protocol):
         self._link = link
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The target took the call."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         if self._link.over:
@@ -87,26 +86,22 @@ class Side(asyncio.Protocol):
         self._link.pump()
 
     def data_received(self, data: bytes) -> None:
-        """A piece."""
         self._link.feed(self, data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Its member is gone from it."""
         self.gone = True
         self._link.pump()
 
     def pause_writing(self) -> None:
-        """Its member does not read as fast as the other one writes."""
         self.congested = True
         self._link.pump()
 
     def resume_writing(self) -> None:
-        """It does again."""
         self.congested = False
         self._link.pump()
 
     def reset(self) -> None:
-        """End it as a broken network does: without a farewell."""
+        """Close the connection with a TCP reset."""
         if self.transport is None:
             return
         wire = self.transport.get_extra_info("socket")
@@ -116,7 +111,7 @@ class Side(asyncio.Protocol):
 
 
 class Way:
-    """One direction of a link: what waits in it."""
+    """Queued data of one direction of a link."""
 
     def __init__(self, rules: Rules, source: str, target: str) -> None:
         self.pieces: deque[tuple[float, bytes]] = deque()
@@ -127,11 +122,10 @@ class Way:
         self._last = 0.0
 
     def rule(self) -> Rule | None:
-        """The rule in force."""
         return self._rules.of(self.source, self.target)
 
     def add(self, data: bytes, now: float) -> bool:
-        """A piece comes in; False where it breaks the connection."""
+        """Queue a chunk; return False if it resets the connection instead."""
         rule, due = self.rule(), now
         if rule is not None:
             random = self._rules.random
@@ -148,7 +142,7 @@ class Way:
         return True
 
     def take(self, now: float) -> bytes:
-        """What is due."""
+        """Remove and return the data due for delivery."""
         due = []
         while self.pieces and self.pieces[0][0] <= now:
             due.append(self.pieces.popleft()[1])
@@ -158,12 +152,13 @@ class Way:
 
 
 class Link:
-    """A connection between two members.
+    """A connection between two nodes.
 
     Args:
-        source: who called; target: whom.
-        address: where the target listens.
-        ended: called once, when it is over.
+        source: the dialling node.
+        target: the dialled node.
+        address: the target's listening address.
+        ended: called once when the link closes.
     """
 
     def __init__(
@@ -185,14 +180,14 @@ class Link:
         self._calling: asyncio.Task[None] | None = None
 
     def begin(self, transport: asyncio.Transport, said: bytes) -> None:
-        """Take over the caller's connection and what it has said so far."""
+        """Take over the incoming connection and the data received so far."""
         self._rules.counters.connections += 1
         self._caller.transport = transport
         transport.set_protocol(self._caller)
         self.feed(self._caller, said)
 
     def feed(self, side: Side, data: bytes) -> None:
-        """One side sent something."""
+        """Handle data received from one side."""
         counters = self._rules.counters
         counters.pieces += 1
         counters.bytes += len(data)
@@ -207,13 +202,13 @@ class Link:
         self._flow(side, way, other)
 
     def pump(self) -> None:
-        """Let all pass that may."""
+        """Deliver all data that the rules allow."""
         if not self.over:
             for side in (self._caller, self._called):
                 self._flow(side, *self._way(side))
 
     def reset(self) -> None:
-        """Break it, for both members."""
+        """Reset both connections."""
         if not self.over:
             self._rules.counters.resets += 1
             self._finish()
@@ -243,7 +238,7 @@ class Link:
             if way.pieces:
                 way.timer = loop.call_at(way.pieces[0][0], self._flow, side, way, other)
         _hold_back(side, way, other)
-        # That one side is gone reaches the other behind what it had said, and by the same way.
+        # A close is subject to the same rule as data and arrives after it.
         if side.gone and not held and not way.pieces:
             self._finish(gently=True)
 
@@ -276,7 +271,7 @@ class Link:
 
 
 def _hold_back(side: Side, way: Way, other: Side) -> None:
-    """Read no more from one side while too much waits for the other."""
+    """Stop reading from one side while too much is queued for the other."""
     if side.transport is None or side.gone:
         return
     if way.waiting >= LIMIT or other.congested:

@@ -1,6 +1,6 @@
-"""When which fault begins and how long it lasts: a function of the seed, or a file.
+"""The timing of faults, generated from a seed or read from a file.
 
-A schedule file is JSON lines, one for each fault:
+A schedule file has one JSON line per fault:
 
     {"fault": "pause-leader", "before": 0.8, "lasts": 1.2, "pick": 0.3}
 """
@@ -18,22 +18,22 @@ from chaos.history import Unreadable, read_checked
 from chaos.nemesis.fault import Fault, Span
 
 ALL_EVERY = 11
-"""Of runs that only kill, the rounds in which all nodes are."""
+"""Interval of `kill-all` in rounds, in runs that only kill."""
 BEFORE = (0.4, 1.2)
 OVERLAPS = 0.25
-"""Share of the faults that begin while the one before is going on, once all had their turn."""
+"""Fraction of faults that overlap the previous one, once every kind has run."""
 LONGEST = 600.0
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One fault.
+    """One scheduled fault.
 
     Args:
-        fault: its name.
-        before: seconds of peace in front of it, from the recovery of the one before.
-        lasts: seconds from its begin to its end.
-        pick: from 0 to 1; all that is random in it follows from it.
-        overlaps: it begins `before` seconds after the begin of the one before, which goes on.
+        fault: name of the fault.
+        before: seconds to wait after recovery from the previous fault.
+        lasts: duration in seconds.
+        pick: number from 0 to 1 that determines all its random choices.
+        overlaps: count `before` from the start of the previous fault, which stays active.
     """
 
     fault: str
@@ -44,9 +44,9 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
 
 
 def draw(seed: int, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
-    """The schedule of a seed, without end: all kinds once in a random order, then any.
+    """Yield an infinite schedule: every kind once in random order, then random kinds.
 
-    Where only kills are asked for, every eleventh is of all nodes.
+    If all kinds are kills, every eleventh step kills all nodes.
     """
     random = Random(f"{seed}/schedule")
     kills = all(name.startswith("kill-") for name in kinds) and "kill-all" in kinds
@@ -82,10 +82,7 @@ def _step(random: Random, name: str, span: Span) -> Step:
 
 
 def read(file: Path, known: Mapping[str, type[Fault]]) -> list[Step]:
-    """A schedule from a file, of faults that are known.
-
-    Raises OSError, and Unreadable with the line that is wrong.
-    """
+    """Read and validate a schedule file. Raises OSError or Unreadable."""
     steps = read_checked(file, Step, lambda step, before: _problem(step, before, known))
     if not steps:
         raise Unreadable(str(file), 1, "the schedule is empty")
@@ -93,7 +90,7 @@ def read(file: Path, known: Mapping[str, type[Fault]]) -> list[Step]:
 
 
 def write(file: Path, steps: Iterable[Step]) -> None:
-    """Save a schedule, to be replayed. Raises OSError."""
+    """Save a schedule for replay. Raises OSError."""
     with file.open("wb") as stream:
         stream.writelines(msgspec.json.encode(step) + b"\n" for step in steps)
 

@@ -15,13 +15,10 @@ _LOCAL, _REMOTE, _INODE = 1, 2, 9
 
 
 def who_calls(port: int, called: int, words: Mapping[str, str]) -> str | None:
-    """Who has the connection from local port `port` to `called`.
+    """Return the node that connected from local port `port` to `called`, or None. Linux only.
 
     Args:
-        words: name → an argument that only its process was started with.
-
-    Returns:
-        The name; None where it is nobody's, or gone.
+        markers: for each node, a command-line argument unique to its process.
     """
     inode = _inode(port, called)
     if inode is None:
@@ -46,7 +43,7 @@ def _inode(port: int, called: int) -> str | None:
 def _named(process: Path, words: Mapping[str, str]) -> str | None:
     try:
         arguments = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         return None
     return next((name for name, word in words.items() if word in arguments), None)
 
@@ -54,5 +51,5 @@ def _named(process: Path, words: Mapping[str, str]) -> str | None:
 def _has(process: Path, wanted: str) -> bool:
     try:
         return any(os.readlink(file) == wanted for file in os.scandir(process / "fd"))
-    except OSError:  # it has ended, or closed a file meanwhile
+    except OSError:  # the process has exited or closed a file meanwhile
         return False

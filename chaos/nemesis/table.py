@@ -52,7 +52,7 @@ ALL = "all"
 
 
 def usual() -> dict[str, type[Fault]]:
-    """The kinds of a run that names none: all that need nothing of the machine."""
+    """Return the faults for a run without `--kinds`."""
     return {
         name: kind
         for name, kind in FAULTS.items()
@@ -61,9 +61,9 @@ def usual() -> dict[str, type[Fault]]:
 
 
 def chosen(text: str, known: Mapping[str, type[Fault]]) -> dict[str, type[Fault]]:
-    """The kinds of a list with commas; "all" is all that this machine can do.
+    """Parse a comma-separated list of faults; "all" selects every supported one.
 
-    Raises ValueError for one that is not known, or that this machine cannot do.
+    Raises ValueError for an unknown or unsupported fault.
     """
     if text == ALL:
         return {name: kind for name, kind in known.items() if kind.missing() is None}

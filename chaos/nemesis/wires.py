@@ -1,16 +1,15 @@
-"""Network namespaces: each node has one of its own, and packets between them are really lost.
+"""Partitions with real packet loss, using one network namespace per node.
 
     node n1 ─ veth ┐                        ┌ veth ─ the runner and the clients
     node n2 ─ veth ┼─ bridge, in the hub's ─┘        (the machine's own namespace)
     node n3 ─ veth ┘  namespace
 
-Needs root and iproute2, nothing else: no netem, which many kernels lack, and no nftables. Packets
-are dropped where they arrive, by a rule of policy routing (`ip rule … blackhole`, ip-rule(8)) on
-their source; the rule that finds local addresses first, of preference 0, is put behind those. The
-sender is told nothing, as on a wire that was cut.
+This needs root and iproute2, but neither nftables nor netem, which many kernels lack. The receiver
+drops packets by source with policy routing (`ip rule … blackhole`, ip-rule(8)), so the sender sees
+no error. The rule for local addresses is moved from preference 0 to after these rules.
 
-A namespace lives as long as the process that holds it. Those die with the runner, and namespaces,
-links and addresses are gone with them: nothing is to be cleaned up, however the run ends.
+Each namespace is held by a process that dies with the runner. Its links and addresses go with it,
+so no cleanup is needed.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ from cluster.processes import spawn
 
 PATIENCE = 10.0
 LOCAL = 10
-"""Preference of the rule that finds local addresses; those that drop have DROP."""
+"""Preference of the rule for local addresses; the blackhole rules use DROP."""
 DROP = 1
 TOOLS = ("ip", "nsenter", "unshare")
 Pair = tuple[str, str]
 
 
 def missing() -> str | None:
-    """Why this machine cannot do it; None where it can."""
+    """Return why this machine cannot create namespaces, or None if it can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     for tool in TOOLS:
@@ -48,19 +47,20 @@ def missing() -> str | None:
 
 
 class Wires:
-    """The namespaces of a run.
+    """The network namespaces of a run.
 
     Args:
         nodes: each gets a namespace and an address.
-        log: takes what the tools complain about.
+        log: file for the tools' errors.
 
-    `addresses`: node → its IP address, once started.
+    Attributes:
+        addresses: each node's IP address, reachable after `start`.
     """
 
     def __init__(self, nodes: Iterable[str], log: Path) -> None:
         self.nodes = tuple(nodes)
         self._log = log
-        # Of 198.18.0.0/15, which RFC 2544 keeps for tests of networks.
+        # RFC 2544 reserves 198.18.0.0/15 for network tests.
         self._net = f"198.18.{Random().randrange(1, 255)}"
         self._outer = f"chaos{os.getpid() % 1_000_000:x}"
         self.addresses = {
@@ -71,7 +71,7 @@ class Wires:
         self._dropped: set[Pair] = set()
 
     def start(self) -> None:
-        """Make them. Raises OSError, CannotInject."""
+        """Create the namespaces. Raises OSError or CannotInject."""
         for name in ("hub", *self.nodes):
             self._holders[name] = spawn(
                 ["unshare", "--net", "sleep", "infinity"], Path("/"), self._log
@@ -97,38 +97,35 @@ class Wires:
         self._ip("", f"addr add {self._net}.254/24 dev {self._outer}", f"link set {self._outer} up")
 
     def inside(self, node: str) -> list[str]:
-        """Words in front of a command that make it run in the node's namespace."""
+        """Return the prefix that runs a command in the node's namespace."""
         return ["nsenter", f"--net=/proc/{self._holders[node].pid}/ns/net"]
 
     def stop(self) -> None:
-        """End them. Safe where they were never begun."""
+        """Remove the namespaces; safe without `start`."""
         self.kill_now()
         for holder in self._holders.values():
             holder.wait()
         self._holders.clear()
 
     def kill_now(self) -> None:
-        """End them without waiting; safe in a signal handler."""
+        """Remove the namespaces without waiting; safe in a signal handler."""
         for holder in self._holders.values():
             if holder.returncode is None:
                 with contextlib.suppress(ProcessLookupError):
                     holder.kill()
 
     def disturb(self, who: object, rules: Iterable[Rule]) -> None:
-        """Drop the packets of pairs that are held; `who` takes it back with `calm`.
-
-        Raises CannotInject.
-        """
+        """Drop packets on the held links until `heal(owner)`. Raises CannotInject."""
         self._asked[who] = tuple(rules)
         self._put()
 
     def calm(self, who: object) -> None:
-        """Take back what `who` asked for. Raises CannotInject."""
+        """Remove the owner's rules. Raises CannotInject."""
         self._asked.pop(who, None)
         self._put()
 
     def pairs(self, *nodes: str) -> list[Pair]:
-        """All pairs, in both directions, that have one of these nodes; without names, all."""
+        """Return the directed links that touch these nodes, or all links if none are given."""
         both = itertools.permutations(self.nodes, 2)
         return [pair for pair in both if not nodes or set(pair) & set(nodes)]
 
@@ -142,7 +139,7 @@ class Wires:
         self._dropped = wanted
 
     def _until_apart(self, name: str) -> None:
-        """Wait until the holder is in a namespace of its own."""
+        """Wait until the holder process has entered its namespace."""
         ours = os.readlink("/proc/self/ns/net")
         until = time.monotonic() + PATIENCE
         holder = self._holders[name]
@@ -152,7 +149,7 @@ class Wires:
             time.sleep(0.005)
 
     def _ip(self, name: str, *commands: str) -> None:
-        """Commands of ip(8) in a namespace, the empty name is the machine's own."""
+        """Run ip(8) commands in a namespace; the empty name is the host's."""
         inside = self.inside(name) if name else []
         ended = subprocess.run(
             [*inside, "ip", "-batch", "-"],

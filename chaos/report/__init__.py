@@ -1,4 +1,8 @@
-"""What a run comes to: as text for the terminal, as one HTML page, and live while it runs."""
+"""Reports of a run: `live` progress, a `text` verdict and an HTML `page`.
+
+`series`, `spans` and `windows` compute the data. `timeline`, `tables` and `violations` render parts
+of the page, using `markup`.
+"""
 
 from chaos.report.text import report
 

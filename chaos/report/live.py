@@ -1,5 +1,4 @@
-"""Progress while a run goes on: one line that is rewritten in place where somebody looks at a
-terminal, else a plain line now and then."""
+"""Progress display: a status line updated in place on a terminal, otherwise periodic lines."""
 
 from __future__ import annotations
 
@@ -9,19 +8,19 @@ from collections.abc import Callable
 from typing import TextIO
 
 REWRITE = 0.1
-"""Seconds between two states of the line on a terminal, at least."""
+"""Minimum seconds between updates on a terminal."""
 PLAIN = 15.0
-"""Seconds between two lines where there is no terminal."""
+"""Seconds between lines without a terminal."""
 _ERASE = "\r\x1b[K"
 
 
 class Live:
-    """Progress of a run.
+    """Progress display of a run.
 
     Args:
-        out: where it goes. Whether it is a terminal is asked once.
-        total_seconds: how long the run will take; None where nobody knows.
-        clock: seconds, monotonic.
+        out: output stream; checked once for being a terminal.
+        total_seconds: expected duration, or None if unknown.
+        clock: returns monotonic seconds.
     """
 
     def __init__(
@@ -39,7 +38,7 @@ class Live:
         self._shown = ""
 
     def line(self, text: str) -> None:
-        """A line that stays; the changing one goes on below it."""
+        """Print a permanent line above the status line."""
         if self._shown:
             self._out.write(_ERASE)
         self._out.write(text + "\n")
@@ -48,10 +47,9 @@ class Live:
         self._out.flush()
 
     def status(self, **fields: object) -> None:
-        """How it stands. May be called as often as one likes.
+        """Show the elapsed and remaining time and these fields. Output is rate-limited.
 
-        A field shows as its name and value, `accepted=3` as "accepted 3"; one that is None or ""
-        is left out. Behind them: the time that is over and the time that is left.
+        `accepted=3` appears as "accepted 3". Fields that are None or "" are omitted.
         """
         now = self._clock()
         if now - self._written < (REWRITE if self._terminal else PLAIN):
@@ -69,7 +67,7 @@ class Live:
         self._out.flush()
 
     def close(self) -> None:
-        """Nothing comes any more; the changing line goes away. May be called twice."""
+        """Erase the status line. Idempotent."""
         if self._shown:
             self._out.write(_ERASE)
             self._out.flush()
@@ -84,7 +82,7 @@ class Live:
 
 
 def clock_face(value: float) -> str:
-    """Seconds as minutes and seconds."""
+    """Format seconds as M:SS."""
     minutes, rest = divmod(round(value), 60)
     return f"{minutes}:{rest:02}"
 

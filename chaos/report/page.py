@@ -1,4 +1,4 @@
-"""The report of a real run: one HTML page that needs nothing else."""
+"""The report of a run as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ SORT_WORDS = {
 
 
 def write(file: Path, history: History, verdict: Verdict, words: Mapping[str, object]) -> None:
-    """Write the page. `words`: what was run; its `command` is shown as code. Raises OSError."""
+    """Write the page, listing the run's `parameters`. Raises OSError."""
     file.write_text(page(history, verdict, words), encoding="utf-8")
 
 
 def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str:
-    """The page."""
+    """Render the page."""
     series = measure(history)
     found = spans(history)
     done = windows(history)
@@ -164,7 +164,7 @@ def _figure(history: History, series: Series, found: list[Span]) -> str:
 
 
 def _run(history: History, words: Mapping[str, object]) -> dict[str, object]:
-    """What the history itself says it is of, as far as `words` do not."""
+    """Return the history's run parameters that are not in `parameters`."""
     return {key: value for key, value in history.run.items() if key not in words}
 
 

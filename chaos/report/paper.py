@@ -1,8 +1,7 @@
-"""Writing HTML and SVG: tags, numbers and spans of time as a reader wants them, and the page
-around it all.
+"""Helpers for writing HTML and SVG and for formatting numbers and durations.
 
-A page is one file that needs nothing else: styles and script stand in it, and its policy forbids
-it to load anything.
+Pages are self-contained: styles and script are inline, and the content security policy forbids
+loading anything.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ _POLICY = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inl
 
 
 def tag(name: str, *children: str, **attributes: object) -> str:
-    """An element. Children are markup already; attributes are escaped, and None leaves one out.
+    """Render an element. Children are markup; attributes are escaped, or omitted if None.
 
-    An attribute's name has `-` where its keyword has `_`; one at the end is dropped (`class_`).
+    In attribute names, `_` becomes `-` and a trailing one is dropped (`class_`).
     """
     shown = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{escape(_plain(value))}"'
@@ -36,22 +35,22 @@ def _plain(value: object) -> str:
 
 
 def short(value: float) -> str:
-    """A coordinate with two digits behind the point at most."""
+    """Format a coordinate with at most two decimals."""
     return f"{value:.2f}".rstrip("0").rstrip(".") or "0"
 
 
 def say(value: object) -> str:
-    """Text as markup."""
+    """Escape a value for HTML."""
     return escape(str(value))
 
 
 def number(value: float) -> str:
-    """A number with thousands set apart."""
+    """Format a number with thousands separators."""
     return f"{value:,.0f}"
 
 
 def seconds(value: float) -> str:
-    """A span of time in the unit that suits it."""
+    """Format a duration in a suitable unit."""
     if value < 0.001:
         return f"{value * 1e3:.2f} ms"
     if value < 0.9995:
@@ -66,12 +65,12 @@ def seconds(value: float) -> str:
 
 
 def resource(file: str, package: str = "chaos.report") -> str:
-    """A style sheet or script of a package."""
+    """Read a style sheet or script from a package."""
     return files(package).joinpath(file).read_text(encoding="utf-8")
 
 
 def document(title: str, body: str, style: str, script: str) -> str:
-    """The whole page. `style` and `script` are ours and must not hold their end tag."""
+    """Render a full page. `style` and `script` are trusted and must not contain their end tag."""
     return "\n".join(
         (
             "<!doctype html>",
@@ -88,6 +87,6 @@ def document(title: str, body: str, style: str, script: str) -> str:
 
 
 def data(identity: str, json: bytes) -> str:
-    """JSON for the script, where no markup in it can end its element."""
+    """Embed JSON in a script element, escaped so that it cannot close the element."""
     safe = json.decode().replace("<", "\\u003c")
     return f'<script type="application/json" id="{identity}">{safe}</script>'

@@ -6,12 +6,14 @@ from chaos.checkers import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 
 FAULTS = 12
-"""Faults that a piece shows at most."""
+"""Maximum number of faults in an excerpt."""
 
 
 def piece(history: History, violation: Violation) -> list[Operation | Fault]:
-    """In the order of their times: what the violation names, and the faults from a second before
-    its first operation to the end of its last."""
+    """Return a violation's evidence and the surrounding faults, in time order.
+
+    Faults are included from one second before the first operation to the end of the last.
+    """
     spans = [(item.begin, item.end) for item in violation.operations]
     near: list[Fault] = list(violation.faults)
     if spans:
@@ -22,5 +24,5 @@ def piece(history: History, violation: Violation) -> list[Operation | Fault]:
 
 
 def time_of(item: Operation | Fault) -> int:
-    """When it began, in ns."""
+    """Return the start time in nanoseconds."""
     return item.begin if isinstance(item, Operation) else item.at

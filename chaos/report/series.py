@@ -1,4 +1,4 @@
-"""Throughput and latency of a history, in buckets of time that are all of the same width."""
+"""Throughput and latency of a history in time buckets of equal width."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from chaos.history import FOREVER, OUTCOMES, SECOND, History, Operation, Outcome
 _MILLISECOND = SECOND // 1000
 WIDTHS = tuple(_MILLISECOND * ms for ms in (250, 500, 1000, 2000, 5000, 10_000, 30_000, 60_000))
 MOST = 2000
-"""Buckets: more than twice as many as a screen has columns for them, so that zooming shows more."""
+"""Maximum number of buckets: over twice the plot's pixel columns, so zooming adds detail."""
 
 
 @dataclass
 class Series:
-    """What was measured.
+    """Measurements per bucket. Latencies are in seconds, or None for an empty bucket.
 
     Args:
-        begin: time of the first bucket's begin in ns. width: of each, in ns.
-        counts: outcome → how many operations came to it in each bucket.
-        median, high, longest: of the latencies in a bucket, in seconds: the 50th and the 99th
-            percentile and the maximum; None where there were none.
+        begin: start of the first bucket in nanoseconds.
+        width: bucket width in nanoseconds.
+        counts: number of operations by outcome.
+        median: median latency.
+        high: 99th percentile of latency.
+        longest: maximum latency.
     """
 
     begin: int
@@ -32,21 +34,21 @@ class Series:
 
     @property
     def size(self) -> int:
-        """How many buckets."""
+        """Number of buckets."""
         return len(self.median)
 
     @property
     def seconds(self) -> float:
-        """From the first bucket's begin to the last one's end."""
+        """Total duration of all buckets."""
         return self.size * self.width / SECOND
 
     def rate(self, outcome: Outcome, bucket: int) -> float:
-        """Operations a second."""
+        """Return the operations per second."""
         return self.counts[outcome][bucket] * SECOND / self.width
 
 
 def measure(history: History) -> Series:
-    """Count each operation where its outcome was known, or, where it never was, at its begin."""
+    """Bucket each operation by its end, or by its invocation if it never ended."""
     begin = history.begin
     last = max((_known(item) for item in history.operations), default=begin)
     last = max(last, max((item.at for item in history.faults), default=begin))
@@ -68,7 +70,7 @@ def measure(history: History) -> Series:
 
 
 def percentile(ordered: list[int], share: int) -> float | None:
-    """The nearest rank, of nanoseconds, in seconds."""
+    """Return the nearest-rank percentile of sorted nanoseconds, in seconds."""
     if not ordered:
         return None
     return ordered[max(0, -(-len(ordered) * share // 100) - 1)] / SECOND

@@ -1,4 +1,4 @@
-"""When which fault was at work, and on what: the lanes of the timeline."""
+"""Converts fault events to time spans in the lanes of the timeline."""
 
 from __future__ import annotations
 
@@ -30,13 +30,15 @@ SORTS = (*_SORTS, "other")
 
 @dataclass(frozen=True)
 class Span:
-    """A fault at work.
+    """The period during which a fault was active.
 
     Args:
-        lane: a node, `links`, `clients`, or `cluster` for what hits none of them in particular.
-        name: of the fault. sort: one of `SORTS`, or `start` for a node that comes back.
-        begin, end: in ns; end is None where the history does not show it.
-        detail: what else is known.
+        lane: a node, `links`, `clients`, or `cluster` for anything else.
+        name: name of the fault.
+        category: determines the colour; see `category_of`. `start` marks a restarting node.
+        begin: start in nanoseconds.
+        end: end in nanoseconds, or None if not recorded.
+        detail: additional information.
     """
 
     lane: str
@@ -48,7 +50,7 @@ class Span:
 
 
 def sort_of(name: str) -> str:
-    """Which kind of fault a name belongs to."""
+    """Return the category of a fault name."""
     lowered = name.lower()
     return next(
         (sort for sort, words in _SORTS.items() if any(w in lowered for w in words)), "other"
@@ -56,7 +58,7 @@ def sort_of(name: str) -> str:
 
 
 def spans(history: History) -> list[Span]:
-    """All faults of a history, in the order of their beginnings."""
+    """Return the spans of all faults, ordered by start."""
     found = _Spans(history.nodes)
     for fault in history.faults:
         found.take(fault)
@@ -64,7 +66,7 @@ def spans(history: History) -> list[Span]:
 
 
 def lanes(history: History, found: list[Span]) -> list[str]:
-    """The nodes in their order, the links, and the clients or the cluster where they were hit."""
+    """Return the lanes: nodes, links, and the clients and cluster if affected."""
     used = {span.lane for span in found}
     others = (LINKS, CLIENTS, CLUSTER)
     nodes = [*history.nodes, *sorted(used - {*history.nodes, *others})]
@@ -72,7 +74,7 @@ def lanes(history: History, found: list[Span]) -> list[str]:
 
 
 def levels(found: list[Span]) -> dict[int, tuple[int, int]]:
-    """Place in `found` → (level, how many levels) where a lane's spans lie over each other."""
+    """Stack overlapping spans: map each span's index to its level and the number of levels."""
     placed: dict[int, tuple[int, int]] = {}
     for lane in {span.lane for span in found}:
         group: list[tuple[int, int]] = []
@@ -92,7 +94,7 @@ def levels(found: list[Span]) -> dict[int, tuple[int, int]]:
 
 
 class _Spans:
-    """Pairs beginnings with ends."""
+    """Builder that pairs start and end events."""
 
     def __init__(self, nodes: tuple[str, ...]) -> None:
         self._nodes = nodes

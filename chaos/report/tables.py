@@ -12,12 +12,12 @@ from chaos.report.spans import sort_of
 from chaos.report.windows import Summary
 
 STRIP = (0.001, 100.0)
-"""Seconds at the ends of a strip of windows; it is logarithmic."""
+"""Range of the logarithmic strip chart of recovery times, in seconds."""
 STRIP_WIDTH = 260.0
 
 
 def table(heads: Iterable[str], rows: Iterable[Iterable[str]], class_: str = "") -> str:
-    """A table; a cell is markup, and one that begins with `<td` or `<th` is taken as it is."""
+    """Render a table. Cells are markup, wrapped unless they start with `<td` or `<th`."""
     head = tag("tr", *(tag("th", text, scope="col") for text in heads))
     body = [
         tag("tr", *(c if c.startswith(("<td", "<th")) else tag("td", c) for c in row))
@@ -28,7 +28,7 @@ def table(heads: Iterable[str], rows: Iterable[Iterable[str]], class_: str = "")
 
 
 def words_list(words: Mapping[str, object]) -> str:
-    """What was run; `command` is shown as code."""
+    """Render the run's parameters, with `command` as code."""
     parts = []
     for key, value in words.items():
         shown = ", ".join(map(str, value)) if isinstance(value, (list, tuple)) else str(value)
@@ -38,7 +38,7 @@ def words_list(words: Mapping[str, object]) -> str:
 
 
 def windows_table(found: list[Summary]) -> str:
-    """Kind of fault → how long nobody was served."""
+    """Render the recovery times by kind of fault."""
     heads = (
         *("fault", "times", "median", "longest", "longest gap", "none after"),
         _strip_scale(),
@@ -120,7 +120,7 @@ def _svg(marks: list[str], height: int) -> str:
 
 
 def counts_table(counts: dict[str, Counter[Outcome]]) -> str:
-    """Kind of operation → outcome → how many."""
+    """Render the operation counts by kind and outcome."""
     whole: Counter[Outcome] = Counter()
     for outcomes in counts.values():
         whole += outcomes

@@ -14,12 +14,11 @@ from chaos.report.piece import piece
 from chaos.report.windows import Summary, summaries
 
 LONGEST = 200
-"""Characters of arguments or an answer that are shown."""
+"""Maximum characters shown of arguments or a response."""
 
 
 def report(history: History, verdict: Verdict) -> Iterator[str]:
-    """Lines: counts, recoveries by kind of fault, violations each with the piece of history that
-    shows it, and the verdict."""
+    """Yield the report's lines: counts, recovery times, violations with evidence, verdict."""
     yield ""
     yield from _counts(verdict.counts)
     yield ""
@@ -85,7 +84,7 @@ def _piece(history: History, violation: Violation) -> Iterator[str]:
 
 
 def operation_line(item: Operation, begin: int) -> str:
-    """One operation; times in seconds since `begin`."""
+    """Format an operation, with times in seconds since `begin`."""
     end = "…" if item.end == FOREVER else f"{(item.end - begin) / SECOND:.6f}"
     said = item.slug or ""
     if item.why:
@@ -99,7 +98,7 @@ def operation_line(item: Operation, begin: int) -> str:
 
 
 def fault_line(item: Fault, begin: int) -> str:
-    """One fault; its time in seconds since `begin`."""
+    """Format a fault, with its time in seconds since `begin`."""
     role = f" ({item.role})" if item.role else ""
     seconds = f" {item.seconds:.3f} s" if item.seconds is not None else ""
     return (
@@ -109,7 +108,7 @@ def fault_line(item: Fault, begin: int) -> str:
 
 
 def brief(shown: dict[str, Any]) -> str:
-    """Arguments or an answer on one line, without what every refusal says."""
+    """Format arguments or a response on one line, omitting the standard error fields."""
     hidden = ("type", "title", "status", "detail")
     text = ", ".join(f"{key}={value}" for key, value in shown.items() if key not in hidden)
     return text if len(text) <= LONGEST else text[:LONGEST] + "…"

@@ -1,7 +1,7 @@
-"""The picture of a run: faults over throughput over latency, on one axis of time, as SVG.
+"""SVG timeline of faults, throughput and latency.
 
-It is drawn for 1,200 units across and can be read without any script. The script stretches what
-is in `.time` along the axis, moves what has `data-x`, and writes new ticks (`page.js`).
+It is 1,200 units wide and readable without JavaScript. To zoom, `page.js` stretches the `.time`
+groups, moves elements with `data-x` and redraws the ticks.
 """
 
 from __future__ import annotations
@@ -22,34 +22,34 @@ RIGHT = 1184.0
 LANE = 24.0
 GAP = 34.0
 CHARACTER = 6.4
-"""Units that a letter of a label takes, about."""
+"""Approximate width of a label character in SVG units."""
 RATES, NOTHING, LATENCIES = 150.0, 56.0, 150.0
 """Heights of the plots."""
 
 
 class Axis:
-    """Time across: `begin` in ns and how many seconds there are."""
+    """The time axis, starting at `begin` (nanoseconds)."""
 
     def __init__(self, begin: int, seconds_: float) -> None:
         self.begin = begin
         self.seconds = max(seconds_, 1e-9)
 
     def x(self, at: int) -> float:
-        """Where a time in ns is."""
+        """Return the x coordinate of a timestamp in nanoseconds."""
         return self.place((at - self.begin) / SECOND)
 
     def place(self, at: float) -> float:
-        """Where so many seconds after the begin are."""
+        """Return the x coordinate of an offset in seconds."""
         return LEFT + (RIGHT - LEFT) * min(1.0, max(0.0, at / self.seconds))
 
     def ticks(self) -> list[float]:
-        """Round numbers of seconds."""
+        """Return round offsets in seconds."""
         step = nice(self.seconds / 10, (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600))
         return [step * number for number in range(int(self.seconds / step) + 1)]
 
 
 def nice(least: float, steps: tuple[float, ...]) -> float:
-    """The first of the steps that is not below, or a power of ten times 1, 2 or 5."""
+    """Round up to one of `steps`, or else to 1, 2 or 5 times a power of ten."""
     if least >= 1:
         found = next((step for step in steps if step >= least), None)
         if found is not None:
@@ -59,7 +59,7 @@ def nice(least: float, steps: tuple[float, ...]) -> float:
 
 
 def picture(history: History, series: Series, found: list[Span]) -> str:
-    """The SVG and the numbers that the script shows when somebody points at it."""
+    """Render the SVG and the data for its tooltips."""
     axis = Axis(series.begin, series.seconds)
     names = lanes(history, found)
     parts: list[str] = []
@@ -164,7 +164,7 @@ def _bar(axis: Axis, span: Span, number: int, y: float, height: float) -> str:
 
 
 def _label(axis: Axis, span: Span, following: float, y: float) -> str:
-    """The fault's name on its bar, or behind it where the lane is free up to `following`."""
+    """Render the fault's name on its bar, or after it if it fits before `following`."""
     x = axis.x(span.begin)
     end = RIGHT if span.end is None else axis.x(span.end)
     room = len(span.name) * CHARACTER + 8
@@ -243,7 +243,7 @@ def _area(
     height: float,
     class_: Outcome,
 ) -> str:
-    """Steps from bucket to bucket, filled; equal neighbours are one step."""
+    """Render a filled step chart, merging equal neighbours."""
     bottom = top + height
     drawn = [f"M{short(LEFT)} {short(bottom)}"]
     before = None
@@ -266,7 +266,7 @@ def _line(
     height: float,
     class_: str,
 ) -> str:
-    """A line through the middles of the buckets, with holes where nothing was accepted."""
+    """Render a line through the bucket centres, with gaps at empty buckets."""
     drawn = []
     width = series.width / SECOND
     pen = "M"
@@ -317,7 +317,7 @@ def _ticks(axis: Axis, bottom: float) -> str:
 
 
 def clock(at: float) -> str:
-    """Seconds since the begin, as on the axis."""
+    """Format an offset in seconds as an axis label."""
     if at < 60:
         return f"{at:g} s"
     minutes, rest = divmod(at, 60)

@@ -1,4 +1,4 @@
-"""Each violation with the piece of history that shows it."""
+"""HTML for violations and their history excerpts."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from chaos.report.tables import table
 from chaos.report.text import brief
 
 SHOWN = 40
-"""Violations that are shown with their piece; the others by their sentence."""
+"""Number of violations shown with an excerpt; the rest show only their message."""
 BAR = 220.0
 
 
 def violations(history: History, verdict: Verdict) -> Iterator[str]:
-    """One card for each."""
+    """Yield one card per violation."""
     number = 0
     for judge, found in verdict.violations.items():
         for violation in found:
@@ -31,7 +31,7 @@ def violations(history: History, verdict: Verdict) -> Iterator[str]:
 
 
 def piece_table(history: History, violation: Violation) -> str:
-    """The piece of history that shows it; nothing where the violation names none."""
+    """Render a violation's excerpt, or "" if it has none."""
     items = piece(history, violation)
     if not items:
         return ""

@@ -1,4 +1,4 @@
-"""How long nobody was served, by kind of fault."""
+"""Recovery times summarized by kind of fault."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from chaos.checkers.recovery import Window
 
 @dataclass(frozen=True)
 class Summary:
-    """The windows of one kind of fault.
+    """Recovery statistics of one kind of fault.
 
     Args:
-        kind: of fault. count: how often it was done.
-        times: seconds to the next accepted write, ascending, of those behind which there was one.
-        without: how many had none.
-        gap: the longest time without an accepted write while such a fault was at work, in seconds.
+        kind: name of the fault.
+        count: number of injections.
+        times: seconds to the next accepted write, ascending.
+        without: number of injections with no later accepted write.
+        gap: longest time without an accepted write during such a fault, in seconds.
     """
 
     kind: str
@@ -27,17 +28,15 @@ class Summary:
 
     @property
     def median(self) -> float | None:
-        """None where no write was accepted after any."""
         return median(self.times) if self.times else None
 
     @property
     def longest(self) -> float | None:
-        """None where no write was accepted after any."""
         return self.times[-1] if self.times else None
 
 
 def summaries(found: list[Window]) -> list[Summary]:
-    """One for each kind: first those behind which nothing was accepted, then the longest."""
+    """Summarize each kind, listing those without recovery first and then the slowest."""
     kinds: dict[str, list[Window]] = {}
     for window in found:
         kinds.setdefault(window.kind, []).append(window)

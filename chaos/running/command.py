@@ -1,4 +1,4 @@
-"""`chaos run`: its options, and what they come to."""
+"""Options and entry point of `chaos run`."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 REPORT, HISTORY, SCHEDULE = "report.html", "history.jsonl", "schedule.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))
 STEP = 3.5
-"""Seconds that a fault takes, on the average of all kinds, with its recovery."""
+"""Average seconds per fault, including recovery."""
 AROUND = 15.0
-"""Seconds that a cluster takes to start, to come to rest and to stop."""
+"""Seconds that a cluster needs to start, become idle and stop."""
 LIST = "list"
 CONSENT = "--yes-break-this-cluster"
 
@@ -121,7 +121,7 @@ def register(commands: Any) -> None:
 
 
 def go(options: argparse.Namespace) -> int:
-    """Run it; the exit code."""
+    """Run the command and return its exit code."""
     if options.kinds == LIST:
         for name, kind in FAULTS.items():
             needs = "" if kind.needs == "nothing" else f" (needs {kind.needs})"
@@ -193,14 +193,14 @@ class _Once:
 
 
 def _total(settings: Settings) -> float | None:
-    """Seconds that the run will take, where that is known."""
+    """Return the expected duration in seconds, if known."""
     if settings.minutes is not None:
         return max(settings.minutes * 60, settings.turn * STEP) + AROUND
     return settings.seconds
 
 
 def _settings(options: argparse.Namespace) -> Settings:
-    """What the options ask for. Raises ValueError, Unreadable, CannotRead, OSError."""
+    """Validate the options. Raises ValueError, Unreadable, CannotRead or OSError."""
     addresses, door = _foreign(options)
     if options.secure and (addresses or options.namespaces):
         raise ValueError("--secure goes with a cluster of the run's own, and not with --namespaces")
@@ -219,7 +219,7 @@ def _settings(options: argparse.Namespace) -> Settings:
         rounds = options.rounds or (turn if options.minutes is None else None)
         steps = islice(schedule.draw(seed, kinds), rounds)
     for file in filter(None, (options.report, options.history)):
-        # Behind the run it would be too late.
+        # Fail now rather than after the run.
         if file.is_dir() or not (file.parent.is_dir() or file.parent == options.data):
             raise ValueError(f"{file} cannot be written: name a file in a folder that there is")
     if options.data is not None and options.data.is_dir() and any(options.data.iterdir()):
@@ -250,8 +250,10 @@ def _settings(options: argparse.Namespace) -> Settings:
 
 
 def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
-    """The nodes of a cluster that is not the run's own, none where it has its own; and how they are
-    spoken to: as by the clients, the rest is in the environment."""
+    """Return the addresses of the external cluster, if any, and its connection options.
+
+    The CA and credential come from the same environment variables as in the client library.
+    """
     if options.cluster is None:
         if options.consent or options.inject is not None:
             raise ValueError(f"{CONSENT} and --inject go with --cluster")
@@ -268,7 +270,7 @@ def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
 
 
 def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]:
-    """The faults that may be done; of a schedule, those it may name."""
+    """Return the faults to inject, or those that a schedule file may name."""
     known: Mapping[str, type[Fault]] = FAULTS
     if options.namespaces:
         if foreign:

@@ -1,5 +1,7 @@
-"""A cluster that somebody else started: it is loaded, asked and judged, and none of its processes
-is touched. Faults of its nodes are the user's own command's business."""
+"""Support for testing a cluster that the run did not start.
+
+The run never touches its processes. Only the user's `--inject` command injects node faults.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +21,11 @@ COMMAND_PATIENCE = 120.0
 
 
 class Foreign:
-    """The cluster. `addresses`: "host:port" of its nodes; `door`: how they are spoken to.
+    """An already running cluster. Raises CannotRun if a node does not respond.
 
-    Raises CannotRun where one is silent.
+    Args:
+        addresses: "host:port" of each node.
+        connect: connection options.
     """
 
     fresh = False
@@ -44,24 +48,24 @@ class Foreign:
         self.shown = ", ".join(f"{node} at {address}" for node, address in found.items())
 
     def start(self) -> None:
-        """It runs already."""
+        """Do nothing: the cluster is already running."""
 
     def lock_up(self) -> None:
-        """Whom it answers is its owner's business."""
+        """Do nothing: the operator controls authentication."""
 
     def ended(self) -> str | None:
-        """Its processes are not ours to watch."""
+        """Return None: the processes are not monitored."""
         return None
 
     def stop(self, patience: float = 0.0) -> None:
-        """It goes on."""
+        """Leave the cluster running."""
 
     def kill_now(self) -> None:
-        """It goes on."""
+        """Leave the cluster running."""
 
 
 class Injected(Fault):
-    """The user's own fault: COMMAND start NAME, later COMMAND stop NAME."""
+    """A user-defined fault: runs `COMMAND start NAME` and later `COMMAND stop NAME`."""
 
     about = "the command given with --inject"
     spans = ((1.0, 3.0), (3.0, 8.0))
@@ -69,15 +73,13 @@ class Injected(Fault):
     command: ClassVar[tuple[str, ...]] = ()
 
     def start(self) -> None:
-        """Call it."""
         self._call("start")
 
     def stop(self) -> None:
-        """Call it again."""
         self._call("stop")
 
     def give_up(self) -> None:
-        """What the command did lies outside of the run: it has to be undone."""
+        """Undo the fault, which would otherwise outlast the run."""
         with contextlib.suppress(CannotInject):
             self.stop()
 
@@ -94,14 +96,14 @@ class Injected(Fault):
 
 
 def injected(name: str, command: Iterable[str]) -> type[Fault]:
-    """A fault of the user's own, by name. Raises ValueError for a name that is none."""
+    """Create a user-defined fault. Raises ValueError for an invalid name."""
     if not name.replace("-", "").isalnum() or not name.isascii():
         raise ValueError(f"{name!r} is no name of a fault: letters, digits and dashes")
     return type("Injected", (Injected,), {"name": name, "command": tuple(command)})
 
 
 def address_of(url: str) -> tuple[str, bool]:
-    """ "host:port" of a node's URL, and whether it is https. Raises ValueError where it is none."""
+    """Return a URL's "host:port" and whether it uses HTTPS. Raises ValueError if invalid."""
     parts = urlsplit(url if "//" in url else f"http://{url}")
     try:
         port = parts.port

@@ -20,11 +20,16 @@ _MADE = {
     "simple.prepare": ("transaction", "transaction"),
     "session.open": ("session", "id"),
 }
-"""Kind → what it makes, and the field of its answer with the number."""
+"""The object type that each operation kind creates, and the response field with its id."""
 
 
 def only_ours(lines: list[Line], realm: str) -> Iterator[Line]:
-    """The lines that say something about what the run made, lists cut to it."""
+    """Filter a history, including listings, down to the objects that the run created.
+
+    Checkers need an object's full history; other clients' objects would appear as invented votes or
+    holders. Locks and rings are recognized by their name prefix, sessions and transactions by their
+    id. Those with an unacknowledged creation are dropped too.
+    """
     kinds = {line.id: line.kind for line in lines if isinstance(line, Invoke)}
     known = _known(lines, kinds)
     dropped: set[str] = set()
@@ -61,6 +66,6 @@ def _known(lines: list[Line], kinds: dict[str, str]) -> set[tuple[str, Any]]:
 
 
 def _is_strange(line: Invoke, known: set[tuple[str, Any]]) -> bool:
-    """Whether it asks about a transaction of which nobody knows whether it is the run's."""
+    """Return whether a request names a transaction not known to belong to the run."""
     asks = line.kind.startswith("transaction.") and line.kind not in _MADE
     return asks and ("transaction", line.arguments.get("id")) not in known

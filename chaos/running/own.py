@@ -1,4 +1,4 @@
-"""A cluster of the run's own: a fresh folder, three node processes, and what is between them."""
+"""The cluster that a run starts: a fresh folder, three node processes and their network."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from cluster.state import write_whole
 from cluster.up import certify
 
 ANSWER = 10.0
-"""Seconds for a cluster that nobody uses yet to answer."""
+"""Response timeout for the idle cluster, in seconds."""
 
 
 class Own:
-    """The cluster, its folder held. Raises Problem where it cannot be set up.
+    """A three-node cluster in a locked data folder. Raises Problem if setup fails.
 
-    Where a fault works on links, they are one of two things. `Links`: the addresses by which the
-    members know each other are the proxy's, and each node listens elsewhere, behind the ports for
-    callers. `Wires`: each node is in a network namespace of its own, with an address of its own.
+    Network faults use one of two mechanisms. With `ProxiedLinks`, the configured peer addresses
+    belong to the proxy and nodes listen on the ports after the client ports. With `Namespaces`,
+    each node has its own network namespace and address.
     """
 
     fresh = True
@@ -80,8 +80,7 @@ class Own:
         self.nodes.start(*self.nodes.ids)
 
     def lock_up(self) -> None:
-        """Where all is to be secure: answer only who shows a credential from now on. Raises
-        CannotRun."""
+        """Require credentials from now on if the run is secure. Raises CannotRun."""
         if not self.door.secure:
             return
         address = self.nodes.addresses[self.nodes.ids[0]]
@@ -97,27 +96,27 @@ class Own:
         self.door = replace(self.door, credential=credential)
 
     def ended(self) -> str | None:
-        """Which node ended by itself, with its last words."""
+        """Describe a node that exited unexpectedly, including its last log line."""
         for node, code in self.nodes.ended().items():
             said = last_line(self.nodes.place(node).log)
             return f"{node} ended by itself ({describe_end(code)}): {said}"
         return None
 
     def stop(self, patience: float = STOP_PATIENCE) -> None:
-        """Stop all that was started; `patience`: seconds in which nodes may end cleanly."""
+        """Stop all processes, giving the nodes `timeout` seconds to exit cleanly."""
         self.nodes.stop(patience=patience)
         if self.links is not None:
             self.links.stop()
 
     def kill_now(self) -> None:
-        """SIGKILL to all that run, without waiting; safe in a signal handler."""
+        """Kill all processes without waiting; safe in a signal handler."""
         self.nodes.kill_now()
         if self.links is not None:
             self.links.kill_now()
 
 
 def _move(places: dict[str, NodePlace], addresses: dict[str, str]) -> dict[str, str]:
-    """Give the nodes other addresses in all configurations; node → "host:port" for callers."""
+    """Rewrite the addresses in all configurations and return each node's client address."""
     for node, place in places.items():
         text = place.config.read_text(encoding="utf-8")
         for other, address in addresses.items():

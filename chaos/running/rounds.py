@@ -1,4 +1,4 @@
-"""The faults of a run, one after the other: begin, end, recovery."""
+"""Runs the rounds of the nemesis: start a fault, stop it, wait for recovery."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from chaos.running.watch import Watch
 
 @dataclass
 class Going:
-    """A fault that began. `due`: when it ends, in seconds of the monotonic clock."""
+    """A started fault. `due` is its scheduled end in monotonic seconds."""
 
     number: int
     step: Step
@@ -28,11 +28,12 @@ class Going:
 
 
 class Rounds:
-    """Carries out steps; notes each in the history, and says each in a line.
+    """Executor of schedule steps.
 
     Args:
-        kinds: name → fault.
-        note: takes the history's lines.
+        kinds: fault classes by name.
+        note: writes an event to the history.
+        log: prints a progress line.
     """
 
     def __init__(
@@ -55,12 +56,12 @@ class Rounds:
         watch.looks.append(self._end_what_is_due)
 
     def carry_out(self, number: int, steps: list[Step]) -> bool:
-        """A step, with the one that overlaps it; whether the cluster recovered.
+        """Run a step and any step overlapping it; return whether the cluster recovered.
 
         Args:
-            number: of the first of them.
+            number: round number of the first step.
 
-        Raises CannotInject, OSError: what has begun is then for `give_up`.
+        Raises CannotInject or OSError, after which the caller must call `abort`.
         """
         try:
             for offset, step in enumerate(steps):
@@ -79,10 +80,7 @@ class Rounds:
         return True
 
     def give_up(self) -> None:
-        """Take back what began and did not end: the run ends in the midst of it.
-
-        One whose taking back is interrupted is still there for the next call.
-        """
+        """Abort all active faults. If interrupted, the next call continues with the rest."""
         while self._going:
             going = self._going[-1]
             if going.ended is None:

@@ -1,12 +1,12 @@
-"""A run: a cluster, client processes, and a nemesis that hurts; then the last look.
+"""The sequence of a run.
 
-The steps: start the cluster, where it is the run's own; start the clients; fault by fault begin,
-end, and wait until a write was accepted again and all nodes are ready; stop the clients; read
-everything through every node; stop what was started. Every wait is bounded. Whatever was started
-is stopped in the end, however the run ends; on Linux the nodes also die with the runner, and the
-clients and the proxy end when it is gone.
+1. Start the cluster, unless it is external, and the clients.
+2. Inject each fault, then wait for an accepted write and for all nodes to be ready.
+3. Stop the clients and read everything from every node.
+4. Stop all processes, however the run ended.
 
-The runner is one thread: its processes are forked from it.
+Every wait has a timeout. If the runner is killed, the clients and the proxy exit, and on Linux so
+do the nodes. The runner is single-threaded because it forks these processes.
 """
 
 from __future__ import annotations
@@ -42,12 +42,13 @@ from chaos.workloads.process import Plan
 START = 60.0
 """Seconds for a new cluster to come up."""
 REST = 45.0
-"""Seconds to come to rest in the end; longer than the longest lease of the loads."""
+"""Seconds for the cluster to become idle; longer than the workloads' longest lease."""
 HURRY = 1.0
-"""Seconds that the clients have to end, and then the nodes, where the run is interrupted. A client
-may wait ten times as long for a node that a fault keeps silent; what it asked counts as unknown."""
+"""Seconds for the clients, and then the nodes, to exit after an interrupt. A client may wait ten
+times as long for an unresponsive node; its request then has an unknown outcome.
+"""
 END = 8.0
-"""Seconds that the last look, the stopping and the judges take, as a rule."""
+"""Typical seconds for the final reads, shutdown and checking."""
 PROBE_PAUSE = 0.02
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -82,7 +83,7 @@ class Run:
     def _words(self) -> dict[str, object]:
         settings = self._settings
         return {
-            # The client library asks for more than is written down.
+            # The client library sends requests that are not in the history.
             FRESH: self._cluster.fresh and Native.name not in settings.workloads,
             "seed": settings.seed,
             "faults": list(settings.kinds),
@@ -92,7 +93,7 @@ class Run:
         }
 
     def go(self) -> Ended:
-        """Run it to its end and save the history; raises CannotRun."""
+        """Execute the run and save its history. Raises CannotRun."""
         try:
             self._listen()
             self._start()
@@ -112,10 +113,10 @@ class Run:
         return self.ended
 
     def _listen(self) -> None:
-        """Let Ctrl-C and SIGTERM interrupt the run, and lose none.
+        """Make Ctrl-C and SIGTERM interrupt the run reliably.
 
-        What a handler raises is lost where it falls into a hook that Python calls around a fork,
-        and a run forks often; so it is remembered, and raised again at the next look.
+        Python discards an exception raised inside a fork hook, and a run forks often. So the signal
+        is also recorded and raised again at the next poll.
         """
 
         def interrupt(number: int, frame: FrameType | None) -> None:
@@ -162,7 +163,7 @@ class Run:
         door = self._cluster.door
         return Plan(name, settings.seed, ports, workloads, pause, str(file), settings.realm, door)
 
-    # The faults.
+    # Faults.
 
     def _hurt(self) -> None:
         rounds = self._rounds = Rounds(
@@ -185,7 +186,6 @@ class Run:
             done += steps
 
     def _is_enough(self) -> bool:
-        """Whether the time is over."""
         settings, done = self._settings, len(self.ended.steps)
         now = time.monotonic()
         self._longest = max(self._longest, now - self._round_began)
@@ -204,7 +204,7 @@ class Run:
             **{name.replace("-", "_"): counts[name] for name in history.OUTCOMES},
         )
 
-    # The end.
+    # Final reads and shutdown.
 
     def _last_look(self) -> None:
         members = self._cluster.members
@@ -231,7 +231,7 @@ class Run:
         self._hurry()
         self._live.close()
         patience = {"patience": HURRY} if self.ended.interrupted else {}
-        with contextlib.ExitStack() as steps:  # each is done, whatever the others meet
+        with contextlib.ExitStack() as steps:  # runs every callback even if some fail
             steps.callback(self._save)
             for kind in self._prepared:
                 steps.callback(kind.clear, self._site)
@@ -239,7 +239,7 @@ class Run:
             steps.callback(self._clients.stop, **patience)
             if self._rounds is not None:
                 steps.callback(self._rounds.give_up)
-        # All is stopped: what comes now may be interrupted as any program.
+        # Everything has stopped, so the rest may be interrupted normally.
         for number in SIGNALS:
             signal.signal(number, signal.default_int_handler)
 
@@ -256,7 +256,7 @@ class Run:
         schedule.write(self._settings.folder / "schedule.jsonl", self._begun)
 
     def _hurry(self) -> None:
-        """From here on a signal does not interrupt the stopping, it makes it quick."""
+        """Make further signals speed up the shutdown instead of interrupting it."""
 
         def kill_all(number: int, frame: FrameType | None) -> None:
             self._cluster.kill_now()
@@ -267,7 +267,7 @@ class Run:
 
 
 def _groups(steps: Iterator[Step]) -> Iterator[list[Step]]:
-    """Each step with the one that overlaps it; looks one step ahead."""
+    """Group each step with the one that overlaps it, reading one step ahead."""
     group: list[Step] = []
     for step in steps:
         if group and not step.overlaps:

@@ -1,4 +1,4 @@
-"""What to run."""
+"""Settings and result of a run."""
 
 from __future__ import annotations
 
@@ -16,25 +16,24 @@ NODES = 3
 
 @dataclass(frozen=True)
 class Settings:
-    """What to run.
+    """Settings of a run.
 
     Args:
-        steps: the schedule; it may have no end.
-        kinds: all faults that stand in it, by name.
-        turn: how many steps the time never cuts short: all kinds once.
-        folder: takes everything; it holds no cluster yet.
-        history: where the history goes.
-        rate: operations per second of all clients together, at most; probes come on top.
-        minutes: behind which no step begins.
-        seconds: no step begins that would, as long as the longest so far, end later than this
-            with all that comes behind the last one.
-        program: what runs a node, before `serve --config …`.
-        patience: seconds within which a write must be accepted and all nodes be ready again.
-        secure: whether members and callers speak TLS, and callers show a credential.
-        namespaces: whether links are cut in the kernel (`chaos.nemesis.wires`), not by a proxy.
-        realm: see `chaos.workloads.caller.Caller`.
-        addresses: "host:port" of the nodes of a cluster that is not the run's own; door: how
-            that is spoken to.
+        steps: the schedule; may be infinite.
+        kinds: the schedule's fault classes by name.
+        min_steps: steps to run even if `minutes` have passed, so that each kind runs once.
+        folder: location of all output; must not contain a cluster.
+        history: path of the history file.
+        rate: maximum operations per second of all clients, excluding probes.
+        minutes: no step starts after this time.
+        seconds: no step starts if the longest round so far plus shutdown would exceed this time.
+        program: command that runs a node, without `serve --config …`.
+        patience: seconds within which a write must succeed and all nodes must be ready again.
+        secure: use TLS between all processes and require credentials.
+        namespaces: cut links in the kernel (`chaos.nemesis.wires`) instead of a proxy.
+        name_prefix: see `chaos.workloads.caller.Caller`.
+        addresses: "host:port" of each node of an external cluster.
+        connect: connection options for the external cluster.
     """
 
     steps: Iterable[Step]
@@ -59,17 +58,17 @@ class Settings:
 
 
 class CannotRun(Exception):
-    """The run could not be done, which says nothing about the cluster's rules; one sentence."""
+    """Raised when a run cannot be completed for a reason other than a violation."""
 
 
 @dataclass
 class Ended:
-    """How a run ended.
+    """Result of a run.
 
     Args:
-        steps: those that were carried out and recovered from.
-        loaded: the cluster had come up, and a write of the load was accepted.
-        broken: it ended because the cluster did not recover.
+        steps: steps that were executed and recovered from.
+        loaded: the cluster started and accepted a write.
+        broken: the run ended because the cluster did not recover.
     """
 
     steps: list[Step] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""Letting time pass: the clients are followed, the nodes are watched, what is due is ended."""
+"""Waiting that keeps following the clients, watching the nodes and ending due faults."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ LOOK = 0.02
 
 
 class Watch:
-    """Waits, and looks around meanwhile.
+    """Polling loop of the runner.
 
     Args:
-        ended: says which node ended by itself; None while none did.
-        patience: seconds of a wait that names none.
+        ended: describes a node that exited unexpectedly, or returns None.
+        timeout: default timeout of `wait` in seconds.
 
-    `looks`: all called at each look.
+    Attributes:
+        hooks: called at every poll.
     """
 
     def __init__(self, clients: Clients, ended: Callable[[], str | None], patience: float) -> None:
@@ -28,7 +29,7 @@ class Watch:
         self._ended = ended
 
     def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
-        """Until `reached()`. Raises NotReached with `what`, or where a node ends by itself."""
+        """Wait until `reached()`. Raises NotReached on timeout or if a node exits."""
         limit = self.patience if seconds is None else seconds
         until = time.monotonic() + limit
         while True:
@@ -40,7 +41,7 @@ class Watch:
             self._look()
 
     def rest(self, seconds: float) -> None:
-        """For so many seconds. Raises NotReached where a node ends by itself."""
+        """Sleep while polling. Raises NotReached if a node exits."""
         until = time.monotonic() + seconds
         while True:
             self._check()

@@ -1,4 +1,8 @@
-"""Loads: what the clients do while the nemesis is at work, each a small documented class."""
+"""Workloads: the requests that clients send during real and simulated runs.
+
+`workload` defines the base class, and `driver` sends and records requests. The other modules hold
+the workloads for one subject each.
+"""
 
 from __future__ import annotations
 
@@ -45,12 +49,13 @@ WORKLOADS: dict[str, type[Workload]] = {
     )
 }
 EVERYWHERE = tuple(name for name in WORKLOADS if name not in (Told.name, Watching.name))
-"""Those that need nothing which the simulation alone has: receivers outside the cluster, and
-watches that answer after a moment."""
+"""Workloads that run against real nodes. The others need the simulation's callback receivers or its
+short-lived watches.
+"""
 
 
 def workload(name: str) -> type[Workload]:
-    """The workload of a name, or of `package.module:Class`. Raises ValueError where it is none."""
+    """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
     if name in WORKLOADS:
         return WORKLOADS[name]
     module, _, attribute = name.partition(":")

@@ -1,4 +1,4 @@
-"""An agent: a caller in a thread of a client process, over real connections."""
+"""The `Caller` for real runs: one thread with real connections."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _T = TypeVar("_T")
 
 
 def drive(coroutine: Coroutine[Any, Any, _T]) -> _T:
-    """Run a coroutine of an agent's to its end, in this thread; its result.
+    """Run a workload coroutine in this thread and return its result.
 
-    An agent blocks where it waits, so such a coroutine never suspends. Raises RuntimeError where
-    one does: a workload waits by its agent alone.
+    An agent blocks instead of suspending. Raises RuntimeError if the coroutine suspends, which
+    means that it awaited something other than its agent.
     """
     try:
         coroutine.send(None)
@@ -36,12 +36,12 @@ def drive(coroutine: Coroutine[Any, Any, _T]) -> _T:
 
 
 class Agent(Caller):
-    """Asks over connections of its own; blocks its thread where it waits.
+    """A blocking caller with its own connections.
 
     Args:
-        ports: node → its port on this machine, or "host:port".
-        pause: seconds from the begin of one operation to that of the next, at least.
-        door: how the nodes are spoken to.
+        ports: each node's local port or "host:port".
+        pause: minimum seconds between invocations.
+        connect: connection options.
     """
 
     def __init__(
@@ -82,7 +82,6 @@ class Agent(Caller):
             return None
 
     def close(self) -> None:
-        """Close its connections."""
         self._connections.close()
         if self._client is not None:
             self._client.close()
@@ -104,7 +103,7 @@ class Agent(Caller):
 
 
 class _Grasp:
-    """A grant of the client library, for one that blocks."""
+    """Adapter from the blocking client's `Grant` to `LibraryLock`."""
 
     def __init__(self, grant: Grant) -> None:
         self._grant = grant

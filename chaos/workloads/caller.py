@@ -1,4 +1,4 @@
-"""One sequential caller that writes down all it does, whatever carries its requests."""
+"""The interface through which workloads send and record requests, on any transport."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.workloads.heard import Heard
 from chaos.workloads.requests import Request, request_for
 
 PATIENCE = 6.0
-"""Seconds without an answer after which a caller gives up. A node itself gives up after 5."""
+"""Seconds after which a caller stops waiting for a response. A node gives up after 5."""
 
 
 class Grasp(Protocol):
@@ -20,25 +20,26 @@ class Grasp(Protocol):
 
     @property
     def token(self) -> int:
-        """Its fencing token."""
+        """The fencing token."""
 
     def remaining(self) -> float:
-        """Seconds for which it surely is held."""
+        """Return the seconds for which the lock is certainly still held."""
 
     async def release(self) -> None:
-        """Give it back."""
+        """Release the lock."""
 
 
 class Caller(ABC):
-    """What a workload is given: asks one thing after the other, of a node chosen at random.
+    """A sequential client that sends requests to random nodes and records them.
 
     Args:
-        name: "client.workload"; what it names (owners, members, values) begins with it.
-        nodes: whom it may ask.
-        random: decides everything that a workload draws.
+        name: "client.workload"; prefix of the owners, members and values that it creates.
+        nodes: nodes to send requests to.
+        random: source of all the workload's random choices.
 
-    `realm`: what the names of locks and rings begin with, which all callers share: empty in a
-    cluster that nobody else uses, else something that nobody else has.
+    Attributes:
+        name_prefix: prefix of lock and ring names, shared by all callers. It is unique to the run
+            on an external cluster and empty otherwise.
     """
 
     realm = ""
@@ -57,12 +58,14 @@ class Caller(ABC):
         patience: float | None = None,
         **arguments: Any,
     ) -> Operation:
-        """Do one operation and write it down.
+        """Send one request and record it in the history.
 
         Args:
-            kind, arguments: see `chaos.workloads.requests`; arguments that are None are left out.
-            node: whom to ask; one at random where it is None.
-            patience: seconds after which it hangs up; `PATIENCE` and its wait where it is None.
+            kind: operation kind; see `chaos.workloads.requests`.
+            node: target node; random by default.
+            give_up_after: seconds until the caller disconnects; by default `REQUEST_TIMEOUT` plus
+                the request's wait.
+            arguments: request arguments; None values are omitted.
         """
         await self._keep_pace()
         asked = self._choose() if node is None else node
@@ -101,12 +104,11 @@ class Caller(ABC):
         )
 
     async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
-        """Take a lock by the client library; None where that had none within `wait` seconds, or
-        could not ask."""
+        """Acquire a lock through the client library; return None on timeout or failure."""
         raise NotImplementedError
 
     def begun(self, kind: str, **arguments: Any) -> Invoke:
-        """Write down that something begins which is no request."""
+        """Record the start of an operation that is not a request."""
         self._count += 1
         name = f"{self.name}-{self._count}"
         line = Invoke(self._now(), name, self.name, self.nodes[0], kind, arguments)
@@ -114,7 +116,7 @@ class Caller(ABC):
         return line
 
     def ended(self, line: Invoke, **answer: Any) -> None:
-        """It is over."""
+        """Record the end of an operation started with `record_begin`."""
         self._write(Result(self._now(), line.id, "ok", None, None, None, answer, None))
 
     def _in_realm(self, kind: str, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -128,15 +130,15 @@ class Caller(ABC):
         return given
 
     def unique(self, word: str) -> str:
-        """A name that nobody used before."""
+        """Return an unused name."""
         return f"{self.name}-{word}{self._count}"
 
     def chance(self, share: float) -> bool:
-        """True in this share of the cases."""
+        """Return True with probability `share`."""
         return self.random.random() < share
 
     def seconds(self) -> float:
-        """Time on the clock on which operations begin and end (there in nanoseconds)."""
+        """Return the history's clock in seconds."""
         return self._now() / 1e9
 
     def _choose(self) -> str:
@@ -145,15 +147,15 @@ class Caller(ABC):
 
     @abstractmethod
     async def pause(self, seconds: float) -> None:
-        """Do nothing for a while; ends early when the load ends."""
+        """Sleep, returning early if the workload is stopped."""
 
     @abstractmethod
     def _now(self) -> int:
-        """Nanoseconds on the history's clock."""
+        """Return the history's clock in nanoseconds."""
 
     @abstractmethod
     def _write(self, line: Invoke | Result) -> None:
-        """Put a line into the history."""
+        """Append a line to the history."""
 
     @abstractmethod
     async def _keep_pace(self) -> None:
@@ -161,4 +163,4 @@ class Caller(ABC):
 
     @abstractmethod
     async def _exchange(self, node: str, request: Request, patience: float) -> Heard:
-        """Send a request to a node and wait for its answer, `patience` seconds at most."""
+        """Send a request and wait at most `timeout` seconds for the response."""

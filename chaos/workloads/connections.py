@@ -1,4 +1,4 @@
-"""One client's connections: a kept-alive one to each node, and what became of each request."""
+"""Sends requests over one keep-alive connection per node."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ HOST = "127.0.0.1"
 
 
 class Connections:
-    """Not for use by two threads.
+    """One agent's connections. Not thread-safe.
 
     Args:
-        ports: node → its port on this machine, or "host:port".
-        door: how the nodes are spoken to.
+        ports: each node's local port or "host:port".
+        connect: connection options.
     """
 
     def __init__(self, ports: Mapping[str, int | str], door: Door = OPEN) -> None:
@@ -29,7 +29,7 @@ class Connections:
         self._open: dict[str, http.client.HTTPConnection] = {}
 
     def ask(self, node: str, request: Request, timeout: float) -> Heard:
-        """Send a request to a node and wait for its answer, `timeout` seconds at each step."""
+        """Send a request and wait for the response, with `timeout` seconds per socket operation."""
         try:
             connection = self._connected(node, timeout)
         except OSError as error:
@@ -40,7 +40,7 @@ class Connections:
             response = connection.getresponse()
             body = response.read()
         except (OSError, http.client.HTTPException) as error:
-            # From the first byte on nobody can say how far it went.
+            # Once sending has started, the request may have been executed.
             self._drop(node)
             return Heard("unknown", why=f"{type(error).__name__}: {error}")
         if response.will_close:
@@ -48,7 +48,6 @@ class Connections:
         return hear(response.status, response.getheader("Raftcoord-Revision"), body)
 
     def close(self) -> None:
-        """Close all."""
         for node in list(self._open):
             self._drop(node)
 

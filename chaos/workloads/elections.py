@@ -1,4 +1,4 @@
-"""Elections with values that outlive their leaders, and slots that go to one claimant each."""
+"""Workload for elections, their values and run-once slots."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ ONCE = "report"
 
 
 class Elections(Workload):
-    """Campaign, alone or in a session that is left to itself, proclaim how far the work came,
-    resign or be lost; look who leads; claim the next slot, which all others want too."""
+    """A candidate that campaigns, proclaims values and resigns or lets its lease or session expire.
+
+    It also reads the leader and competes with all other agents for the next slot.
+    """
 
     name = "elections"
 
@@ -24,7 +26,6 @@ class Elections(Workload):
         self._over: tuple[str, int, int | None] | None = None
 
     async def step(self) -> None:
-        """A term, or one question."""
         agent = self.agent
         draw = agent.random.random()
         if draw < 0.25:

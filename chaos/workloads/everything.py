@@ -1,4 +1,4 @@
-"""The last look: everything that can be read, read through every node."""
+"""The final reads: all readable state, from every node."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from chaos.workloads.caller import Caller
 
 PAGE = 1_000
 TRIES = 6
-"""How often a question is put to all nodes: what was kept for an hour may just be forgotten, and
-each time that is another revision."""
+"""Attempts per read. The one-hour retention may expire between two nodes' responses, which changes
+the revision.
+"""
 
 
 async def read_everything(caller: Caller) -> bool:
-    """Read all through all nodes; whether each question got its answers at one revision."""
+    """Read everything from all nodes; return whether they served each read at one revision."""
     agreed = await _everywhere(caller, "locks.list", limit=PAGE)
     agreed &= await _everywhere(caller, "sessions.list", limit=PAGE)
     agreed &= await _everywhere(caller, "elections.list", limit=PAGE)

@@ -12,13 +12,15 @@ RING = "guard/ring"
 KEYS = ("k1", "k2", "k3")
 MEMBERS = ("a", "b", "c")
 LEASES = (0.4, 3.0)
-"""Seconds: one that is over before the commit, often, and one that is not."""
+"""TTLs in seconds: one that often expires before the commit, and one that does not."""
 
 
 class Guarded(Workload):
-    """Take a lock, begin a transaction that is guarded by it and often by a session or a ring, with
-    votes or without; lose what it is guarded by, or do not; then commit, and look what became of
-    it. Who has rolled back votes again."""
+    """Transactions guarded by a lock and often by a session or ring.
+
+    The guard is sometimes invalidated before the commit. After an abort, a participant acknowledges
+    it and votes again.
+    """
 
     name = "guarded"
 
@@ -27,7 +29,6 @@ class Guarded(Workload):
         self._session: int | None = None
 
     async def step(self) -> None:
-        """One transaction."""
         agent = self.agent
         lease = agent.random.choice(LEASES)
         name, owner = agent.random.choice(LOCKS), agent.unique("w")
@@ -69,7 +70,7 @@ class Guarded(Workload):
             await agent.ask("lock.release", **lock)
 
     async def _lose(self, lock: dict[str, Any], guards: list[dict[str, Any]]) -> None:
-        """What the guards are on, in half of the cases."""
+        """Invalidate a guard in half of the cases."""
         agent = self.agent
         draw = agent.random.random()
         if draw < 0.2:
@@ -86,7 +87,7 @@ class Guarded(Workload):
             await agent.ask("ring.join", ring=RING, member=agent.random.choice(MEMBERS))
 
     async def _owner(self) -> list[dict[str, Any]]:
-        """A guard on the version of a ring, or on the owner of a key."""
+        """Return a guard on a ring's version or on a key's owner."""
         agent, key = self.agent, self.agent.random.choice(KEYS)
         found = await agent.ask("ring.lookup", ring=RING, key=key, n=1)
         if not found.ok or not found.answer["members"]:

@@ -12,9 +12,11 @@ TTL = 3.0
 
 
 class Handoff(Workload):
-    """Each agent is one member: it comes with a session, looks up whose the keys are, reads the
-    ring and acknowledges it, leaves and comes back, or is lost and comes back under another
-    session."""
+    """One member of a ring with handoff, in which a key moves only after its owner releases it.
+
+    It looks up keys, acknowledges versions, leaves and rejoins, or abandons its session and returns
+    with a new one.
+    """
 
     name = "handoff"
 
@@ -26,7 +28,6 @@ class Handoff(Workload):
         self._read = 0
 
     async def step(self) -> None:
-        """One thing a member does, which is kept alive meanwhile."""
         agent = self.agent
         if self._session is None:
             await self._come()
@@ -66,8 +67,7 @@ class Handoff(Workload):
             self._forget()
 
     async def _acknowledge(self, session: int) -> None:
-        """Say that what was lost up to the version read last is served no more, and read anew; so
-        the word is often late."""
+        """Acknowledge the last version read, then read again, so acknowledgements often lag."""
         agent, version = self.agent, self._read
         if version:
             await agent.ask(

@@ -1,4 +1,4 @@
-"""What a client heard of its request, and what that says of the request's outcome."""
+"""Classifies HTTP responses as ok, refused or unknown."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_OUTCOME = frozenset(("outcome-unknown",))
 
 @dataclass(frozen=True)
 class Heard:
-    """What a client heard of its request; see `chaos.history.Result` for the fields."""
+    """A request's result as seen by the client; see `chaos.history.Result` for the fields."""
 
     outcome: Outcome
     status: int | None = None
@@ -27,7 +27,7 @@ class Heard:
 
 
 def hear(status: int, revision: str | None, body: bytes) -> Heard:
-    """What an HTTP answer says; `revision`: its header Raftcoord-Revision, where it has one."""
+    """Classify a response. `revision` is its Raftcoord-Revision header, if present."""
     try:
         answer = _decode(body) if body else {}
     except msgspec.DecodeError:
@@ -39,5 +39,5 @@ def hear(status: int, revision: str | None, body: bytes) -> Heard:
         return Heard("ok", status, None, number, answer)
     slug = str(answer.get("type", "")).rpartition("/")[2] or None
     known = slug in ERRORS and slug not in NO_OUTCOME
-    # A refusal says with its slug that nothing was executed; what has none, says nothing.
+    # Only a known error slug guarantees that the request was not executed.
     return Heard("refused" if known else "unknown", status, slug, number, answer)

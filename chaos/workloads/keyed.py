@@ -1,4 +1,4 @@
-"""What is asked under a key of one's own, until there is an answer."""
+"""Workload for idempotency keys."""
 
 from __future__ import annotations
 
@@ -10,16 +10,18 @@ from chaos.workloads.workload import Workload
 
 NAMES = ("keyed/1", "keyed/2")
 TTL = 20.0
-"""Much longer than a lock is held here: what is over meanwhile was taken from its holder."""
+"""Much longer than any lock is held here, so a grant that ends early was wrongly revoked."""
 ATTEMPTS = 8
 PATIENCES = (None, None, 0.05, 0.3)
 LINGER = 5.5
-"""Seconds after which nodes have given back what the attempts left that nobody heard of."""
+"""Seconds after which nodes have released the grants of abandoned attempts."""
 
 
 class Keyed(Workload):
-    """Send a request under a key again, through any node, until it is answered, and at times once
-    more then. Hang up soon, now and then, and come back for what was asked."""
+    """Requests retried with one key on any node until they get a response, sometimes once more.
+
+    Some attempts disconnect early.
+    """
 
     name = "keyed"
 
@@ -28,7 +30,6 @@ class Keyed(Workload):
         self._keys = 0
 
     async def step(self) -> None:
-        """One thing that is wanted once."""
         draw = self.agent.random.random()
         if draw < 0.25:
             await self._want("keyed.open", ttl=2.0)
@@ -50,7 +51,7 @@ class Keyed(Workload):
         await self._want("keyed.release", name=name, owner=owner, token=token)
 
     async def _want(self, kind: str, **arguments: Any) -> Operation | None:
-        """Ask until it is answered; the answer, None where there is none after many attempts."""
+        """Retry until there is a definite response; return None after `ATTEMPTS` attempts."""
         agent = self.agent
         self._keys += 1
         arguments["idempotency_key"] = f"{agent.name}-{self._keys}"

@@ -12,8 +12,10 @@ LONGEST_HOLD = 0.4
 
 
 class Leaving(Workload):
-    """Ask for a lock of its own and hang up soon, with the lock or behind it in its queue, and ask
-    again as somebody else; at other times wait among many for as long as it takes."""
+    """Clients that disconnect during an acquire, mixed with long waits on contended locks.
+
+    After disconnecting as a holder or waiter, the agent acquires the same lock as another owner.
+    """
 
     name = "leaving"
 
@@ -22,7 +24,6 @@ class Leaving(Workload):
         self._steps = 0
 
     async def step(self) -> None:
-        """A lock that is left in the lurch, or one that is waited for."""
         self._steps += 1
         if self.agent.chance(0.4):
             await self._leave(f"{self.agent.name}/{self._steps}")
@@ -57,5 +58,5 @@ class Leaving(Workload):
             await agent.ask("lock.release", name=name, owner=agent.name, token=token)
 
     def _soon(self) -> float:
-        """Seconds: at times less than an answer takes."""
+        """Return a timeout in seconds that is sometimes shorter than the response time."""
         return 0.001 + 0.3 * self.agent.random.random() ** 2

@@ -25,11 +25,11 @@ CONFLICT = 409
 
 
 class LoadOver(Exception):
-    """The load ends while a client would rest."""
+    """Raised when the workload is stopped during a backoff."""
 
 
 class AgentPeer:
-    """An agent as `raftcoord.simple.patience.Peer`: each request is written into the history."""
+    """Transport for the retry logic of `raftcoord.simple` that records every request."""
 
     def __init__(self, agent: Caller) -> None:
         self._agent = agent
@@ -37,7 +37,7 @@ class AgentPeer:
     async def ask(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
-        """The answer, or the error that it names."""
+        """Return the response or raise its error."""
         kind, arguments = _operation(method, fields)
         heard = await self._agent.ask(kind, **arguments)
         if heard.ok:
@@ -50,32 +50,30 @@ class AgentPeer:
         raise ERRORS.get(heard.slug or "", error)(str(heard.slug))
 
     async def rest(self, seconds: float) -> None:
-        """Raises LoadOver where the rest is cut short."""
+        """Sleep. Raises WorkloadStopped if the sleep is cut short."""
         since = self.now()
         await self._agent.pause(seconds)
         if self.now() - since < seconds / 2:
             raise LoadOver
 
     def now(self) -> float:
-        """Seconds on the history's clock."""
         return self._agent.seconds()
 
     def uniform(self, least: float, most: float) -> float:
-        """A draw of the agent's."""
         return self._agent.random.uniform(least, most)
 
     def value(self) -> str:
-        """Nobody has used it before."""
+        """Return an unused value."""
         return self._agent.unique("v")
 
 
 class Library(Workload):
-    """Locks and transactions with the retries that callers of the library get."""
+    """Locks and transactions using the retry logic of `raftcoord.simple`."""
 
     name = "library"
 
     async def step(self) -> None:
-        """A lock and its release, or a prepare and its decision; given up where nobody answers."""
+        """Lock and unlock, or prepare and decide; give up on errors."""
         try:
             if self.agent.chance(0.5):
                 await self._lock()

@@ -1,4 +1,4 @@
-"""Locks with leases of their own, wanted by all."""
+"""Workloads for exclusive locks."""
 
 from __future__ import annotations
 
@@ -15,8 +15,10 @@ LONGEST_HOLD = 0.05
 
 
 class Locks(Workload):
-    """Acquire, hold, look, refresh, release; at times leave it to its lease, and come back late
-    with a token that is over."""
+    """Contended locks with leases: acquire, check, refresh, release.
+
+    Some leases are left to expire, and some requests use stale tokens.
+    """
 
     name = "locks"
 
@@ -25,7 +27,6 @@ class Locks(Workload):
         self._over: deque[tuple[str, int]] = deque(maxlen=8)
 
     async def step(self) -> None:
-        """One attempt at a lock, and what follows from it."""
         agent = self.agent
         name = agent.random.choice(NAMES)
         if agent.chance(0.1):
@@ -60,7 +61,7 @@ class Locks(Workload):
             self._over.append((name, token))
 
     async def _come_late_to(self, name: str) -> None:
-        """Somebody holds it: a token of ours must not touch that."""
+        """Use a stale token on a held lock, which must have no effect."""
         tokens = [token for lock, token in self._over if lock == name]
         if tokens and self.agent.chance(0.5):
             await self._come_late(name, tokens[-1])
@@ -75,7 +76,7 @@ class Locks(Workload):
 
 
 class OwnLock(Locks):
-    """A lock that no other agent wants: its requests take the fast paths of server and machine."""
+    """An uncontended lock, which exercises the fast paths of server and state machine."""
 
     name = "own-lock"
 
@@ -89,7 +90,7 @@ class OwnLock(Locks):
 
 
 def _token(asked: Operation) -> int | None:
-    """The token of a grant: of this request, or of one of which nobody heard."""
+    """Return the token granted to this request or to an earlier, unacknowledged one."""
     if asked.ok:
         return int(asked.answer["token"])
     if asked.slug == "already-held":

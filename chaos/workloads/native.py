@@ -9,17 +9,18 @@ TTLS = (2.0, 3.0)
 WAITS = (0.0, 1.0, 4.0)
 LONGEST_HOLD = 5.0
 STEP = 0.05
-"""Seconds between two looks whether it is held still."""
+"""Seconds between checks that the lock is still held."""
 
 
 class Native(Workload):
-    """Hold a lock for a while, often longer than its lease, and write down from when to when the
-    client said so."""
+    """Locks held through the client library, often for longer than one lease.
+
+    The history records the period during which the library reported the lock as held.
+    """
 
     name = "native"
 
     async def step(self) -> None:
-        """One lock."""
         agent, random = self.agent, self.agent.random
         name, wait = random.choice(NAMES), random.choice(WAITS)
         grasp = await agent.grasp(name, ttl=random.choice(TTLS), wait=wait)
@@ -29,7 +30,8 @@ class Native(Workload):
         longest = random.uniform(0, LONGEST_HOLD) if agent.chance(0.3) else random.uniform(0, 0.1)
         held = agent.begun("native.hold", name=name, token=grasp.token, wait=longest)
         since, until = -1.0, agent.seconds() + longest
-        while grasp.remaining() > 0 and since < agent.seconds() < until:  # else nobody rests now
+        # If time does not advance, the workload is stopping and pauses return at once.
+        while grasp.remaining() > 0 and since < agent.seconds() < until:
             since = agent.seconds()
             await agent.pause(min(until - since, grasp.remaining(), STEP))
         agent.ended(held, lost=grasp.remaining() <= 0)

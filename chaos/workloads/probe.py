@@ -9,12 +9,11 @@ REST = 0.005
 
 
 class Probe(Workload):
-    """Takes and frees a lock of its own. Runs once for each node, and asks that node only."""
+    """Continuous writes that measure recovery time; one probe per node, on its own lock."""
 
     name = "probe"
 
     async def step(self) -> None:
-        """One lock and its release."""
         agent = self.agent
         lock = f"probe/{agent.name}"
         taken = await agent.ask("lock.acquire", name=lock, owner=agent.name, ttl=LEASE)

@@ -1,8 +1,8 @@
-"""`python -m chaos.workloads.process`: one client process, a thread for each of its agents.
+"""A client process with one thread per agent: `python -m chaos.workloads.process`.
 
-Its first line of stdin is a `Plan` as JSON. It works until stdin ends, and then finishes what its
-agents have begun. When whoever started it is gone, stdin ends too, and nobody waits for anything:
-the nodes are gone, and their addresses may be somebody else's.
+It reads a `Plan` as JSON from the first line of stdin. When stdin closes, the agents finish their
+current step. If the runner has died, the process exits at once: the nodes are gone too, and other
+programs may be using their addresses.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ BROKEN = 70
 
 
 class Plan(Struct, frozen=True, forbid_unknown_fields=True):
-    """What a client process does.
+    """Configuration of a client process.
 
     Args:
         client: its name.
-        seed: of the run; each agent's own follows from it and the agent's name.
-        ports: node → port on this machine, or "host:port".
-        workloads: names, one agent each; "probe" gives one agent for each node.
-        pause: seconds from one operation of an agent to its next, at least.
-        history: the file it writes.
-        realm: see `Caller`.
-        door: how the nodes are spoken to.
+        seed: the run's seed; combined with the name to seed each agent.
+        ports: each node's local port or "host:port".
+        workloads: workload names, one agent each; "probe" starts one agent per node.
+        pause: minimum seconds between an agent's operations.
+        history: path of its history file.
+        name_prefix: see `Caller`.
+        connect: connection options.
     """
 
     client: str
@@ -50,7 +50,7 @@ class Plan(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def main() -> int:
-    """Work until stdin ends; 0 when every agent came to its end."""
+    """Run the agents until stdin closes."""
     starter = os.getppid()
     plan = msgspec.json.decode(sys.stdin.readline(), type=Plan)
     writer = Writer(Path(plan.history), Header(FORMAT, tuple(plan.ports)))
@@ -71,7 +71,7 @@ def main() -> int:
 
 
 def _agents(name: str, plan: Plan, writer: Writer) -> list[tuple[Agent, Workload]]:
-    """The agents of a workload, each with its load."""
+    """Create the agents of a workload, each with its own workload instance."""
 
     def agent(label: str, ports: dict[str, int | str]) -> Agent:
         full = f"{plan.client}.{label}"
@@ -94,7 +94,7 @@ def _work(agent: Agent, load: Workload) -> None:
 
 
 def _broken(failed: threading.ExceptHookArgs) -> None:
-    """A load with a bug must not go on as a load that does less."""
+    """Exit when a workload crashes, so that the run does not silently test less."""
     traceback.print_exception(failed.exc_type, failed.exc_value, failed.exc_traceback)
     sys.stderr.flush()
     os._exit(BROKEN)

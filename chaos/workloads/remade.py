@@ -14,13 +14,16 @@ MEMBERS = ("a", "b", "c")
 PEEKED = ("ring/1", "ring/2", "living", *RINGS)
 LOCKS = ("lock/1", "lock/2", "patient/1")
 EARLY = 100
-"""Revisions before which no ring is deleted: a ring that is made later begins above the deleted
-ones' versions, and what is known of it begins there, too."""
+"""No ring is deleted before this revision. Rings created after a deletion start above the deleted
+versions, so their history does not begin at version 1.
+"""
 
 
 class Remade(Workload):
-    """Make a ring or change its settings, put a member in, delete it all, look; and peek into a
-    node, which may have to be as new as what was heard before."""
+    """Rings that are created, reconfigured, joined and deleted, mixed with stale reads.
+
+    Some stale reads require a revision that the agent has already seen.
+    """
 
     name = "remade"
 
@@ -29,7 +32,6 @@ class Remade(Workload):
         self._newest = 0
 
     async def step(self) -> None:
-        """One change or a look."""
         agent = self.agent
         ring = agent.random.choice(RINGS)
         draw = agent.random.random()
@@ -56,7 +58,7 @@ class Remade(Workload):
         return asked
 
     async def _peek(self, kind: str, **arguments: Any) -> None:
-        """What is heard of here is not remembered: it may be of a node that is behind."""
+        """Do a stale read without recording its revision, since the node may be lagging."""
         agent, wanted = self.agent, None
         if agent.chance(0.7):
             wanted = self._newest + agent.random.randint(0, 1)

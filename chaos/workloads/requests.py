@@ -55,8 +55,13 @@ _encode = msgspec.json.Encoder().encode
 
 @dataclass(frozen=True)
 class Request:
-    """An HTTP request. `body` is JSON, or empty; `key` the caller's own for it; `credential` shows
-    who that is."""
+    """An HTTP request.
+
+    Args:
+        body: JSON, or empty.
+        key: idempotency key.
+        credential: bearer credential.
+    """
 
     method: str
     path: str
@@ -66,7 +71,6 @@ class Request:
 
     @property
     def headers(self) -> dict[str, str]:
-        """What it says beside its path and body."""
         headers = {"Content-Type": "application/json"} if self.body else {}
         if self.credential is not None:
             headers["Authorization"] = f"Bearer {self.credential}"
@@ -74,7 +78,7 @@ class Request:
 
 
 def request_for(kind: str, arguments: Arguments) -> Request:
-    """The request of an operation. Raises KeyError for a kind that is none."""
+    """Build the request for an operation. Raises KeyError for an unknown kind."""
     arguments = dict(arguments)
     key, credential = arguments.pop("idempotency_key", None), arguments.pop("credential", None)
     request = _KINDS[kind](arguments)
@@ -123,7 +127,7 @@ def _simple_lock(arguments: Arguments) -> Request:
 
 
 def _simple_transaction(arguments: Arguments) -> Request:
-    # Without a value it is a rollback, which is spelled so.
+    # The default value "0" means rollback.
     return Request("POST", "/transaction", _encode({"expire": 0, "value": "0", **arguments}))
 
 

@@ -1,4 +1,4 @@
-"""Rights that are given, used, and taken from each other."""
+"""Workload for access control."""
 
 from __future__ import annotations
 
@@ -9,18 +9,17 @@ from chaos.workloads.workload import Workload
 
 NAMES = ("rights/1", "rights/2", "rights/22")
 ROLES = ("r1", "r2")
-"""All share them: whoever changes one changes what the others may do."""
+"""Shared by all agents, so one agent's change affects the others' permissions."""
 ADMIN = "root"
 TTL = 1.5
 WAITS = (None, None, 0.3, 1.5)
 
 
 class Rights(Workload):
-    """Be somebody, with a credential of one's own, in a cluster that asks for one; take locks and
-    look at them, whether it is allowed or not. Change the roles, revoke the credential, and try to
-    lock the admin out.
+    """An identity that acquires and reads locks with or without permission.
 
-    What needs an admin is asked with the credential that the agent has by itself: the operator's.
+    It also changes roles, revokes its credential and tries to lock out the admin. These requests
+    use the agent's default credential, the operator's. The cluster must require authentication.
     """
 
     name = "rights"
@@ -30,7 +29,6 @@ class Rights(Workload):
         self._credential: str | None = None
 
     async def step(self) -> None:
-        """One change, or one use."""
         agent, draw = self.agent, self.agent.random.random()
         if self._credential is None:
             await self._introduce()

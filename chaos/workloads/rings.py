@@ -1,4 +1,4 @@
-"""Rings that change all the time."""
+"""Workloads for rings: membership changes, recreation and handoff."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ WEIGHTS = (0.5, 1.0, 2.0)
 
 
 class Rings(Workload):
-    """Each agent puts members of its own in, changes their weight, takes them out; all read and
-    look keys up."""
+    """Joins, weight changes and leaves of the agent's own members, with reads and lookups."""
 
     name = "rings"
 
@@ -21,7 +20,6 @@ class Rings(Workload):
         self._members: dict[str, list[str]] = {ring: [] for ring in RINGS}
 
     async def step(self) -> None:
-        """One change or a look."""
         agent = self.agent
         ring = agent.random.choice(RINGS)
         members = self._members[ring]
@@ -43,7 +41,7 @@ class Rings(Workload):
         weight = agent.random.choice(WEIGHTS)
         joined = await agent.ask("ring.join", ring=ring, member=member, weight=weight)
         if joined.outcome == "unknown":
-            # Nobody can say what it is from here on, so it goes, and another takes its place.
+            # The member's state is now unknown, so remove it; a new one will replace it.
             await self._leave(ring, member)
         elif joined.ok and member not in self._members[ring]:
             self._members[ring].append(member)

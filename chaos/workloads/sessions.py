@@ -1,4 +1,4 @@
-"""Sessions, and what lives and dies with them: locks, members, transactions."""
+"""Workload for sessions and the locks, ring members and transactions bound to them."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ TTLS = (2.0, 3.0)
 
 
 class Sessions(Workload):
-    """Keep a session alive, hold things with it, then close it or let it run out, at times while
-    it waits for a lock."""
+    """A session that holds resources and is then closed or expires, sometimes during a wait."""
 
     name = "sessions"
 
@@ -24,7 +23,6 @@ class Sessions(Workload):
         self._tokens: dict[str, int] = {}
 
     async def step(self) -> None:
-        """One thing done with the session, which is kept alive meanwhile."""
         agent = self.agent
         if self._id is None:
             await self._open()
@@ -93,7 +91,7 @@ class Sessions(Workload):
             self._forget()
 
     async def _outwait(self, session: int) -> None:
-        """Wait for a lock for longer than the session lives: nothing is granted to it any more."""
+        """Wait for a lock beyond the session's expiry, after which it must not be granted."""
         agent = self.agent
         name = agent.random.choice(NAMES)
         wait = self._ttl + 1.0

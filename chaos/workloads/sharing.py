@@ -1,4 +1,4 @@
-"""Locks that are shared or wanted alone, alone or several at once, and semaphores."""
+"""Workload for shared locks, semaphores and acquiring several locks at once."""
 
 from __future__ import annotations
 
@@ -12,21 +12,19 @@ TTLS = (0.3, 1.0, 3.0)
 WAITS = (None, 0.3, 1.5)
 LONGEST_HOLD = 0.1
 SOON = 0.1
-"""Seconds after which one who hangs up does, at most."""
+"""Maximum seconds before a cancelling waiter disconnects."""
 
 
 class Sharing(Workload):
-    """Take a part of a lock or all of it, or several at once, look who has it, give it back; at
-    times leave it to its lease, behind which it stays closed for a while.
+    """Shared, exclusive, counted and multi-lock acquires, with reads and releases.
 
-    Takes one once more that it has, wants another one besides (so that some wait for each other in
-    a circle), leaves a queue, and takes a lock away from whoever has it.
+    It also covers expiry with a lock delay, reentrancy, deadlocks, cancelled waits and forced
+    releases.
     """
 
     name = "sharing"
 
     async def step(self) -> None:
-        """One attempt, and what follows from it."""
         agent, random = self.agent, self.agent.random
         if agent.chance(0.03):
             await agent.ask("sharing.force", name=random.choice(SHARED))
@@ -68,7 +66,7 @@ class Sharing(Workload):
             await self._release(name, token)
 
     async def _acquire(self, name: str, ttl: float, how: dict[str, Any]) -> int | None:
-        """The token of a grant; of this request, or of one of which nobody heard."""
+        """Return the token granted to this request or to an earlier, unacknowledged one."""
         agent = self.agent
         wait = agent.random.choice(WAITS)
         asked = await agent.ask(
@@ -81,7 +79,7 @@ class Sharing(Workload):
         return None
 
     async def _release(self, name: str, token: int) -> None:
-        """As often as it is held."""
+        """Release until the reentrancy count reaches zero."""
         agent, held = self.agent, True
         while held:
             freed = await agent.ask("sharing.release", name=name, owner=agent.name, token=token)
@@ -110,7 +108,7 @@ class Sharing(Workload):
             await self._release(str(asked.answer["name"]), token)
 
     async def _leave(self, name: str, how: dict[str, Any]) -> None:
-        """Hang up while waiting, and say so."""
+        """Disconnect while waiting, then cancel the wait."""
         agent = self.agent
         await agent.ask(
             "sharing.acquire",
@@ -124,7 +122,7 @@ class Sharing(Workload):
         await agent.ask("sharing.cancel", name=name, owner=agent.name)
 
     def _times(self) -> dict[str, Any]:
-        """How long it stays closed behind its holder, and is held, where that is said."""
+        """Draw optional values for the lock delay and the minimum and maximum hold time."""
         agent = self.agent
         times: dict[str, Any] = {}
         if agent.chance(0.15):

@@ -1,4 +1,4 @@
-"""The simple protocol, as a script with curl would use it."""
+"""Workloads for the simple protocol, with raw requests and through `raftcoord.simple`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ LONGEST_HOLD = 0.03
 
 
 class Simple(Workload):
-    """`GET /lock` and `POST /transaction`; every value is used once."""
+    """Raw `GET /lock` and `POST /transaction` requests, as from curl; each value is used once."""
 
     name = "simple"
 
     async def step(self) -> None:
-        """A lock and its release, or a prepare and its decision."""
         if self.agent.chance(0.5):
             await self._lock()
         else:

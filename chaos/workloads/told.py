@@ -8,13 +8,14 @@ URL = "http://receiver.example/"
 
 
 class Told(Workload):
-    """Begin a transaction of participants that are to be told, let it be decided, and look; now and
-    then ask for another attempt. For clusters that may call `URL`: those of the simulation."""
+    """Transactions with callbacks, sometimes with a manual retry of their delivery.
+
+    Only simulated clusters may call `CALLBACK_URL`.
+    """
 
     name = "told"
 
     async def step(self) -> None:
-        """One transaction."""
         agent = self.agent
         names = ["a", "b"][: agent.random.randint(1, 2)]
         vote = agent.random.choice(("commit", "commit", "abort"))

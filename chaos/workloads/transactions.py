@@ -1,4 +1,4 @@
-"""Two-phase commit, with others who interfere."""
+"""Workloads for two-phase commit: plain, guarded and with callbacks."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from chaos.workloads.workload import Workload
 PARTICIPANTS = ("a", "b", "c")
 TIMEOUTS = (0.5, 2.0, 10.0)
 NEAR = 6
-"""How far from one's own id the ids of others are looked for."""
+"""Maximum distance from the agent's last id when picking another agent's transaction."""
 
 
 class Transactions(Workload):
-    """Begin, vote for all participants, decide, acknowledge, read; now and then vote, decide or
-    read in somebody else's transaction, and ask again for what was decided."""
+    """Transactions from begin to acknowledgement, with interference.
+
+    An agent sometimes votes in, decides or reads another agent's transaction.
+    """
 
     name = "transactions"
 
@@ -22,7 +24,6 @@ class Transactions(Workload):
         self._last = 0
 
     async def step(self) -> None:
-        """One transaction of its own, or a look at another's."""
         if self._last and self.agent.chance(0.3):
             await self._interfere(max(1, self._last + self.agent.random.randint(-NEAR, NEAR)))
             return

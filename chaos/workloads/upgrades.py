@@ -1,4 +1,4 @@
-"""Sessions that say who has them, which a build of yesterday does not know."""
+"""Workload for rolling upgrades."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ from chaos.workloads.workload import Workload
 
 
 class Upgrades(Workload):
-    """Open a session with what only a newer build understands; it is refused until all are new."""
+    """Sessions with metadata, which must be rejected until all nodes support that feature."""
 
     name = "upgrades"
 
     async def step(self) -> None:
-        """One session that is opened, and read where it was."""
         agent = self.agent
         opened = await agent.ask("session.open", ttl=2.0, meta={"agent": agent.name})
         if opened.ok:

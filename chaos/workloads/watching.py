@@ -1,4 +1,4 @@
-"""Watchers that listen for a while, hang up, and go on behind what they saw, at another node."""
+"""Workload for watches that disconnect and resume on another node."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ NAMES = ("seen/1", "seen/2")
 
 
 class Watching(Workload):
-    """Listen under one prefix, on and on, and between that take and free locks that others watch.
-    For the simulation, whose desks answer with what came within a moment."""
+    """A watch on one prefix, alternating with lock operations that other agents watch.
+
+    Only for the simulation, in which a watch returns its events after a short time.
+    """
 
     name = "watching"
 
@@ -21,7 +23,6 @@ class Watching(Workload):
         self._seen: int | None = None
 
     async def step(self) -> None:
-        """Listen, or let others hear something."""
         agent = self.agent
         if agent.chance(0.5):
             await self._make_news()

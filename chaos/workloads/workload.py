@@ -1,4 +1,4 @@
-"""What a load is made of."""
+"""The base class of workloads."""
 
 from __future__ import annotations
 
@@ -9,18 +9,17 @@ from chaos.workloads.caller import Caller
 
 
 class Workload(ABC):
-    """A load of one kind: what one agent does, step by step, until it is told to stop.
+    """The behaviour of one agent; `step` is called repeatedly until the run ends.
 
-    A workload of your own is a subclass with a `name` and a `step`; give it to the runner as
-    `--workloads package.module:Class`. Each client process runs one agent for each workload.
+    To add a workload, define `name` and `step` in a subclass and pass `--workloads
+    package.module:Class`. Each client process runs one agent per workload.
 
-    - All it does it does by `await self.agent.ask(kind, …)`, so that it is written into the
-      history. It waits by that and by `await self.agent.pause(seconds)` alone, and it looks at no
-      clock but `self.agent.seconds()`: so the same class runs in a simulated world, too.
-    - What it decides it decides by `self.agent.random`, which follows from the run's seed.
-    - A request may be refused, or its outcome unknown, at any time; the judges know that, and the
-      next step goes on from whatever is there.
-    - Names it puts into the cluster begin with `self.agent.name`, or are shared on purpose.
+    - Send all requests with `await self.agent.ask(kind, …)`, which records them in the history.
+    - Sleep only with `await self.agent.pause(seconds)` and read time only from
+      `self.agent.seconds()`, so that the class also runs in the simulation.
+    - Make random choices with `self.agent.random`, which derives from the run's seed.
+    - Expect any request to be rejected or to have an unknown outcome. The checkers allow for both.
+    - Prefix names with `self.agent.name` unless they are meant to be shared.
     """
 
     name: ClassVar[str]
@@ -30,4 +29,4 @@ class Workload(ABC):
 
     @abstractmethod
     async def step(self) -> None:
-        """Do a few operations that belong together."""
+        """Perform a few related operations."""

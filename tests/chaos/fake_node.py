@@ -1,12 +1,12 @@
-"""A program that answers as a node does, for runs that last seconds; its nodes share one file.
+"""A fake node for short runs. All nodes share their state through one file.
 
-It knows locks with leases, and empty lists of everything else. Who holds a lock file leads. What is
-to go wrong stands in the file `fault` beside the configuration:
+It implements locks with leases and returns empty lists for everything else. The node holding a file
+lock is the leader. A file named `fault` next to the cluster folder selects a bug:
 
-- `amnesia`: a node that starts forgets who holds what;
-- `asleep`: no node is ever ready;
-- `wedged`: a node that starts a second time is never ready;
-- `refuses`: a node that starts a second time ends with exit 65.
+- `amnesia`: a restart forgets all locks.
+- `asleep`: nodes never become ready.
+- `wedged`: a restarted node never becomes ready.
+- `refuses`: a restarted node exits with 65.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 
 class Refused(Exception):
-    """A 409; the slug and what stands beside it."""
+    """A 409 response, with its slug and extra fields."""
 
 
 class State:
@@ -106,7 +106,7 @@ ACTIONS = {"acquire": acquire, "release": release, "refresh": refresh, "check": 
 
 
 class Node:
-    """One node's answers."""
+    """Request handler of one node."""
 
     def __init__(self, config: dict[str, Any], folder: Path, starts: int, fault: str) -> None:
         self.name = config["node"]["id"]

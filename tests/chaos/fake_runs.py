@@ -1,4 +1,4 @@
-"""Runs of `chaos run` against fake nodes, and what such a run leaves behind."""
+"""Helpers for running `chaos run` against fake nodes and finding leftover processes."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ KILLED = (
     '{"fault": "kill-follower", "before": 0.3, "lasts": 0.1, "pick": 1}\n'
     '{"fault": "kill-all", "before": 0.3, "lasts": 0.2}\n'
 )
-"""The leader, a follower, all; in quick succession."""
+"""A schedule that kills the leader, a follower and all nodes in quick succession."""
 
 
 def scheduled(folder: Path, text: str = KILLED) -> tuple[str, str]:
-    """The option that names a schedule, which is written for it."""
+    """Write a schedule and return the option that selects it."""
     file = folder / "schedule"
     file.write_text(text)
     return "--schedule", str(file)
 
 
 def command(folder: Path, *more: str, first: str = "") -> list[str]:
-    """What runs it; `first`: code that the runner executes before."""
+    """Return the command line; the runner executes the code in `first` before starting."""
     words = ("--data", str(folder / "cluster"), "--seed", "5", *SHORT, *more)
     code = f"{first}\nimport sys; from chaos.main import main; sys.exit(main(sys.argv[1:]))"
     return [sys.executable, "-c", code, "run", *words]
 
 
 def run(folder: Path, *more: str, fault: str = "") -> subprocess.CompletedProcess[str]:
-    """A run to its end, with a fault of the fake nodes."""
+    """Run to completion, with `fault` as the fake nodes' bug."""
     (folder / "fault").write_text(fault)
     return subprocess.run(
         command(folder, *more),
@@ -55,7 +55,7 @@ def run(folder: Path, *more: str, fault: str = "") -> subprocess.CompletedProces
 
 @contextmanager
 def begun(folder: Path, *more: str, first: str = "") -> Iterator[subprocess.Popen[str]]:
-    """A run that goes on, and says what it says into a pipe; killed in the end."""
+    """Start a run with piped output and kill it on exit."""
     process = subprocess.Popen(
         command(folder, *more, first=first),
         cwd=ROOT,
@@ -72,7 +72,7 @@ def begun(folder: Path, *more: str, first: str = "") -> Iterator[subprocess.Pope
 
 
 def read_until(process: subprocess.Popen[str], word: str) -> str:
-    """What it says, to the first line that begins with a word."""
+    """Return the output up to the first line that starts with `word`."""
     assert process.stdout is not None
     said = ""
     for line in process.stdout:
@@ -83,7 +83,7 @@ def read_until(process: subprocess.Popen[str], word: str) -> str:
 
 
 def processes_of(folder: Path) -> list[int]:
-    """Processes that have the folder in their command line."""
+    """Return the processes with the folder in their command line."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -109,7 +109,7 @@ def children_of(pid: int) -> list[int]:
 
 
 def stopped_by(pid: int) -> list[int]:
-    """Its children that SIGSTOP has reached."""
+    """Return the children of `pid` that are paused."""
     return [child for child in children_of(pid) if _stat(child)[:1] == ["T"]]
 
 
@@ -119,7 +119,7 @@ def _parent(pid: int) -> int:
 
 
 def _stat(pid: int) -> list[str]:
-    """Its state, its parent, and more; nothing where it is gone."""
+    """Return the process state, parent and further stat fields; empty if it has exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:

@@ -1,8 +1,7 @@
-"""Histories that a correct cluster may leave, made by playing one: any length, any seed.
+"""Generates valid histories of any length from a model cluster.
 
-Clients ask one thing after the other. Each request takes effect at one moment between its begin and
-its end; of some nobody hears the outcome, and of those some take effect late, some never. What the
-cluster does is written down here a second time, as plainly as can be, apart from the judges.
+Clients are sequential. Each request takes effect between its invocation and response. Some have an
+unknown outcome and take effect late or never. The model shares no logic with the checkers.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ NODES = ("n1", "n2", "n3")
 
 
 def generate(seed: int, operations: int, *, clients: int = 8, unknown: float = 0.01) -> History:
-    """A history of so many operations. `unknown`: the share of which nobody hears."""
+    """Generate a history; `unknown` is the fraction of operations with an unknown outcome."""
     return _Play(seed, operations, clients, unknown).run()
 
 
@@ -40,7 +39,7 @@ class _Play:
         self._begun = 0
 
     def at(self, moment: int, do: Callable[[], None]) -> None:
-        """Do it then."""
+        """Schedule a call."""
         heapq.heappush(self._events, (moment, next(self._order), do))
 
     def run(self) -> History:
@@ -85,11 +84,11 @@ class _Play:
 
 
 def _ignore(said: Answered) -> None:
-    """Nobody hears it."""
+    """Discard the response."""
 
 
 class _Caller:
-    """Chooses what to ask; names it makes begin with its own."""
+    """A random client that prefixes the names it creates with its own."""
 
     def __init__(self, name: str, random: Random) -> None:
         self.name = name
@@ -137,7 +136,7 @@ class _Caller:
         ring = random.choice(("r1", "r2"))
         if draw < 0.4:
             return "ring.read", {"ring": ring}
-        if draw < 0.42:  # few: the reckoning of one takes as long as a hundred other requests
+        if draw < 0.42:  # rare, because a lookup costs as much as a hundred other requests
             return "ring.lookup", {"ring": ring, "key": f"k{random.randrange(99)}", "n": 2}
         if draw < 0.75 or not self._members:
             member = f"{self.name}-{random.randrange(3)}"

@@ -1,4 +1,4 @@
-"""Histories made by hand: one line for each operation, times in seconds."""
+"""Builders for hand-written histories, with times in seconds."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def op(
     status: int | None = None,
     **arguments: Any,
 ) -> Operation:
-    """An operation; `end` None: it never ended."""
+    """Build an operation; `end=None` gives it an unknown outcome."""
     settled: Outcome = "unknown" if end is None else "refused" if slug else outcome
     if status is None and settled != "unknown":
         status = 409 if slug else 200
@@ -50,24 +50,24 @@ def op(
 
 
 def history(*operations: Operation, faults: Iterable[Fault] = (), fresh: bool = False) -> History:
-    """A history of these operations; `fresh`: the cluster began with it."""
+    """Build a history; `fresh` means that the cluster was new."""
     ordered = sorted(operations, key=lambda item: (item.begin, item.id))
     return History(tuple(ordered), tuple(faults), NODES, {FRESH: fresh})
 
 
 def found(*operations: Operation, faults: Iterable[Fault] = ()) -> list[Violation]:
-    """What all judges find."""
+    """Return the violations from all checkers."""
     verdict = checkers.judge(history(*operations, faults=faults))
     return [violation for violations in verdict.violations.values() for violation in violations]
 
 
 def rules(*operations: Operation, faults: Iterable[Fault] = ()) -> set[str]:
-    """The rules that all judges find broken."""
+    """Return the names of all violated rules."""
     return {violation.rule for violation in found(*operations, faults=faults)}
 
 
 def orderless(*operations: Operation) -> list[Violation | Undecided]:
-    """What the judges of linearizability find."""
+    """Return the findings of the linearizability checkers."""
     judged = history(*operations)
     return [said for ask in linear.JUDGES.values() for said in ask(judged)]
 
@@ -76,7 +76,6 @@ Story = Callable[[], list[Operation]]
 
 
 def holder(owner: str, token: int | None = None, session: int | None = None) -> dict[str, Any]:
-    """A holder as an answer shows it."""
     shown = {"owner": owner, "token": token, "session": session}
     return {key: value for key, value in shown.items() if value is not None}
 
@@ -91,7 +90,7 @@ def acquire(
     ttl: float | None = 10.0,
     **more: Any,
 ) -> Operation:
-    """An acquire: granted with `token`, else as `slug` or `end` say."""
+    """Build an acquire that is granted `token`, rejected with `slug`, or has no `end`."""
     answer = more.pop("answer", None)
     if token is not None:
         answer = {"token": token, "holder": holder(owner), "expires_in": more.pop("got", ttl)}
@@ -103,25 +102,21 @@ def acquire(
 def release(
     begin: float, end: float | None, owner: str, token: int, *, lock: str = "L", **more: Any
 ) -> Operation:
-    """A release."""
     return op(begin, end, "lock.release", by=owner, name=lock, owner=owner, token=token, **more)
 
 
 def refresh(
     begin: float, end: float | None, owner: str, token: int, *, lock: str = "L", **more: Any
 ) -> Operation:
-    """A refresh."""
     return op(begin, end, "lock.refresh", by=owner, name=lock, owner=owner, token=token, **more)
 
 
 def check(begin: float, end: float, token: int, holds: bool, *, lock: str = "L") -> Operation:
-    """A check and what it said."""
     return op(begin, end, "lock.check", by="z", name=lock, token=token, answer={"holds": holds})
 
 
 def read(
     begin: float, end: float, *holders: dict[str, Any], lock: str = "L", **more: Any
 ) -> Operation:
-    """A read of a lock that shows these holders."""
     answer = {"holders": list(holders), "queue": 0}
     return op(begin, end, "lock.read", by="z", name=lock, answer=answer, **more)

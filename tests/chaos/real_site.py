@@ -1,4 +1,4 @@
-"""Three real nodes with a fault's face on them, callers, and the verdict on what they were told."""
+"""A testbed of three real nodes, with a load that verifies that no grant is lost."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FaultT = TypeVar("FaultT", bound=FaultyFault)
 
 
 class Waits:
-    """Lets time pass as a run does."""
+    """Minimal implementation of `Waiting`."""
 
     def __init__(self) -> None:
         self.nodes: Nodes | None = None
@@ -49,7 +49,7 @@ class Waits:
 
 
 class Nobody:
-    """No client processes: the callers are threads of the test."""
+    """Stub for the client processes; these tests use threads instead."""
 
     working: tuple[str, ...] = ()
 
@@ -67,8 +67,12 @@ def real_site(
     start: bool = True,
     settings: str = "",
 ) -> Iterator[Site]:
-    """Three nodes that run and are ready, for faults of these kinds; without `start`, none run.
-    settings: sections of their configuration."""
+    """Yield three nodes prepared for these faults.
+
+    Args:
+        start: start the nodes and wait until they are ready.
+        settings: additional configuration sections.
+    """
     with held(Places(folder / "cluster"), make=True) as data:
         data.places.settings.write_text(settings)
         data.prepare(data.settle(3, free_port(3)))
@@ -89,14 +93,14 @@ def real_site(
 
 
 def of(kind: type[FaultT], site: Site, monkeypatch: pytest.MonkeyPatch, *, leader: bool) -> FaultT:
-    """A fault that hits the leader, or a follower."""
+    """Create a fault that targets the leader or a follower."""
     choose, aim = kind.choose, float(leader)
     monkeypatch.setattr(kind, "choose", lambda self, leader: choose(self, leader=aim))
     return kind(site, 0.4)
 
 
 class Load:
-    """Callers that take locks of their own through all nodes, and keep them."""
+    """Threads that acquire distinct locks through all nodes and keep them."""
 
     def __init__(self, site: Site, callers: int = 3, pad: int = 0, pause: float = 0.008) -> None:
         self._site = site
@@ -130,10 +134,10 @@ class Load:
                 answer = connection.getresponse()
                 read = json.loads(answer.read())
             except (OSError, http.client.HTTPException, ValueError):
-                connection = None  # it may have been granted; nobody was told
+                connection = None  # the outcome is unknown
                 self._ended.wait(0.01)
                 continue
-            # As fast as it goes, the callers would starve the nodes that start.
+            # At full speed, the load would starve nodes that are starting.
             self._ended.wait(self._pause)
             if answer.status == 200:
                 self.granted[name] = read["token"]
@@ -144,12 +148,11 @@ class Load:
                 self._ended.wait(0.01)
 
     def more(self, count: int = 30) -> None:
-        """Wait until that many more were granted."""
+        """Wait for `count` more grants."""
         target = len(self.granted) + count
         self._site.wait(lambda: len(self.granted) >= target, f"{count} more grants")
 
     def end(self) -> None:
-        """No more calls."""
         self._ended.set()
         for thread in self._threads:
             thread.join(20)
@@ -157,7 +160,7 @@ class Load:
 
 @contextlib.contextmanager
 def judged(site: Site, **how: Any) -> Iterator[Load]:
-    """Load; behind it every node knows every grant that was acknowledged, under its token."""
+    """Run a load, then assert that every node has every acknowledged grant and token."""
     load = Load(site, **how)
     try:
         load.more()
@@ -175,7 +178,7 @@ def judged(site: Site, **how: Any) -> Iterator[Load]:
 
 
 def listed(port: int) -> dict[str, int]:
-    """Every held lock and its token, page by page."""
+    """Return the token of every held lock, following pagination."""
     found: dict[str, int] = {}
     after = ""
     while True:
@@ -200,5 +203,5 @@ def get(port: int, path: str) -> Any:
 
 
 def status(site: Site, node: str) -> dict[str, Any]:
-    """What /v1/status of a node says."""
+    """Return the node's /v1/status."""
     return status_of(site.nodes.addresses[node], PATIENCE)

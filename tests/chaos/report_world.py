@@ -1,4 +1,4 @@
-"""Histories for the tests of the report."""
+"""Histories for the report tests."""
 
 from __future__ import annotations
 
@@ -11,19 +11,18 @@ BEGIN = 77 * SECOND
 
 
 def at(seconds: float) -> int:
-    """A time of these histories, in ns."""
+    """Convert an offset in seconds to a timestamp."""
     return BEGIN + round(seconds * SECOND)
 
 
 def fault(
     seconds: float, what: str, role: str = "", *nodes: str, number: int = 1, detail: str = ""
 ) -> Fault:
-    """A line of the nemesis."""
     return Fault(at(seconds), what, number, nodes, role, None, detail)
 
 
 def load(seconds: float, rate: float, seed: int = 1) -> tuple[Operation, ...]:
-    """Writes of four clients, most of them accepted within a few milliseconds."""
+    """Generate writes of four clients, most accepted within a few milliseconds."""
     random = Random(seed)
     made: list[Operation] = []
     now = 0.0
@@ -36,7 +35,7 @@ def load(seconds: float, rate: float, seed: int = 1) -> tuple[Operation, ...]:
 
 
 def operation(begin: float, end: float, outcome: Outcome = "ok", number: int = 1) -> Operation:
-    """One operation; times in seconds."""
+    """Build an operation, with times in seconds."""
     client = f"c{number % 4}"
     arguments = {"name": f"lock/{number % 3}", "owner": client, "ttl": 1.0}
     answer = {"token": number} if outcome == "ok" else {}
@@ -49,6 +48,5 @@ def operation(begin: float, end: float, outcome: Outcome = "ok", number: int = 1
 
 
 def story(*operations: Operation, faults: tuple[Fault, ...] = ()) -> History:
-    """A history of the three nodes."""
     ordered = sorted(operations, key=lambda item: item.begin)
     return History(tuple(ordered), faults, NODES, {"seed": 7, "clients": 4})

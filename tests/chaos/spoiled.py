@@ -1,8 +1,7 @@
-"""Histories that no correct cluster leaves: a good one in which one thing was changed.
+"""Corruptions that turn a valid history into an invalid one.
 
-Each spoiler changes one operation, chosen at random among those it can change, and leaves times and
-revisions as they are. Now and then what comes out is good again (two reads at the same moment may
-each be true), so the share of those found broken is what counts.
+Each changes one random operation and keeps times and revisions. The result is occasionally still
+valid (concurrent reads may differ), so tests measure the fraction that is rejected.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ OPPOSITE = {
 
 
 def changed(history: History, item: Operation, **fields: Any) -> History:
-    """The history with this operation changed."""
+    """Return the history with one operation changed."""
     altered = replace(item, **fields)
     return replace(
         history,
@@ -36,7 +35,7 @@ def changed(history: History, item: Operation, **fields: Any) -> History:
 
 
 def answered(history: History, item: Operation, **fields: Any) -> History:
-    """The history with these fields of one answer changed."""
+    """Return the history with fields of one response changed."""
     return changed(history, item, answer={**item.answer, **fields})
 
 
@@ -46,7 +45,7 @@ def _one(random: Random, found: Iterator[Operation]) -> Operation | None:
 
 
 def _stale(kind: str, field: str, *named: str) -> Spoiler:
-    """A read answers what another one of the same object answered a good while ago."""
+    """Make a read return a much older response for the same object."""
 
     def spoil(history: History, random: Random) -> History | None:
         pairs: list[tuple[Operation, Operation]] = []
@@ -73,12 +72,12 @@ def _what(item: Operation, field: str) -> Any:
 
 
 def _held(history: History) -> Iterator[Operation]:
-    """Releases that were acknowledged."""
+    """Return the acknowledged releases."""
     return (item for item in history.of("lock.release") if item.ok)
 
 
 def second_holder(history: History, random: Random) -> History | None:
-    """Who was refused a lock because it is held gets it."""
+    """Grant an acquire that was rejected because the lock was held."""
     refused = (
         item
         for item in history.of("lock.acquire")
@@ -95,7 +94,7 @@ def second_holder(history: History, random: Random) -> History | None:
 
 
 def doubled_token(history: History, random: Random) -> History | None:
-    """A grant has the token of the one before it."""
+    """Give a grant the previous grant's token."""
     granted = [item for item in history.of("lock.acquire") if item.ok]
     by_name: dict[Any, list[Operation]] = {}
     for item in granted:
@@ -109,7 +108,7 @@ def doubled_token(history: History, random: Random) -> History | None:
 
 
 def lost_grant(history: History, random: Random) -> History | None:
-    """The holder is told not to be it."""
+    """Reject the holder's release."""
     item = _one(random, _held(history))
     if item is None:
         return None
@@ -117,7 +116,7 @@ def lost_grant(history: History, random: Random) -> History | None:
 
 
 def kept_grant(history: History, random: Random) -> History | None:
-    """A grant that was over is given back with success."""
+    """Accept a release or refresh of an ended grant."""
     refused = (
         item
         for item in history.of("lock.release", "lock.refresh")
@@ -131,7 +130,7 @@ def kept_grant(history: History, random: Random) -> History | None:
 
 
 def wrong_check(history: History, random: Random) -> History | None:
-    """A check says the contrary."""
+    """Invert the result of a token check."""
     item = _one(random, (item for item in history.of("lock.check") if item.ok))
     if item is None:
         return None
@@ -140,7 +139,7 @@ def wrong_check(history: History, random: Random) -> History | None:
 
 
 def request_gone(kind: str) -> Spoiler:
-    """A request that was acknowledged was never made: its effect is there without a cause."""
+    """Remove an acknowledged request, leaving its effect without a cause."""
 
     def spoil(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok and _did(item)))
@@ -157,7 +156,7 @@ def _did(item: Operation) -> bool:
 
 
 def lost_write(kind: str, slug: str) -> Spoiler:
-    """A request that was executed is told to be refused."""
+    """Report an executed request as rejected."""
 
     def spoil(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok and _did(item)))
@@ -169,14 +168,14 @@ def lost_write(kind: str, slug: str) -> Spoiler:
 
 
 def version_off(history: History, random: Random) -> History | None:
-    """A change of a ring names the version behind its own."""
+    """Increment the version that a ring change returned."""
     joins = (item for item in history.of("ring.join", "ring.leave") if item.ok and _did(item))
     item = _one(random, joins)
     return None if item is None else answered(history, item, version=item.answer["version"] + 1)
 
 
 def member_missing(history: History, random: Random) -> History | None:
-    """A read of a ring does not show one of its members."""
+    """Remove a member from a ring read."""
     reads = (item for item in history.of("ring.read") if item.ok and item.answer["members"])
     item = _one(random, reads)
     if item is None:
@@ -187,7 +186,7 @@ def member_missing(history: History, random: Random) -> History | None:
 
 
 def wrong_owner(history: History, random: Random) -> History | None:
-    """A key is said to belong to the second of its members."""
+    """Swap the first two members of a lookup."""
     found = (item for item in history.of("ring.lookup") if len(item.answer.get("members", ())) > 1)
     item = _one(random, found)
     if item is None:
@@ -197,7 +196,7 @@ def wrong_owner(history: History, random: Random) -> History | None:
 
 
 def changed_decision(history: History, random: Random) -> History | None:
-    """A read shows the other decision."""
+    """Invert the decision in a read."""
     reads = (item for item in history.of("transaction.read") if item.answer.get("decision"))
     item = _one(random, reads)
     if item is None:
@@ -207,7 +206,7 @@ def changed_decision(history: History, random: Random) -> History | None:
 
 
 def lost_vote(history: History, random: Random) -> History | None:
-    """A read does not show a vote that was given."""
+    """Remove a vote from a read."""
     reads = (
         item
         for item in history.of("transaction.read")
@@ -223,7 +222,7 @@ def lost_vote(history: History, random: Random) -> History | None:
 
 
 def undone_decision(kind: str, contrary: str) -> Spoiler:
-    """What was decided is told to be decided the other way."""
+    """Reject a successful decision as contradicting an earlier one."""
 
     def spoil(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok))
@@ -266,4 +265,4 @@ SPOILERS: dict[str, Spoiler] = {
     "undone simple commit": undone_decision("simple.commit", "abort"),
     "undone simple rollback": undone_decision("simple.rollback", "commit"),
 }
-"""Name → spoiler; each gives None where a history has nothing that it could spoil."""
+"""Corruptions by name; each returns None if the history has no suitable operation."""

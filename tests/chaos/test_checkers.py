@@ -1,4 +1,4 @@
-"""The judges of what all resources share: order, revisions, the end, recovery, coverage."""
+"""Tests of the checkers for revisions, convergence, recovery, coverage and counters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judge of elections and slots, on histories made by hand."""
+"""Tests of the election and slot checker."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from tests.chaos.histories import Story, found, holder, op, rules
 def campaign(
     begin: float, end: float | None, owner: str, token: int | None = None, **more: Any
 ) -> Operation:
-    """A campaign for election e: won with `token`, else as `slug` or `end` say."""
+    """Build a campaign that wins `token`, is rejected with `slug`, or has no `end`."""
     answer = more.pop("answer", None)
     ttl = more.pop("ttl", 10.0)
     if token is not None:
@@ -57,7 +57,7 @@ def read(
 
 
 def claim(begin: float, end: float | None, owner: str, taken_by: str | None = None) -> Operation:
-    """A claim of slot 1 of s, refused where another has it."""
+    """Build a claim, rejected if `taken_by` is set."""
     slug, answer = (None, None) if taken_by is None else ("slot-taken", {"owner": taken_by})
     return op(
         begin,

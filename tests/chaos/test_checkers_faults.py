@@ -1,4 +1,4 @@
-"""What the judges reckon of faults: windows without a write, and leases under wrong clocks."""
+"""Tests of recovery windows and of lease bounds under clock faults."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def fault(at: float, what: str, name: str, *nodes: str, number: int = 1) -> Faul
 
 
 def writes(*ends: float) -> list[Operation]:
-    """A write of its own that ends at each of these times, begun 50 ms before."""
+    """Build independent writes of 50 ms that end at these times."""
     return [
         acquire(end - 0.05, end, f"w{number}", number, lock=f"W{number}")
         for number, end in enumerate(ends, 1)
@@ -54,7 +54,7 @@ def test_a_window_is_the_time_to_the_next_accepted_write_and_the_longest_without
         ],
     )
     assert seen(windows(story)) == [
-        # The write that ends at 10.02 began before it: the one that ends at 10.5 is the next.
+        # The write ending at 10.02 began before the fault, so the one at 10.5 counts.
         ("pause-leader", 10, 13, 0.5, 4.0),
         ("cut-link", 18, 25, 0.5, 11.0),
     ]

@@ -1,4 +1,4 @@
-"""The judge of guarded transactions, on histories made by hand."""
+"""Tests of the checker for guarded transactions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judge of rings that hand over, on histories made by hand."""
+"""Tests of the ring handoff checker."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ def opened(begin: float, session: int) -> Operation:
 def look(
     begin: float, end: float, session: int | None, token: int = 2, key: str = "k"
 ) -> Operation:
-    """A lookup: settled for a session, or moving."""
+    """Build a lookup that is settled for `session`, or moving if that is None."""
     answer: dict[str, Any] = {"members": ["m"], "version": 9, "state": "moving"}
     if session is not None:
         answer |= {"state": "settled", "session": session, "token": token}

@@ -1,4 +1,4 @@
-"""The judge of callers' keys, on histories made by hand."""
+"""Tests of the idempotency key checker."""
 
 from typing import Any
 
@@ -117,7 +117,7 @@ def test_what_breaks_a_rule_is_found(name: str) -> None:
 
 
 def test_attempts_under_one_key_make_one_thing() -> None:
-    """Two attempts nobody heard of may have made one session, and not two."""
+    """Two unacknowledged attempts may create one session, but not two."""
 
     def made(*attempts: Operation, then: int) -> list[str]:
         judged = history(*attempts, opened(8, 9, "last", then), fresh=True)

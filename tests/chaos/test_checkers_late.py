@@ -1,4 +1,4 @@
-"""The judge of lateness, on histories made by hand."""
+"""Tests of the expiry checker."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ COMMITTED = {"id": 1, "state": "committed", "decision": "commit"}
 
 
 def writes(since: float = 0.0, until: float = END, *, every: float = 0.2) -> list[Operation]:
-    """Writes that are accepted, one after the other, on locks of their own."""
+    """Build a steady stream of accepted writes, each on its own lock."""
     return [
         acquire(at, at + 0.01, "w", int(1_000 * (at + 1)), lock=f"W{at}", ttl=1_000.0)
         for number in range(int((until - since) / every))

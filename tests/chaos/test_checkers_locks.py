@@ -1,4 +1,4 @@
-"""The judge of locks, on histories made by hand."""
+"""Valid and invalid lock histories, run through all checkers."""
 
 from __future__ import annotations
 

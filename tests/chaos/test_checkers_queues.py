@@ -1,4 +1,4 @@
-"""The judge of queues, on histories made by hand."""
+"""Tests of the queue checker."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ HELD: dict[str, Any] = {"holders": [holder("x", 1)], "queue": 0}
 
 
 def waited_for(at: float, count: int) -> Operation:
-    """A read that shows a queue of so many."""
+    """Build a read that reports `count` waiters."""
     answer = {"holders": [holder("x", 1)], "queue": count}
     return op(at, at + 0.1, "lock.read", by="r", name="L", answer=answer)
 
 
 def in_vain(begin: float, end: float, owner: str, wait: float, **more: Any) -> Operation:
-    """A wait that ends without a grant."""
+    """Build a wait that times out."""
     return acquire(begin, end, owner, wait=wait, slug="lock-held", answer=HELD, **more)
 
 

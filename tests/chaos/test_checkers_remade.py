@@ -1,4 +1,4 @@
-"""The judges of rings that are made again, and of reads of what a node has."""
+"""Tests of the checks for recreated rings and stale reads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judges of rings and sessions, on histories made by hand."""
+"""Tests of the ring and session checkers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judge of locks that several may hold, on histories made by hand."""
+"""Tests of the checker for shared locks and semaphores."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.chaos.histories import history, op
 
 
 def take(begin: float, end: float, token: int, by: str, **how: Any) -> Operation:
-    """A grant of lock sharing/1, of three seconds."""
+    """Build a three-second grant of lock sharing/1."""
     answer = {"token": token, "expires_in": 3.0}
     return op(
         begin,
@@ -26,18 +26,15 @@ def take(begin: float, end: float, token: int, by: str, **how: Any) -> Operation
 
 
 def give_back(begin: float, end: float, token: int, by: str) -> Operation:
-    """Its release."""
     return op(begin, end, "sharing.release", by=by, name="sharing/1", owner=by, token=token)
 
 
 def look(begin: float, end: float, *tokens: int) -> Operation:
-    """A read that shows these holders."""
     answer = {"holders": [{"token": token} for token in tokens]}
     return op(begin, end, "sharing.read", by="z", answer=answer, name="sharing/1")
 
 
 def rules(*operations: Operation) -> list[str]:
-    """The rules that are broken."""
     return [found.rule for found in sharing.judge(history(*operations))]
 
 
@@ -87,14 +84,13 @@ def test_a_holder_is_shown() -> None:
 
 
 def take_all(begin: float, end: float, tokens: dict[str, int], by: str) -> Operation:
-    """A grant of several locks at once."""
     answer = {"tokens": tokens, "expires_in": 3.0}
     kind, names = "sharing.acquire-all", list(tokens)
     return op(begin, end, kind, by=by, answer=answer, names=names, owner=by, ttl=3.0)
 
 
 def force(begin: float, end: float | None, *tokens: int) -> Operation:
-    """The lock is taken away from who has it."""
+    """Build a forced release."""
     return op(begin, end, "sharing.force", by="z", answer={"tokens": tokens}, name="sharing/1")
 
 

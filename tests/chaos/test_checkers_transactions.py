@@ -1,4 +1,4 @@
-"""The judges of transactions and of the simple protocol, on histories made by hand."""
+"""Valid and invalid histories of transactions and the simple protocol, run through all checkers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def begin(
 def state(
     word: str, decision: str | None = None, *, number: int = 1, **more: Any
 ) -> dict[str, Any]:
-    """How an answer shows a transaction; votes as p="commit"."""
+    """Build the response body for a transaction."""
     shown: dict[str, Any] = {"id": number, "state": word, "decision": decision}
     if "reason" in more:
         shown["reason"] = more["reason"]
@@ -90,7 +90,7 @@ def deal_rollback(start: float, end: float | None, value: str | None, **more: An
 
 
 def voted() -> list[Operation]:
-    """A transaction of p and q that both want."""
+    """Build a transaction in which p and q have voted to commit."""
     return [begin(0, 1), vote(1, 2, "p"), vote(2, 3, "q")]
 
 

@@ -1,4 +1,4 @@
-"""The judge of watches, on histories made by hand."""
+"""Tests of the watch checker."""
 
 from typing import Any
 

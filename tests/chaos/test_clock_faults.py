@@ -1,4 +1,4 @@
-"""Real nodes by wrong clocks: nobody leads for it, no lease ends early, and nothing is lost."""
+"""Tests that clock faults on real nodes cause no election, early expiry or data loss."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 def acquire(site: Site, name: str, ttl: float) -> float:
-    """Take a lock for that long; when it was asked for."""
+    """Acquire a lock and return the time of the request."""
     leader = site.nodes.ports[site.leader()]
     connection = http.client.HTTPConnection("127.0.0.1", leader, timeout=60)
     body = json.dumps({"owner": "me", "ttl": ttl})
@@ -44,7 +44,7 @@ def acquire(site: Site, name: str, ttl: float) -> float:
 
 
 def lived(site: Site, name: str, asked: float) -> float:
-    """Seconds from `asked` to the first answer that does not find the lock held."""
+    """Return the seconds from the request until the lock is first seen free."""
     port = site.nodes.ports[site.leader()]
     site.wait(lambda: not get(port, f"/v1/locks/{name}")["holders"], f"{name} ends")
     return time.monotonic() - asked
@@ -68,7 +68,7 @@ def test_a_leader_whose_clock_is_wrong_by_less_than_one_in_a_hundred_keeps_lease
 
 
 def test_a_follower_whose_clock_jumps_leads_nobody(site: Site, monkeypatch: Patch) -> None:
-    monkeypatch.setattr(clocks, "JUMP", (10.0, 20.0))  # longer than each election timeout
+    monkeypatch.setattr(clocks, "JUMP", (10.0, 20.0))  # longer than any election timeout
     fault = of(ClockJump, site, monkeypatch, leader=False)
     with judged(site) as load:
         leader = site.leader()

@@ -1,5 +1,4 @@
-"""What a real node does when its disk fails is what the documents say, and nothing acknowledged is
-lost."""
+"""Tests that real nodes handle disk faults as documented and lose no acknowledged write."""
 
 from __future__ import annotations
 
@@ -37,7 +36,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 def code_of(site: Site, node: str) -> int | None:
-    """The exit code of a node that ended."""
+    """Return the node's exit code."""
     return site.nodes._processes[node].poll()
 
 
@@ -54,7 +53,7 @@ def test_a_failed_sync_ends_the_node_with_a_reason(site: Site, monkeypatch: Patc
         fault.start()
         assert code_of(site, fault.node) == 70
         assert "Input/output error" in last_line(site.nodes.place(fault.node).log)
-        load.more()  # the other two go on
+        load.more()  # the other two nodes continue
         with pytest.raises(NotReached, match=r"ended, but said: .*a fault of the nemesis"):
             fault.until_ended("it was tired")
         fault.stop()
@@ -89,7 +88,7 @@ def test_a_leader_whose_syncs_stall_does_not_count_itself(site: Site, monkeypatc
     with judged(site) as load:
         fault.start()
         site.wait(lambda: fault.control.hits > 0, "a sync is held up")
-        load.more(100)  # by the word of the other two
+        load.more(100)  # committed by the other two nodes
         fault.stop()
 
 
@@ -188,14 +187,14 @@ def test_a_fault_that_never_began_is_stopped_without_a_word(
     assert all(map(site.nodes.running, site.nodes.ids))
 
 
-# How far what is flipped was synced.
+# Only synced data may be corrupted.
 
 
 def test_no_bit_is_flipped_that_a_node_may_leave_out(site: Site) -> None:
     data = site.nodes.place("n1").data
     address = site.nodes.addresses["n1"]
     with urllib.request.urlopen(f"http://{address}/v1/snapshot", timeout=PATIENCE) as backup:
-        assert backup.read()  # so there is a snapshot
+        assert backup.read()  # forces a snapshot
     ends = synced_bytes(data / "journal")
     assert ends
     for file, end in ends.items():

@@ -1,4 +1,4 @@
-"""The control, and what a file of the operating system does by it."""
+"""Tests of the control file and of the faulty disk and clock."""
 
 from __future__ import annotations
 
@@ -189,7 +189,7 @@ def test_a_clock_jumps_once_for_each_time_it_is_told(control: Control) -> None:
     assert 1_000.0 <= edges.monotonic() - before < 1_060.0
     control.jump(500.0)
     assert 1_500.0 <= edges.monotonic() - before < 1_560.0
-    assert FaultyEdges(control).monotonic() < before + 60.0  # another process starts rightly
+    assert FaultyEdges(control).monotonic() < before + 60.0  # a new process has no offset
 
 
 WALL = """

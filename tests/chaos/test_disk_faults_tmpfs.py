@@ -1,4 +1,4 @@
-"""A small tmpfs that is full: a real node on it stops acknowledging, and recovers with room."""
+"""Tests of a real node on a full tmpfs, and of mount cleanup."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ sys.stdin.read()
 
 @contextlib.contextmanager
 def runner(folder: Path) -> Iterator[tuple[subprocess.Popen[str], int]]:
-    """A process that has it attached, and the process id of its helper."""
+    """Yield a process that has mounted a tmpfs, and its helper's process id."""
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(folder)],
         cwd=ROOT,
@@ -107,7 +107,7 @@ def test_it_is_detached_when_the_runner_is_killed(tmp_path: Path) -> None:
 def test_what_a_killed_helper_left_is_detached_at_the_next_start(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     with runner(folder) as (_, helper):
-        assert folder not in mounting.sweep()  # whoever answers for it lives
+        assert folder not in mounting.sweep()  # its owner is still alive
         os.kill(helper, signal.SIGKILL)
         wait_for(lambda: folder in mounting.sweep(), "the helper is gone, and what it left too")
         assert folder not in mounting.mounts()

@@ -1,4 +1,4 @@
-"""Real nodes whose disks fail below the operating system, and lose their power."""
+"""Tests of power cuts on real nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def test_a_cluster_on_it_is_quick_enough(site: Site) -> None:
     with judged(site, callers=6, pause=0) as load:
         rates = [0.0]
-        while max(rates) < 200:  # at once, where nobody else needs the machine
+        while max(rates) < 200:  # passes at once on an idle machine
             assert len(rates) < 20, rates
             begun = time.monotonic()
             load.more(100)
@@ -62,7 +62,7 @@ def test_a_cluster_that_acknowledges_what_it_did_not_sync_is_found_out(tmp_path:
             launch.program[2] = "tests.chaos.careless_node"
         site.nodes.start(*site.nodes.ids)
         site.until_ready()
-        # Grants are gone, or so much is that a node says its journal is damaged.
+        # Either grants are missing or a node reports a damaged journal.
         with pytest.raises((AssertionError, NotReached), match=r"lost, e\.g\.|ended by itself"):
             cut_and_judge(site)
 

@@ -1,4 +1,4 @@
-"""`chaos judge` of files whose lines are well made, and say what no node says."""
+"""Tests of `chaos judge` on malformed operations and undecided histories."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BEGIN = {"participants": ["a", "b"], "timeout": 9.0, "decide": "all"}
 
 
 def saved(file: Path, *operations: tuple[str, dict[str, Any], dict[str, Any]]) -> Path:
-    """A history of operations that follow each other, all acknowledged."""
+    """Save a history of sequential, acknowledged operations."""
     lines: list[Line] = []
     for number, (kind, arguments, answer) in enumerate(operations):
         at = number * 1_000_000_000

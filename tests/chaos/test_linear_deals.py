@@ -1,4 +1,4 @@
-"""The model of a key of the simple protocol's transactions, on histories made by hand."""
+"""Tests of the model of simple-protocol transactions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The judges of linearizability on long histories: good ones, spoiled ones, and what they cost."""
+"""Tests of the accuracy and cost of the linearizability checkers on generated histories."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from tests.chaos.histories import acquire, history, holder, read, release
 from tests.chaos.spoiled import SPOILERS
 
 CAUGHT = 0.85
-"""The share of spoiled histories found broken, at least; what is not found is a good one again, or
-was spoiled where nobody looked afterwards."""
+"""Minimum fraction of corrupted histories to reject. The rest are still valid, or no later
+operation observes the corruption.
+"""
 RARE = frozenset(("vote never made", "vote executed though refused"))
-"""Mostly of a vote that had been given before, which changes nothing."""
+"""Corruptions that mostly hit a repeated vote, which has no effect."""
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -82,7 +83,7 @@ def test_each_kind_of_damage_is_found_by_some_judge(name: str) -> None:
 
 
 def test_a_long_history_costs_what_it_is_long() -> None:
-    """Processor time, not the clock's: others may be at work on this machine."""
+    """Measure CPU time, because the machine may be busy."""
     costs = []
     for operations in (5_000, 20_000):
         judged = generate(7, operations)

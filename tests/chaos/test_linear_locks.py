@@ -1,4 +1,4 @@
-"""The model of a lock, on histories made by hand."""
+"""Tests of the lock model."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.chaos.histories import (
 
 
 def held(begin: float, end: float, who: str, *holders: dict[str, Any], **more: Any) -> Operation:
-    """An acquire that is refused because of these holders."""
+    """Build an acquire that is rejected because of these holders."""
     return acquire(begin, end, who, slug="lock-held", answer={"holders": list(holders)}, **more)
 
 

@@ -1,4 +1,4 @@
-"""The model of a ring, on histories made by hand."""
+"""Tests of the ring model."""
 
 from __future__ import annotations
 

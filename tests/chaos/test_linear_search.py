@@ -1,4 +1,4 @@
-"""The search for an order: against trying all orders, and where it is bounded."""
+"""Tests of the linearizability search against brute force, and of its limits."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from chaos.history import FOREVER, Operation
 from tests.chaos.histories import op
 
 State = tuple[int, int]
-"""A register with a lease: its value (0: empty), and from when on it may become empty by itself."""
+"""A register with a lease: its value (0 for empty) and its earliest expiry."""
 LEASE = 4
 May = Callable[[State], Sequence[State]]
 
@@ -45,9 +45,9 @@ MODEL: Model[State] = Model((0, 0), alone)
 
 
 def brute(steps: list[Step[State]], state: State = (0, 0), now: int = 0) -> bool:
-    """Whether some order explains the steps: all are tried, with moments in whole numbers.
+    """Return whether the steps are linearizable by trying all orders, with integer times.
 
-    `now`: the earliest moment at which what comes next can take effect.
+    `now` is the earliest time at which the next step can take effect.
     """
     sure = [step for step in steps if not step.optional]
     if not sure:
@@ -123,7 +123,7 @@ def test_what_nobody_heard_of_may_come_late_or_never() -> None:
     assert find_order(MODEL, [unheard, *reads]).word == "linearizable"
     again = Step(at(9, 10), lambda s: read(0, s), read=True)
     late = Step(at(11, 12), lambda s: read(2, s), read=True)
-    # It comes once only.
+    # The write takes effect at most once.
     assert find_order(MODEL, [unheard, *reads, again, late]).word == "not linearizable"
 
 
@@ -137,7 +137,7 @@ def test_what_nobody_heard_of_does_not_come_when_its_time_is_over(
     for until in (7, 8, FOREVER):
         unheard = Step(at(0, None), lambda s: write(2, 0, s), optional=True, until=until)
         words[until] = find_order(MODEL, [unheard, *reads, late]).word
-    # The last read that saw nothing of it began at 8.
+    # The last read that missed the write began at 8.
     assert words == {7: "not linearizable", 8: "linearizable", FOREVER: "linearizable"}
 
 
@@ -194,7 +194,7 @@ def test_what_began_behind_the_end_of_another_never_goes_before_it() -> None:
 
 
 def unheard_crowd(count: int) -> list[Step[State]]:
-    """Requests that may all take effect, and a read that none of them explains."""
+    """Build optional writes and a read that none of them explains."""
     crowd = [Step(at(0, None), partial(added, v), optional=True) for v in range(10, 10 + count)]
     return [*crowd, Step(at(50, 51), lambda s: read(1, s), read=True)]
 
@@ -221,7 +221,7 @@ def test_of_requests_that_do_the_same_the_oldest_goes_first() -> None:
 
 
 def filled_again_and_again(*values: int) -> list[Step[State]]:
-    """Two requests of which nobody heard and that fill what is empty, and what was read."""
+    """Build two optional writes that fill an empty register, and reads of `values`."""
     unheard = [Step(at(0, None), partial(swap, 0, 3, 0), optional=True) for _ in range(2)]
     reads = [
         Step(at(10 * n + 5, 10 * n + 9), partial(read, value), read=True)

@@ -1,4 +1,4 @@
-"""The model of a transaction, on histories made by hand."""
+"""Tests of the transaction model."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def voted(
 
 
 def told(acked: bool) -> dict[str, Any]:
-    """p, who may have acknowledged, and q, who has not."""
+    """Return participants p, acknowledged if `acked`, and q, unacknowledged."""
     return {"p": {"vote": "commit", "acked": acked}, "q": {"vote": "abort", "acked": False}}
 
 

@@ -1,4 +1,4 @@
-"""What all commands of chaos share: how they end, and with which status."""
+"""Tests of the error handling and exit codes shared by all chaos commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_a_sigterm_is_heard_as_ctrl_c(
         os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setitem(main.REGISTERS, "judge", ended)
-    # One that is not heard must not end the tests.
+    # An unhandled SIGTERM must not kill pytest.
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     try:
         assert main.main(["judge", "x"]) == main.INTERRUPTED
@@ -44,7 +44,7 @@ def test_a_file_that_was_named_and_cannot_be_read_is_named_with_the_reason(
         (tmp_path, ": Is a directory"),
         (binary, ", line 1: "),
     ]
-    if os.geteuid() != 0:  # who may read anything
+    if os.geteuid() != 0:  # root can read any file
         locked.chmod(0)
         wrong.append((locked, ": Permission denied"))
     for file, reason in wrong:

@@ -1,4 +1,4 @@
-"""Faults of processes and links on real nodes: each does what it says, and `stop` undoes it."""
+"""Tests that process and network faults affect real nodes and that `stop` heals them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PROGRAM = [sys.executable, "-m", "raftcoord"]
 
 
 class Cluster:
-    """Three nodes with links, and what faults need."""
+    """Three nodes behind the link proxy, with a testbed."""
 
     def __init__(self, own: Own, folder: Path) -> None:
         self.own = own
@@ -47,20 +47,20 @@ class Cluster:
         return FAULTS[name](self.site, pick)
 
     def write(self, node: str, timeout: float = 3.0) -> bool:
-        """Whether the node takes a write now."""
+        """Return whether the node accepts a write now."""
         name = f"write/{time.monotonic_ns()}"
         request = request_for("lock.acquire", {"name": name, "owner": "me", "ttl": 1.0})
         return self.connections.ask(node, request, timeout).outcome == "ok"
 
     def writes(self, node: str) -> None:
-        """Wait until the node takes a write: there is a leader, and it is connected to it."""
+        """Wait until the node accepts a write, which shows that it reaches a leader."""
         self.until(lambda: self.write(node), f"{node} takes no write")
 
     def until(self, reached: Callable[[], bool], what: str) -> None:
         self.watch.wait(reached, what)
 
     def leader_but(self, node: str) -> str:
-        """Another leader, as soon as there is one that is not cut off."""
+        """Wait for a leader other than `node` and return it."""
         found: list[str] = []
 
         def other() -> bool:
@@ -73,7 +73,7 @@ class Cluster:
         return found[-1]
 
     def rest(self) -> None:
-        """Whole again: all ready, and each takes a write."""
+        """Wait until all nodes are ready and accept writes."""
         self.until(self.nodes.ready, "not all ready")
         for node in self.nodes.ids:
             self.writes(node)
@@ -96,7 +96,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(autouse=True)
 def undone(cluster: Cluster) -> Iterator[None]:
-    """What a test that failed has left behind is not the next one's business."""
+    """Heal any fault left by a failed test."""
     yield
     links = cluster.links
     for who in list(links._asked):
@@ -172,7 +172,7 @@ def test_a_node_that_is_paused_can_be_stopped(cluster: Cluster) -> None:
     cluster.nodes.stop(node, patience=PATIENCE)
     assert process.returncode == 0, "it had to be killed"
     assert not cluster.nodes.running(node)
-    fault.stop()  # of one that is gone: nothing happens
+    fault.stop()  # no effect on a stopped node
     cluster.nodes.start(*fault.nodes)
     cluster.rest()
 

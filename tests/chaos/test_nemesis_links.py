@@ -1,4 +1,4 @@
-"""The link proxy on loopback: what passes, what is held, slowed and broken, and who it hits."""
+"""Tests of the link proxy on loopback."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from raftcoord.consensus.transport.handshake import Hello
 SOON = 10.0
 QUIET = 0.25
 LONG = 60.0
-"""Seconds that a piece is held up by, of which a test is told by `SOON` that it is not."""
+"""A delay in seconds above `SOON`, so that a test times out if it is wrongly applied."""
 
 
 class Ends:
-    """Both ends of a connection through the proxy, its hello said."""
+    """Both ends of a proxied connection, after the hello."""
 
     def __init__(self, near: socket.socket, far: socket.socket) -> None:
         self.near, self.far = near, far
@@ -54,7 +54,7 @@ class World:
         self.open: list[socket.socket] = []
 
     def call(self, source: str, target: str) -> socket.socket:
-        """Dial and say who calls; nobody has to answer."""
+        """Dial and send the hello without waiting for the target."""
         near = socket.create_connection((HOST, self.ports[target][0]), SOON)
         near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         near.sendall(Hello("c", source, target, 1, 1, b"0" * 16).pack())
@@ -86,7 +86,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 @pytest.fixture
 def world(shared: World) -> Iterator[World]:
-    """The proxy without a rule and without a connection, in the end too."""
+    """Yield the shared proxy, then remove its rules and connections."""
     yield shared
     for who in ("me", "slow", "cut"):
         shared.links.calm(who)
@@ -97,7 +97,7 @@ def world(shared: World) -> Iterator[World]:
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[World]:
-    """One that may be broken."""
+    """Yield a separate proxy that the test may break."""
     made = World(tmp_path)
     yield made
     made.close()
@@ -141,7 +141,7 @@ sys.stdin.read()
 
 
 def test_who_calls_is_known_by_its_process_where_nothing_can_be_read(world: World) -> None:
-    """Of two that call the same member, the right one is cut off."""
+    """Two nodes dial the same target, and only the held one is blocked."""
     world.links.disturb("cut", [Rule("n1", "n2", hold=True)])
     port = str(world.ports["n2"][0])
     callers = [
@@ -156,7 +156,7 @@ def test_who_calls_is_known_by_its_process_where_nothing_can_be_read(world: Worl
         world.open.append(far)
         assert read(far, 3) == ENCRYPTED
         callers[1].communicate(timeout=SOON)
-        assert far.recv(1) == b""  # it was n3's
+        assert far.recv(1) == b""  # this connection came from n3
         world.links.calm("cut")
         late = world.listeners["n2"].accept()[0]
         late.settimeout(SOON)
@@ -255,7 +255,7 @@ def test_what_is_slow_takes_that_long_and_keeps_its_order(world: World) -> None:
     began = time.monotonic()
     for number in range(20):
         ends.near.sendall(bytes([number]))
-        time.sleep(0.005)  # a piece each, not one of all
+        time.sleep(0.005)  # send separate chunks
     assert read(ends.far, 20) == bytes(range(20))
     assert time.monotonic() - began >= 0.3
     world.links.disturb("me", [Rule("n1", "n2", delay=LONG)])
@@ -351,7 +351,7 @@ def test_it_ends_with_its_runner_and_frees_its_ports(alone: World) -> None:
     process = alone.links._process
     assert process is not None
     assert process.stdin is not None
-    process.stdin.close()  # as the end of the runner does
+    process.stdin.close()  # as when the runner exits
     assert process.wait(SOON) == 0
     assert all(is_free(port) for port, _ in alone.ports.values())
     assert birth(process.pid) is None
@@ -385,7 +385,7 @@ def test_it_costs_little(world: World) -> None:
             far.sendall(b"y")
             read(near, 1)
             times.append(time.perf_counter() - began)
-        return min(times)  # others are at work on this machine
+        return min(times)  # the machine may be busy
 
     ends = world.connect("n1", "n2")
     through = round_trips(ends.near, ends.far)

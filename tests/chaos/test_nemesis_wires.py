@@ -1,4 +1,4 @@
-"""Network namespaces: packets are really lost, one way or both, and nothing is left behind."""
+"""Tests of packet loss between network namespaces, and of their cleanup."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ for line in sys.stdin:
 
 
 class Talk:
-    """A process in one namespace that is called from another."""
+    """An echo server in one namespace and its client in another."""
 
     def __init__(self, made: Wires, source: str, target: str) -> None:
         self._programs: list[subprocess.Popen[str]] = []
@@ -64,7 +64,7 @@ class Talk:
         self.here.stdin.flush()
 
     def line(self, program: subprocess.Popen[str], seconds: float = 60.0) -> str:
-        """The next line it prints; empty where it prints none in time."""
+        """Return the program's next line, or "" on timeout."""
         assert program.stdout is not None
         if not select.select([program.stdout], [], [], seconds)[0]:
             return ""
@@ -102,7 +102,7 @@ def test_members_hear_each_other_and_the_runner_hears_them(made: Wires, talk: Ta
     talk.say("hello")
     assert talk.line(talk.there) == "hello"
     assert talk.line(talk.here) == "heard hello"
-    talk.here.kill()  # one caller at a time
+    talk.here.kill()  # the server handles one client at a time
     with socket.create_connection((made.addresses["n2"], PORT), 10) as outer:
         outer.sendall(b"from outside")
         assert outer.recv(100) == b"heard from outside"

@@ -1,4 +1,4 @@
-"""Progress on a terminal and elsewhere."""
+"""Tests of the progress display with and without a terminal."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from chaos.report.live import PLAIN, REWRITE, Live
 
 
 class Clock:
-    """Seconds that pass when told to."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -18,14 +18,14 @@ class Clock:
 
 
 class Terminal(io.StringIO):
-    """Says that it is one."""
+    """A buffer that claims to be a terminal."""
 
     def isatty(self) -> bool:
         return True
 
 
 def screen(text: str) -> list[str]:
-    """What stands on a terminal in the end."""
+    """Return the lines that remain visible on a terminal."""
     return [line.rpartition("\r\x1b[K")[2] for line in text.split("\n")]
 
 

@@ -1,4 +1,4 @@
-"""The page of a run: what it shows, and that it needs nothing else."""
+"""Tests of the HTML report."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FAULTS = (
 
 
 class Outline(HTMLParser):
-    """Holds a page to being well-formed; `text` by element, `addresses` of anything to load."""
+    """Parser that asserts well-formed HTML and collects its text and referenced URLs."""
 
     def __init__(self, markup: str) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The report as text: the table of windows."""
+"""Tests of the recovery table in the text report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs against fake nodes to their end: what is killed, what is judged, what is found out."""
+"""Tests of complete runs against fake nodes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Runs against a cluster that somebody else started: consent, load, the user's own faults, judges,
-and that no process of it is touched."""
+"""Tests of runs against an external cluster."""
 
 from __future__ import annotations
 
@@ -41,7 +40,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Own]:
-    """A cluster of fake nodes."""
+    """Yield a cluster of fake nodes."""
     folder = tmp_path_factory.mktemp("theirs")
     with held(Places(folder), make=True) as data:
         own = Own(Settings([], {}, 1, folder, folder / "h", program=FAKE), data)
@@ -60,7 +59,7 @@ def urls(theirs: Own) -> str:
 
 
 def refused(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
-    """The exit code and stderr of a run that is refused before it begins."""
+    """Return the exit code and stderr of a run that is rejected before it starts."""
     code = main(["run", *SHORT, *words])
     said = capsys.readouterr()
     assert said.out == ""
@@ -137,7 +136,7 @@ def test_a_run_that_is_interrupted_takes_the_users_fault_back(urls: str, tmp_pat
     process.send_signal(signal.SIGINT)
     assert process.stdout is not None
     first = next(line for line in process.stdout if "interrupted; stopping" in line)
-    heard.touch()  # it is said before the fault is taken back, which may take its time
+    heard.touch()  # the message comes before the fault is undone, which may be slow
     output = first + process.communicate(timeout=60)[0]
     assert process.returncode == INTERRUPTED, output
     assert log.read_text().splitlines() == ["start power", "stop power"]

@@ -1,4 +1,4 @@
-"""The parts of a run: history files, schedules, requests, what a client makes of an answer."""
+"""Tests of history files, request encoding, connections and workload determinism."""
 
 from __future__ import annotations
 
@@ -195,7 +195,7 @@ def test_requests_are_spelled_as_the_api_says(asked: tuple[Any, ...]) -> None:
 
 
 class Peer:
-    """A server that reads one request of each connection and does what it was told."""
+    """A server that sends scripted replies on each connection."""
 
     def __init__(self) -> None:
         self._socket = socket.create_server(("127.0.0.1", 0))
@@ -262,7 +262,7 @@ def test_what_an_answer_says(
 
 
 def test_without_a_listener_nothing_was_sent() -> None:
-    with socket.socket() as bound:  # which does not listen, and keeps other programs off the port
+    with socket.socket() as bound:  # reserves the port without listening
         bound.bind(("127.0.0.1", 0))
         connections = Connections({"n1": bound.getsockname()[1]})
         assert connections.ask("n1", GET, 60).outcome == "never-sent"
@@ -291,7 +291,7 @@ def test_a_connection_is_kept(peer: Peer) -> None:
 
 
 def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None:
-    """Though TLS sends a ticket for the next one, which is no answer."""
+    """A TLS session ticket must not be mistaken for a close or a response."""
     office = Office(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     files = office.files("n1")
@@ -320,7 +320,7 @@ def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None
     assert all(b"Authorization: Bearer known.secret" in request for request in asked)
 
 
-# What the client library asks for is its own affair.
+# The client library's own requests are not recorded.
 @pytest.mark.parametrize(
     "kind", [*(kind for kind in WORKLOADS.values() if kind is not Native), Probe]
 )
@@ -328,7 +328,7 @@ def test_a_workload_asks_what_can_be_asked_and_follows_from_its_seed(
     tmp_path: Path, kind: type[Workload]
 ) -> None:
     def run(name: str) -> list[tuple[str, dict[str, object]]]:
-        # Nobody listens, so only what the seed decides is left.
+        # No server listens, so only the seed determines the requests.
         agent = Agent("c1.x", {"n1": 1}, Writer(tmp_path / name, HEADER), Random(5))
         agent.stopping.set()
         load = kind(agent)

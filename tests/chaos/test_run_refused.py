@@ -1,4 +1,4 @@
-"""What is asked of a run and cannot be: refused before anything is made or started."""
+"""Tests that invalid options are rejected before anything is created or started."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.chaos.fake_runs import SHORT, scheduled
 
 
 def refused(folder: Path, capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
-    """The exit code and stderr of a run that is refused before it begins."""
+    """Return the exit code and stderr of a run that is rejected before it starts."""
     code = main.main(["run", "--data", str(folder / "cluster"), *SHORT, *words])
     said = capsys.readouterr()
     assert said.out == ""

@@ -1,4 +1,4 @@
-"""Schedules: what follows from a seed, what a file may say, and what is refused with its line."""
+"""Tests of generating, saving and validating schedules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A run that is ended from outside: it is judged, it is quick, and nothing is left behind."""
+"""Tests that an interrupted run stops quickly, prints a verdict and leaves no processes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.chaos.fake_runs import (
 
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    """A long run in its second round."""
+    """Yield a long run in its second round."""
     with begun(tmp_path, *KILLS, "--rounds", "1000") as process:
         read_until(process, "round ")
         yield process
@@ -99,7 +99,7 @@ def test_a_client_that_a_fault_has_stopped_does_not_outlive_a_killed_runner(
 
 
 def test_a_signal_before_the_load_has_begun_says_nothing_of_the_cluster(tmp_path: Path) -> None:
-    (tmp_path / "fault").write_text("asleep")  # or it could begin before the signal comes
+    (tmp_path / "fault").write_text("asleep")  # keeps the workload from starting first
     with begun(tmp_path, *KILLS, "--rounds", "1") as process:
         read_until(process, "starting ")
         process.send_signal(signal.SIGINT)
@@ -107,5 +107,5 @@ def test_a_signal_before_the_load_has_begun_says_nothing_of_the_cluster(tmp_path
     assert process.returncode == main.INTERRUPTED, output
     assert "VIOLATION" not in output
     assert "interrupted before the load had begun" in output
-    # A node whose start was interrupted is known to nobody, and is killed by the runner's end.
+    # A node interrupted during its start is untracked and dies with the runner.
     wait_for(lambda: not processes_of(tmp_path), "the nodes end")

@@ -1,4 +1,4 @@
-"""The client's own retries, as a load: what it asks when it hears nothing."""
+"""Tests of the workload that uses the retry logic of `raftcoord.simple`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ OK, UNKNOWN, NEVER, HELD = (
 
 
 class Scripted:
-    """A caller whose requests end as they are told to. `stops`: its pauses are cut short."""
+    """A caller with scripted outcomes. With `stops`, its pauses return at once."""
 
     def __init__(self, *ends: End, stops: bool = False) -> None:
         self.random = Random(1)

@@ -1,4 +1,4 @@
-"""Loads as coroutines: what an agent in a thread makes of them."""
+"""Tests of running workload coroutines with a blocking agent."""
 
 from __future__ import annotations
 

@@ -1,11 +1,14 @@
-"""Judges of linearizability: each lock, ring and transaction behaves as if every operation on it
-took effect at one moment between its begin and its end, in an order that its model explains.
+"""Linearizability checkers for locks, rings and transactions.
 
-Objects are judged one by one: a history is linearizable exactly when that of each object is
-(Herlihy and Wing 1990, locality). Where all answers carry a revision, the order by revision must
-itself be such an order, which is stricter; only where it is none, orders by time are searched.
+Every operation must appear to take effect at one instant between its invocation and its response,
+in an order that the object's model allows. Objects are checked separately: a history is
+linearizable exactly if each object's history is (locality, Herlihy and Wing 1990).
 
-The search is bounded (`search`). What it could not decide is reported, and is no violation.
+If all responses carry a revision, revision order must itself be a linearization, which is stricter.
+Real-time orders are searched only if that fails. The search is bounded and reports an object as
+undecided when it reaches its limit.
+
+`search`, `steps` and `configurations` implement the search; the other modules are the models.
 """
 
 from __future__ import annotations
@@ -24,27 +27,27 @@ S = TypeVar("S", bound=Hashable)
 Object = tuple[str, Model[S], list[Step[S]]]
 SHOWN_STATES = 3
 HELD = 15.0
-"""Seconds in which writes are accepted and nothing is done to any node, after which a request of
-unknown outcome has taken effect or never will: a gateway gives up after 5."""
+"""Seconds of fault-free operation after which a request with an unknown outcome has taken effect or
+never will. A gateway gives up after 5.
+"""
 
 
 def judge_locks(history: History) -> Iterator[Violation | Undecided]:
-    """Each lock of /v1 and of the simple protocol."""
+    """Check each lock of /v1 and of the simple protocol."""
     return _judge(history, locks.objects_of(history))
 
 
 def judge_rings(history: History) -> Iterator[Violation | Undecided]:
-    """Each ring."""
     return _judge(history, rings.objects_of(history))
 
 
 def judge_transactions(history: History) -> Iterator[Violation | Undecided]:
-    """Each transaction whose beginning was acknowledged."""
+    """Check each transaction with an acknowledged begin."""
     return _judge(history, transactions.objects_of(history))
 
 
 def judge_deals(history: History) -> Iterator[Violation | Undecided]:
-    """Each key of the simple protocol's transactions."""
+    """Check each transaction key of the simple protocol."""
     return _judge(history, deals.objects_of(history))
 
 

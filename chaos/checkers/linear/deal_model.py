@@ -1,8 +1,7 @@
-"""The model of a key of the simple protocol's transactions: one prepared value at a time, each
-decided once.
+"""Model of a transaction key in the simple protocol: one prepared value at a time, decided once.
 
-What happens by itself: a prepared value aborts when its time is over. What was decided before is
-part of the state as long as somebody still asks for it.
+A prepared value aborts spontaneously when it expires. Earlier decisions stay in the state while
+later requests still refer to them.
 """
 
 from __future__ import annotations
@@ -16,14 +15,15 @@ PREPARED, COMMITTED, ABORTED = "prepared", "committed", "aborted"
 
 
 class Deal(NamedTuple):
-    """A key.
+    """State of one key.
 
     Args:
-        last: the highest id of a prepare that is known.
-        value, state: the latest prepare; None where there was none.
-        number: its id; 0 where no answer has shown it yet.
-        until: while it is prepared, it does not abort by itself before.
-        olds: (value, state) of those decided before.
+        last: highest known transaction id.
+        value: value of the latest prepare, or None.
+        state: state of the latest prepare, or None.
+        number: its transaction id; 0 until a response reveals it.
+        until: its earliest expiry.
+        earlier: value and state of earlier prepares.
     """
 
     last: int
@@ -39,17 +39,16 @@ NOTHING: States = ()
 
 
 def alone(deal: Deal) -> Iterable[tuple[int, Deal]]:
-    """What is not decided in time aborts."""
+    """Return the abort of a prepared value at its expiry."""
     return ((deal.until, deal._replace(state=ABORTED, until=0)),) if deal.state == PREPARED else ()
 
 
 def last_number(deal: Deal) -> int:
-    """The level of a key: ids never fall."""
+    """Return the model's level: transaction ids never decrease."""
     return deal.last
 
 
 def words(deal: Deal) -> str:
-    """For people."""
     if deal.state is None:
         return "nothing prepared"
     number = f" (transaction {deal.number})" if deal.number else ""
@@ -60,12 +59,12 @@ MODEL: Model[Deal] = Model(Deal(0), alone, last_number, words)
 
 
 class Prepare(NamedTuple):
-    """A request to prepare.
+    """A prepare request.
 
     Args:
-        until: the value does not abort by itself before.
-        begin: of the request.
-        asked: value → the last moment at which somebody was told about it.
+        until: earliest expiry of the value.
+        begin: time of the invocation.
+        last_queried: time of the last response about each value.
     """
 
     value: str
@@ -74,12 +73,12 @@ class Prepare(NamedTuple):
     asked: Mapping[str, int]
 
     def keeps(self, value: str) -> bool:
-        """Whether it matters from here on what was decided about this value."""
+        """Return whether a later response depends on the decision about `value`."""
         return value != self.value and self.asked.get(value, 0) >= self.begin
 
 
 def prepared(prepare: Prepare, number: int, deal: Deal) -> States:
-    """A value was prepared; `number` 0: nobody heard it."""
+    """Apply a prepare; `number` is 0 if it was not acknowledged."""
     if deal.state == PREPARED or (number and number <= deal.last):
         return NOTHING
     olds = deal.olds
@@ -91,7 +90,7 @@ def prepared(prepare: Prepare, number: int, deal: Deal) -> States:
 
 
 def _known(number: int, deal: Deal) -> Deal | None:
-    """The key while this is its latest prepare, the id noted where it was not known; else None."""
+    """Return the state with `number` as the id of its latest prepare, or None if impossible."""
     if deal.number == number:
         return deal if number else None
     if deal.number == 0 and deal.value is not None and number > deal.last:
@@ -100,13 +99,13 @@ def _known(number: int, deal: Deal) -> Deal | None:
 
 
 def already_prepared(number: int | None, deal: Deal) -> States:
-    """A prepare was refused, because this one is not decided."""
+    """Apply a prepare that was rejected because transaction `number` is undecided."""
     known = deal if number is None else _known(number, deal)
     return (known,) if known is not None and known.state == PREPARED else NOTHING
 
 
 class Decide(NamedTuple):
-    """A commit (`state` committed) or a rollback (aborted) of a value; of the latest, if None."""
+    """A commit or rollback of `value`, or of the latest prepare if `value` is None."""
 
     value: str | None
     state: str
@@ -119,7 +118,7 @@ def _state_of(value: str | None, deal: Deal) -> str | None:
 
 
 def decided(decide: Decide, number: int | None, deal: Deal) -> States:
-    """It was decided so, or had been before."""
+    """Apply an acknowledged decision, which may be a repetition."""
     state = _state_of(decide.value, deal)
     latest = decide.value is None or decide.value == deal.value
     if state is None:
@@ -135,25 +134,25 @@ def decided(decide: Decide, number: int | None, deal: Deal) -> States:
 
 
 def may_be_decided(decide: Decide, deal: Deal) -> States:
-    """A decision of which nobody heard."""
+    """Apply a decision with an unknown outcome."""
     if _state_of(decide.value, deal) != PREPARED:
         return NOTHING
     return (deal._replace(state=decide.state, until=0),)
 
 
 def contrary(decide: Decide, deal: Deal) -> States:
-    """It was refused, because the other one was decided."""
+    """Apply a decision that was rejected because the opposite was decided."""
     other = COMMITTED if decide.state == ABORTED else ABORTED
     return (deal,) if _state_of(decide.value, deal) == other else NOTHING
 
 
 class NotPrepared(NamedTuple):
-    """A decision that was refused, because no such value is known.
+    """A decision rejected because its value is unknown.
 
     Args:
-        at: when that was answered.
-        shown: the state that the answer shows of the key's latest prepare; "none" for no such.
-        kept: value → until when its decision is surely kept.
+        at: time of the response.
+        shown: reported state of the key's latest prepare; "none" if there is none.
+        kept: minimum retention deadline of each value's decision.
     """
 
     decide: Decide
@@ -162,12 +161,12 @@ class NotPrepared(NamedTuple):
     kept: Mapping[str, int]
 
     def forgotten(self, value: str | None) -> bool:
-        """Whether the decision about this value may be gone."""
+        """Return whether the decision about `value` may have expired."""
         return value is None or self.kept.get(value, 0) <= self.at
 
 
 def not_prepared(refusal: NotPrepared, deal: Deal) -> States:
-    """It was refused, because no such value is known."""
+    """Apply a decision that was rejected because its value is unknown."""
     value = refusal.decide.value
     state = _state_of(value, deal)
     asked = deal.value if value is None else value
@@ -180,10 +179,10 @@ def not_prepared(refusal: NotPrepared, deal: Deal) -> States:
 
 
 def decided_by_number(number: int, state: str, deal: Deal) -> States:
-    """The transaction of this id, one of this key, was decided so."""
+    """Apply an acknowledged /v1 decision about a transaction of this key."""
     known = _known(number, deal)
     if known is None:
-        # One before the latest; or none yet.
+        # Either an earlier prepare or one that has not happened yet.
         return (deal,) if number <= deal.last else NOTHING
     if known.state == PREPARED:
         return (known._replace(state=state, until=0),)
@@ -191,7 +190,7 @@ def decided_by_number(number: int, state: str, deal: Deal) -> States:
 
 
 def contrary_by_number(number: int, state: str, deal: Deal) -> States:
-    """Deciding the transaction of this id was refused, because of the other decision."""
+    """Apply a /v1 decision that was rejected because the opposite was decided."""
     known = _known(number, deal)
     if known is None:
         return (deal,) if number <= deal.last else NOTHING
@@ -199,7 +198,7 @@ def contrary_by_number(number: int, state: str, deal: Deal) -> States:
 
 
 def may_be_decided_by_number(number: int, state: str, deal: Deal) -> States:
-    """The same, where nobody heard of it, or where nobody knows whose id it was."""
+    """Apply a /v1 decision with an unknown outcome or an unknown key."""
     known = _known(number, deal)
     if known is None or known.state != PREPARED:
         return NOTHING
@@ -207,5 +206,5 @@ def may_be_decided_by_number(number: int, state: str, deal: Deal) -> States:
 
 
 def never(deal: Deal) -> States:
-    """Nothing can have been answered like this."""
+    """Reject a response that is impossible in any state."""
     return NOTHING

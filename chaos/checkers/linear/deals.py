@@ -1,5 +1,7 @@
-"""What a history says about each key of the simple protocol's transactions; `deal_model` says what
-it means. A prepare is a transaction under /v1 too, and may be decided there by its id."""
+"""Translates transactions of the simple protocol to steps of `simple_model`.
+
+A prepare is also a /v1 transaction and can be decided there by its id.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,13 @@ from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 
 KEPT = 600.0
-"""Seconds for which a decision is kept."""
+"""Retention of a decision in seconds."""
 UNNAMED = "a value of which nobody heard"
 DECISIONS = {"commit": COMMITTED, "rollback": ABORTED}
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Deal], list[Step[Deal]]]]:
-    """(name, model, steps) of each key."""
+    """Yield the name, model and steps of each key."""
     reader = _Reader(history)
     steps: dict[str, list[Step[Deal]]] = defaultdict(list)
     for item in history.of("simple.prepare", "simple.commit", "simple.rollback"):
@@ -39,7 +41,7 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Deal], list[Step[D
 
 
 class _Reader:
-    """Makes a step of an operation; None where it says nothing about the key."""
+    """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
         self._clocks = clocks_of(history)
@@ -71,7 +73,6 @@ class _Reader:
             self._unheard.setdefault(key, item.begin)
 
     def prepare(self, key: str, item: Operation) -> Step[Deal] | None:
-        """A prepare."""
         number = _number(item)
         if item.slug == "already-prepared":
             return Step(item, partial(model.already_prepared, number), limit=number or FOREVER)
@@ -82,7 +83,7 @@ class _Reader:
         if item.outcome == "unknown":
             alike = None
             if (key, value) not in self._named:
-                # Nobody asks for it, so that it does not matter which one it was.
+                # No request refers to the value, so such prepares are interchangeable.
                 value, alike = UNNAMED, item.arguments["expire"]
             prepare = Prepare(value, until, item.begin, self._asked[key])
             return Step(item, partial(model.prepared, prepare, 0), optional=True, alike=alike)
@@ -92,7 +93,7 @@ class _Reader:
         return Step(item, partial(model.prepared, prepare, number), limit=number)
 
     def decide(self, key: str, item: Operation) -> Step[Deal] | None:
-        """A commit or a rollback."""
+        """Convert a commit or rollback."""
         value = _value(item)
         decide = Decide(value, DECISIONS[item.kind.partition(".")[2]])
         if item.outcome == "unknown":
@@ -107,14 +108,14 @@ class _Reader:
         return None
 
     def by_number(self, item: Operation) -> Iterator[tuple[str, Step[Deal]]]:
-        """A commit or a rollback under /v1, for each key that it may have been about."""
+        """Convert a /v1 commit or rollback, once for each key that it may affect."""
         number, state = item.arguments.get("id"), DECISIONS[item.kind.partition(".")[2]]
         if not isinstance(number, int):
             return
         key = self._keys.get(number)
         if key is None:
             if item.sent and number not in self._strange:
-                # Of a prepare whose answer nobody heard, or of a transaction begun like that.
+                # The id belongs to an unacknowledged prepare or begin.
                 for unheard in self._unheard:
                     yield unheard, self._maybe(item, number, state)
         elif item.outcome == "unknown":

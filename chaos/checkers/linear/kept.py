@@ -1,4 +1,4 @@
-"""Configurations: a state, and the steps that took effect ahead of their place."""
+"""Search configurations: a model state and the steps linearized ahead of their position."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Generic
 from chaos.checkers.linear.steps import S
 
 SIMILAR = 6
-"""Configurations kept with the same state, before they are merged."""
+"""Maximum number of configurations with the same state before they are merged."""
 Ahead = frozenset[int]
-"""Numbers of steps that took effect ahead of their place."""
+"""Indexes of the steps linearized ahead of their position."""
 Trail = tuple[int, ...]
 NONE: Ahead = frozenset()
 
 
 @dataclass(slots=True)
 class Kept(Generic[S]):
-    """Configurations, by state; none that another one can stand for.
+    """Set of configurations, grouped by state, that omits dominated ones.
 
     Args:
-        passive: number of a step that is not optional → whether it changes nothing, ever.
+        passive: for each required step, whether it never changes the state.
     """
 
     passive: bytes | bytearray
@@ -28,7 +28,7 @@ class Kept(Generic[S]):
     count: int = 0
 
     def add(self, state: S, ahead: Ahead, trail: Trail) -> bool:
-        """Keep it, unless one is there that can do the same; whether it was kept."""
+        """Add a configuration unless another dominates it; return whether it was added."""
         there = self.by_state.get(state)
         if there is None:
             self.by_state[state] = [(ahead, trail)]
@@ -42,8 +42,11 @@ class Kept(Generic[S]):
         return True
 
     def merge(self) -> bool:
-        """Where many have one state and differ only in the help they had and in what changes
-        nothing, let one do whatever any of them can, and perhaps more; whether any were so."""
+        """Merge configurations of one state that differ only in optional and passive steps.
+
+        The result allows every continuation of its parts, and possibly more. Returns whether any
+        were merged.
+        """
         before = sum(map(len, self.by_state.values()))
         for state, there in self.by_state.items():
             if len(there) > SIMILAR:
@@ -66,7 +69,7 @@ class Kept(Generic[S]):
         ]
 
     def _stands_for(self, one: Ahead, other: Ahead) -> bool:
-        """Whether `one` has at most less help, and at most more behind it that changes nothing."""
+        """Return whether `one` differs only by fewer optional steps and more passive steps."""
         count, passive = len(self.passive), self.passive
         return all(number >= count for number in other - one) and all(
             number < count and passive[number] for number in one - other

@@ -1,13 +1,12 @@
-"""The model of a lock: at most one holder, a higher token for each grant, leases that end.
+"""Model of a lock: at most one holder, increasing tokens, expiring leases.
 
-A lock of the simple protocol is the lock of that name; its value stands in for the owner.
+The simple protocol uses the same locks, with the value as the owner.
 
-What happens by itself: a grant ends when its lease does, at the earliest at `until`. A grant whose
-request has no known outcome may be taken back by its gateway at any time. When a grant ends at the
-latest is not said: cluster time stands still without a leader; but what a session holds is over
-when somebody met the session gone.
+A grant may expire spontaneously from `until` on. If its request has an unknown outcome, the gateway
+may release it at any time. There is no latest expiry, because cluster time stops without a leader;
+but a grant has ended once its session was observed to have ended.
 
-Who waits in the queue is not part of the state, so whom a free lock is granted to is left open.
+The queue is not modelled, so a free lock may go to any waiter.
 """
 
 from __future__ import annotations
@@ -20,20 +19,20 @@ from chaos.checkers.facts import SIMPLE_OWNER, Holder
 from chaos.checkers.linear.steps import Model
 
 SIMPLE = SIMPLE_OWNER + "\0"
-"""Begins the owner of a grant of the simple protocol; its value follows."""
+"""Prefix of the owner of a simple-protocol grant, followed by its value."""
 
 
 class Lock(NamedTuple):
-    """A lock.
+    """State of a lock.
 
     Args:
-        last: the highest token that is known to have been given.
-        owner, session: the holder; owner is None while it is free.
-        token: of the grant; 0 where no answer has shown it yet.
-        until: the grant does not end by itself before.
-        ttl: seconds of its own lease, where it has one.
-        loose: its request has no known outcome, so that it may be taken back at any time; of its
-            lease nothing is said then.
+        last: highest token known to have been granted.
+        owner: the holder, or None if the lock is free.
+        session: the holder's session.
+        token: the grant's token; 0 until a response reveals it.
+        until: earliest expiry of the grant.
+        ttl: seconds of the grant's own lease, if it has one.
+        revocable: the request has an unknown outcome, so the grant may end at any time.
     """
 
     last: int
@@ -51,17 +50,16 @@ NOTHING: States = ()
 
 
 def ends(lock: Lock) -> Iterable[tuple[int, Lock]]:
-    """A grant ends by itself."""
+    """Return the expiry of the current grant."""
     return () if lock.owner is None else ((lock.until, Lock(lock.last)),)
 
 
 def last_token(lock: Lock) -> int:
-    """The level of a lock: tokens never fall."""
+    """Return the model's level: tokens never decrease."""
     return lock.last
 
 
 def words(lock: Lock) -> str:
-    """For people."""
     if lock.owner is None:
         return f"free after token {lock.last}" if lock.last else "free"
     session = "" if lock.session is None else f" of session {lock.session}"
@@ -72,11 +70,11 @@ def words(lock: Lock) -> str:
 MODEL: Model[Lock] = Model(FREE, ends, last_token, words)
 
 
-# What an operation does to a lock: the states behind it, none where its answer cannot be.
+# Transitions. Each returns the possible next states, or none if the response is impossible.
 
 
 def _known(lock: Lock, token: int) -> Lock | None:
-    """The lock while this grant stands, its token noted where it was not known; else None."""
+    """Return the state with `token` as the current grant's token, or None if impossible."""
     if lock.owner is None:
         return None
     if lock.token == token:
@@ -89,23 +87,23 @@ def _known(lock: Lock, token: int) -> Lock | None:
 def granted(
     owner: str, session: int | None, token: int, until: int, ttl: float | None, lock: Lock
 ) -> States:
-    """A grant, with this token, that does not end by itself before `until`."""
+    """Apply a grant that lasts at least until `until`."""
     if lock.owner is None:
         return (Lock(token, owner, session, token, until, ttl),) if token > lock.last else NOTHING
-    # Requests of one holder that waited at the same time have the same grant.
+    # Concurrent waiting requests of one holder share a grant.
     same = (lock.owner, lock.session, lock.token) == (owner, session, token)
     return (lock,) if same else NOTHING
 
 
 def may_be_granted(owner: str, session: int | None, lock: Lock) -> States:
-    """A request for a grant of which nobody heard."""
+    """Apply an acquire with an unknown outcome."""
     if lock.owner is not None:
         return NOTHING
     return (Lock(lock.last, owner, session, loose=True),)
 
 
 def released(owner: str, session: int | None, token: int, lock: Lock) -> States:
-    """The holder gave this grant back."""
+    """Apply a release by the holder."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
         return NOTHING
@@ -113,22 +111,22 @@ def released(owner: str, session: int | None, token: int, lock: Lock) -> States:
 
 
 def unlocked(owner: str, lock: Lock) -> States:
-    """The lock was freed by the value it was taken with."""
+    """Apply an unlock of the simple protocol."""
     return (Lock(lock.last),) if lock.owner == owner else NOTHING
 
 
 def not_unlocked(owner: str, lock: Lock) -> States:
-    """Freeing it by this value was refused."""
+    """Apply a rejected unlock of the simple protocol."""
     return NOTHING if lock.owner == owner else (lock,)
 
 
 class Lease(NamedTuple):
-    """What a refresh asks for.
+    """The lease requested by a refresh.
 
     Args:
-        ttl: seconds; None for the same length again.
-        shown: what the answer says is left, where there is one.
-        session_ends: when its session may end at the earliest.
+        ttl: seconds; None repeats the previous length.
+        shown: remaining seconds in the response, if any.
+        session_ends: earliest end of the grant's session.
     """
 
     clocks: Clocks
@@ -143,7 +141,7 @@ def _extended(lease: Lease, lock: Lock) -> Lock:
         return lock
     ttl = lock.ttl if lease.ttl is None else lease.ttl
     if ttl is not None and lease.shown is not None:
-        # The session may be what the answer counts: its shorter life then.
+        # The response may report the session's shorter remaining time.
         ttl = min(ttl, max(lease.shown, 0.0))
     until = lease.session_ends
     if ttl is not None:
@@ -152,7 +150,7 @@ def _extended(lease: Lease, lock: Lock) -> Lock:
 
 
 def refreshed(owner: str, session: int | None, token: int, lease: Lease, lock: Lock) -> States:
-    """The holder let the lease start anew."""
+    """Apply an acknowledged refresh."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
         return NOTHING
@@ -162,34 +160,34 @@ def refreshed(owner: str, session: int | None, token: int, lease: Lease, lock: L
 def may_be_refreshed(
     owner: str, session: int | None, token: int, lease: Lease, lock: Lock
 ) -> States:
-    """A refresh of which nobody heard."""
+    """Apply a refresh with an unknown outcome."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
         return NOTHING
     after = _extended(lease, held)
-    # One that makes a lease longer explains nothing that is not explained without it.
+    # A longer lease allows no additional histories, so only a shorter one matters.
     return (after,) if after.until < held.until else NOTHING
 
 
 def not_holder(owner: str, session: int | None, token: int, lock: Lock) -> States:
-    """Somebody was told not to hold the lock with this token."""
+    """Apply a `not-holder` rejection."""
     held = (lock.owner, lock.session, lock.token) == (owner, session, token)
     return NOTHING if held else (lock,)
 
 
 def session_gone(session: int | None, lock: Lock) -> States:
-    """Somebody was told that the session has ended."""
+    """Apply a `session-gone` rejection."""
     return NOTHING if lock.owner is not None and lock.session == session else (lock,)
 
 
 def held(token: int, lock: Lock) -> States:
-    """This grant stands."""
+    """Require that the token is valid."""
     known = _known(lock, token)
     return NOTHING if known is None else (known,)
 
 
 def not_held(token: int, lock: Lock) -> States:
-    """This grant does not stand."""
+    """Require that the token is not valid."""
     return NOTHING if lock.owner is not None and lock.token == token else (lock,)
 
 
@@ -201,7 +199,7 @@ def _is(lock: Lock, holder: Holder) -> bool:
 
 
 def shown(holder: Holder, lock: Lock) -> States:
-    """The lock was shown with this holder."""
+    """Require this holder."""
     if not _is(lock, holder):
         return NOTHING
     if holder.token is None:
@@ -210,10 +208,10 @@ def shown(holder: Holder, lock: Lock) -> States:
 
 
 def shown_free(lock: Lock) -> States:
-    """The lock was shown without a holder."""
+    """Require that the lock is free."""
     return (lock,) if lock.owner is None else NOTHING
 
 
 def never(lock: Lock) -> States:
-    """No lock can have been answered like this."""
+    """Reject a response that is impossible in any state."""
     return NOTHING

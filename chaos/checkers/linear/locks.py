@@ -1,4 +1,4 @@
-"""What a history says about each lock, for the search: `lock_model` says what it means."""
+"""Translates lock operations to steps of `lock_model`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ May = Callable[[Lock], States]
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[Lock]]]]:
-    """(name, model, steps) of each lock."""
+    """Yield the name, model and steps of each lock."""
     reader = _Reader(history)
     found: dict[str, list[Step[Lock]]] = defaultdict(list)
     lists: list[Operation] = []
@@ -50,14 +50,14 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[L
 
 
 def _is_whole(item: Operation) -> bool:
-    """Whether a lock that a list does not show is free."""
+    """Return whether a listing is complete, so that unlisted locks are free."""
     asked, answer = item.arguments, item.answer
     from_first = not asked.get("after") and not asked.get("prefix")
     return from_first and "next" in answer and answer["next"] is None
 
 
 class _Reader:
-    """Makes a step of an operation; None where it says nothing about the lock."""
+    """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
         self._clocks = clocks_of(history)
@@ -73,7 +73,6 @@ class _Reader:
                 self._unheard.setdefault(holder, item.begin)
 
     def acquire(self, name: str, item: Operation) -> Step[Lock] | None:
-        """An acquire."""
         owner, session, token = str(item.arguments["owner"]), session_of(item), token_of(item)
         if not item.ok and may_have_held(item):
             return _maybe_granted(item, owner, session)
@@ -91,8 +90,11 @@ class _Reader:
     def _own_lease(
         self, name: str, owner: str, session: int | None, item: Operation
     ) -> float | None:
-        """Seconds of the grant's own lease. Who joined a place of its own, where a request waited
-        of which nobody heard, got the lease that was asked for first."""
+        """Return the seconds of the grant's own lease.
+
+        A request that joins the queue entry of an unacknowledged request inherits that request's
+        lease.
+        """
         asked, shown = item.arguments.get("ttl"), item.answer.get("expires_in")
         joined = self._unheard.get((name, owner, session), FOREVER) <= item.end
         known = [] if asked is None else [float(asked)]
@@ -113,7 +115,7 @@ class _Reader:
             ):
                 return Step(item, model.never)
             if holders or not item.arguments.get("wait"):
-                # Who is refused a free lock gave way to somebody who waits for it.
+                # A free lock may only be refused in favour of a waiter.
                 free = not holders and not self._others_wait(name, item)
                 return Step(item, model.never) if free else self.shown(item, holders)
         return self._session_gone(item, own.session)
@@ -130,13 +132,11 @@ class _Reader:
         return Step(item, partial(model.session_gone, session))
 
     def release(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A release."""
         holder = str(item.arguments["owner"]), session_of(item), int(item.arguments["token"])
         may: May = partial(model.released, *holder)
         return self._of_holder(item, holder, may, may)
 
     def refresh(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A refresh."""
         owner, session = str(item.arguments["owner"]), session_of(item)
         token, ttl, left = int(item.arguments["token"]), item.arguments.get("ttl"), None
         if item.ok:
@@ -160,7 +160,6 @@ class _Reader:
         return self._session_gone(item, session)
 
     def check(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A check of a token."""
         token, says = int(item.arguments["token"]), check_says(item)
         if says is None:
             return None
@@ -177,12 +176,11 @@ class _Reader:
         return self.shown(item, [Holder(str(holder.get("owner")), session, token)])
 
     def read(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A read."""
         states = lock_states(item)
         return self.shown(item, states[0][1]) if states else None
 
     def shown(self, item: Operation, holders: list[Holder]) -> Step[Lock]:
-        """An answer that shows the lock with these holders."""
+        """Convert a response that reports these holders."""
         read = item.ok
         if not holders:
             return Step(item, model.shown_free, read=read)
@@ -194,11 +192,10 @@ class _Reader:
         return Step(item, may, read=read, limit=limit)
 
     def _alive(self, item: Operation, session: int | None, may: May) -> May:
-        """Nothing lives longer than its session."""
+        """Return the transition, or an impossible one if the session had already ended."""
         return model.never if self._sessions.gone(session) < item.begin else may
 
     def simple_lock(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A lock of the simple protocol is asked for."""
         owner, token = SIMPLE + str(item.arguments["value"]), token_of(item)
         ttl = float(item.arguments["expire"])
         if item.outcome == "unknown":
@@ -211,7 +208,6 @@ class _Reader:
         return Step(item, partial(model.granted, owner, None, token, until, ttl), limit=token)
 
     def simple_unlock(self, name: str, item: Operation) -> Step[Lock] | None:
-        """A lock of the simple protocol is freed."""
         may: May = partial(model.unlocked, SIMPLE + str(item.arguments["value"]))
         if item.outcome == "unknown":
             return Step(item, may, optional=True)

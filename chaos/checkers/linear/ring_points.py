@@ -1,11 +1,11 @@
-"""Who owns a key, reckoned anew by the documented algorithm and nothing else of the product.
+"""Independent implementation of the documented ring lookup, sharing no code with the product.
 
-Point i of a member is the MD5 of its id followed by i, as a number, for i from 0 to
-max(1, floor(virtual_nodes × weight + 0.5)) − 1. A key belongs to the member of the first point at
-or behind its own MD5, wrapping around; equal points are in the order of the members' ids.
+Point i of a member is the MD5 of its id followed by the number i, for i from 0 to max(1,
+floor(virtual_nodes × weight + 0.5)) − 1. A key belongs to the member of the first point at or after
+its own MD5, wrapping around. Equal points are ordered by member id.
 
-The first n members met from a key on are the n whose own next point is the nearest: so each member
-is asked for one point, and a ring that changes all the time costs nothing to keep.
+The first n members for a key are the n with the nearest next point. A lookup therefore needs one
+point per member, and nothing has to be rebuilt when the ring changes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from hashlib import md5
 from math import floor
 
 Content = Iterable[tuple[str, float]]
-"""(member, weight)."""
+"""Pairs of member and weight."""
 
 
 @lru_cache(maxsize=4_096)
@@ -32,7 +32,7 @@ def _points(member: str, count: int) -> tuple[bytes, ...]:
 
 
 def owners(content: Content, virtual_nodes: int, key: str, count: int) -> list[str]:
-    """The first `count` members for a key; fewer if there are fewer."""
+    """Return up to `count` members for a key, in ring order."""
     position = md5(key.encode(), usedforsecurity=False).digest()
     nearest = []
     for member, weight in content:

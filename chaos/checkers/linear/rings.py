@@ -1,7 +1,7 @@
-"""The model of a ring: members with weights, and a version that each change raises by one.
+"""Model of a ring: weighted members and a version that every change increments.
 
-What happens by itself: when a session ends, its members leave in one entry, each a change.
-A ring without a version was not made yet; the first member to join makes it.
+When a session ends, its members leave spontaneously in one log entry, each incrementing the
+version. The first join creates the ring.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 
 VIRTUAL_NODES = 128
-"""The default; a ring that was made otherwise shows it in its reads."""
+"""The default; reads report any other value."""
 
 
 class Member(NamedTuple):
-    """A member as a read shows it."""
+    """A member as reported by a read."""
 
     id: str
     weight: float
@@ -30,7 +30,7 @@ class Member(NamedTuple):
 
 
 class Ring(NamedTuple):
-    """A ring; version 0: it is not there."""
+    """State of a ring; version 0 means that it does not exist."""
 
     version: int
     members: frozenset[Member] = frozenset()
@@ -43,12 +43,12 @@ May = Callable[[Ring], States]
 
 
 def version(ring: Ring) -> int:
-    """The level of a ring: versions never fall."""
+    """Return the model's level: versions never decrease."""
     return ring.version
 
 
 def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
-    """A session ends, and its members leave."""
+    """Yield the state after each session's end."""
     for session in {member.session for member in ring.members if member.session is not None}:
         rest = frozenset(member for member in ring.members if member.session != session)
         left = len(ring.members) - len(rest)
@@ -56,7 +56,6 @@ def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
 
 
 def words(ring: Ring) -> str:
-    """For people."""
     if ring.version == 0:
         return "not there"
     members = ", ".join(
@@ -79,7 +78,7 @@ def _is_in(name: str, ring: Ring) -> bool:
 
 
 def join(member: Member, said: int, changed: bool | None, ring: Ring) -> States:
-    """A member was put in, or was there as it is; `said` is the version in the answer."""
+    """Apply a join, possibly a no-op, that returned version `reported`."""
     if member in ring.members:
         return (ring,) if changed is not True and ring.version == said else NOTHING
     after = _joined(member, ring)
@@ -87,7 +86,7 @@ def join(member: Member, said: int, changed: bool | None, ring: Ring) -> States:
 
 
 def leave(name: str, said: int, changed: bool | None, ring: Ring) -> States:
-    """A member was taken out, or was not there."""
+    """Apply a leave, possibly a no-op, that returned version `reported`."""
     if ring.version == 0:
         return NOTHING
     if not _is_in(name, ring):
@@ -97,22 +96,22 @@ def leave(name: str, said: int, changed: bool | None, ring: Ring) -> States:
 
 
 def may_join(member: Member, ring: Ring) -> States:
-    """A join of which nobody heard."""
+    """Apply a join with an unknown outcome."""
     return NOTHING if member in ring.members else (_joined(member, ring),)
 
 
 def may_leave(name: str, ring: Ring) -> States:
-    """A leave of which nobody heard."""
+    """Apply a leave with an unknown outcome."""
     return (_left(name, ring),) if _is_in(name, ring) else NOTHING
 
 
 def shown(said: int, members: frozenset[Member], ring: Ring) -> States:
-    """The ring was read."""
+    """Require this version and these members."""
     return (ring,) if (ring.version, ring.members) == (said, members) else NOTHING
 
 
 def leads_to(said: int, members: frozenset[Member], ring: Ring) -> bool:
-    """Whether there are versions enough for all that differs: each changes one member."""
+    """Return whether the ring can reach these members, changing one member per version."""
     if ring.version > said:
         return False
     different = ring.members ^ members
@@ -122,14 +121,14 @@ def leads_to(said: int, members: frozenset[Member], ring: Ring) -> bool:
 
 
 def at_version(said: int, ring: Ring) -> States:
-    """The ring was listed with this version."""
+    """Require this version."""
     return (ring,) if ring.version == said else NOTHING
 
 
 def looked_up(
     said: int, nodes: int, key: str, count: int, found: tuple[str, ...], ring: Ring
 ) -> States:
-    """A key was looked up."""
+    """Require this version and lookup result."""
     if ring.version != said:
         return NOTHING
     content = ((member.id, member.weight) for member in ring.members)
@@ -137,12 +136,12 @@ def looked_up(
 
 
 def absent(ring: Ring) -> States:
-    """Somebody was told that there is no such ring."""
+    """Require that the ring does not exist."""
     return (ring,) if ring.version == 0 else NOTHING
 
 
 def never(ring: Ring) -> States:
-    """No ring can have been answered like this."""
+    """Reject a response that is impossible in any state."""
     return NOTHING
 
 
@@ -150,7 +149,7 @@ def never(ring: Ring) -> States:
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Ring], list[Step[Ring]]]]:
-    """(name, model, steps) of each ring."""
+    """Yield the name, model and steps of each ring."""
     reader = _Reader(history)
     steps: dict[str, list[Step[Ring]]] = defaultdict(list)
     for item in history.operations:
@@ -173,14 +172,17 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Ring], list[Step[R
 
 
 def _remade(history: History) -> frozenset[str]:
-    """Rings that were made or deleted by name: `chaos.checkers.remade` is their judge. A ring that
-    is first made behind one that was deleted does not begin at version 1."""
+    """Return the rings that were explicitly created or deleted, which the model does not cover.
+
+    It also misses rings created after a deletion, which do not start at version 1.
+    `chaos.checkers.rings` checks both.
+    """
     named = history.of("ring.put", "ring.delete")
     return frozenset(str(item.arguments["ring"]) for item in named if item.sent)
 
 
 class _Reader:
-    """Makes a step of an operation; None where it says nothing about the ring."""
+    """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
         self.sessions = session_ends(history)
@@ -195,7 +197,6 @@ class _Reader:
                 self._nodes[str(item.arguments["ring"])] = int(item.answer["virtual_nodes"])
 
     def join(self, item: Operation) -> Step[Ring] | None:
-        """A join."""
         session = session_of(item)
         weight = float(item.arguments.get("weight", 1))
         member = Member(str(item.arguments["member"]), weight, session)
@@ -209,7 +210,6 @@ class _Reader:
         return Step(item, may, limit=said)
 
     def leave(self, item: Operation) -> Step[Ring] | None:
-        """A leave."""
         name, said = str(item.arguments["member"]), version_of(item)
         if item.outcome == "unknown":
             return Step(item, partial(may_leave, name), optional=True, alike=name)
@@ -220,7 +220,6 @@ class _Reader:
         return Step(item, partial(leave, name, said, item.answer.get("changed")), limit=said)
 
     def read(self, item: Operation) -> Step[Ring] | None:
-        """A read."""
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
         content, said = ring_members(item.answer), version_of(item)
@@ -233,7 +232,7 @@ class _Reader:
         }
         closed = min(map(self.sessions.closed, sessions.values()), default=FOREVER)
         if closed < item.begin:
-            # What a session holds ends with it, in the entry that closes it.
+            # A session's members leave in the log entry that closes it.
             return Step(item, never, read=True, limit=said)
         members = frozenset(
             Member(name, weight, sessions.get(name)) for name, weight in content.items()
@@ -242,7 +241,6 @@ class _Reader:
         return Step(item, partial(shown, said, members), read=True, limit=said, leads=leads)
 
     def lookup(self, item: Operation) -> Step[Ring] | None:
-        """A lookup of one key."""
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
         said, found = version_of(item), item.answer.get("members")

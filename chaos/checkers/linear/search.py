@@ -1,34 +1,32 @@
-"""Whether operations can be put in an order that a model explains: the search.
+"""Search for a linearization of one object's operations.
 
-An object behaves as if each operation took effect at one moment between its begin and its end
-(Herlihy, Wing: Linearizability, TOPLAS 1990). Wing and Gong (1993) try all orders; here they are
-made just in time: the operations are passed over by a *place* each of them has, and at each one
-those configurations are kept in which it has taken effect (Lowe: Testing for linearizability,
-2017). A configuration is a state and the operations that took effect ahead of their place; each
-is met once (Lowe's memory of configurations, as in Horn and Kroening 2015 and in Porcupine). So a
-long history costs what is concurrent in it, and needs no cutting.
+Each operation must appear to take effect at one instant between its invocation and its response
+(Herlihy and Wing, Linearizability, TOPLAS 1990). Wing and Gong (1993) try all orders. This search
+linearizes just in time (Lowe, Testing for linearizability, 2017): it visits operations by
+*position* and keeps the configurations in which the current one has taken effect. A configuration
+is a state plus the operations linearized ahead of their position. Each is visited once (Lowe's
+memoization, as in Horn and Kroening 2015 and Porcupine). The cost thus depends on concurrency, and
+long histories need no splitting.
 
-Places are by time (when the operation ended) or by revision (where its answer says which entry of
-the log it rests on). By revision, reads take effect exactly there; what changes something may do
-so earlier, because the answer to a repeated request carries the revision of the repetition. An
-order by revision is an order by time too, a stricter one, and found in less time.
+Position is either response time or revision. By revision, a read takes effect exactly at its
+position. A write may do so earlier, because the response to a retry carries the retry's revision.
+Revision order also respects real time; it is stricter and faster to find.
 
-What nobody heard the outcome of is optional: it may take effect at any time after its begin, or
-never. What happens by itself (a lease that ends) is a step of the model's, possible from some
-moment on.
+An operation with an unknown outcome is optional: it may take effect any time after its invocation,
+or never. Spontaneous changes, such as lease expiry, are model transitions enabled from a given
+time.
 
-Three things keep the search small without losing an order:
+Three reductions shrink the search without losing a linearization:
 
-- An operation that leaves the state as it is may take effect at once: nothing else gets harder.
-- Of two configurations with the same state the one with less help of optional operations, and more
-  behind it of those that change nothing, can do whatever the other can.
-- A state from which the operation in question can no longer be explained is not pursued.
+- An operation that leaves the state unchanged takes effect at once.
+- Of two configurations with the same state, the one that has used fewer optional operations and
+  completed more passive ones dominates the other.
+- States from which the current operation cannot succeed are pruned.
 
-Where they are many even so, configurations with one state are merged into one that can do what any
-of them can, and perhaps more. So where no order is found with merging, there is none; but one that
-is found may be none. Then the search is made again without merging, and leaves some out where they
-are too many: an order that is found in this way is one. The search is bounded; a verdict that would
-rest on what was left out is `undecided`.
+If many configurations remain, those with the same state are merged into an over-approximation. A
+failure is then conclusive but a success is not, so the search is repeated without merging, this
+time dropping excess configurations. Its success is conclusive. A verdict that would depend on
+dropped configurations or exceed the limits is `undecided`.
 """
 
 from __future__ import annotations
@@ -52,27 +50,27 @@ from chaos.history import FOREVER
 By = Literal["time", "revision"]
 
 VISITS = 400_000
-"""Configurations visited for one object at most, and as many more as it has operations."""
+"""Maximum configurations visited per object, in addition to one per operation."""
 AT_ONCE = 20_000
-"""Configurations visited for one operation at most."""
+"""Maximum configurations visited per operation."""
 KEPT = 128
-"""Configurations kept behind an operation at most."""
+"""Maximum configurations kept after an operation."""
 KEPT_UNMERGED = 8
-"""The same in a search without merging: few that are followed to the end prove an order soonest."""
+"""The same limit without merging: following a few to the end finds a linearization fastest."""
 AGAIN = 4
-"""A search without merging may visit so many times what the one with merging did, and `AT_ONCE`."""
+"""The repeated search may visit this multiple of the first one's count, plus `VISITS_PER_STEP`."""
 TRAIL = 3
 TIDIED_EVERY = 64
 
 
 class _Exhausted(Exception):
-    """The bound was reached."""
+    """Raised when the search reaches its limit."""
 
 
 def find_order(
     model: Model[S], steps: Iterable[Step[S]], by: By = "time", visits: int = VISITS
 ) -> Found[S]:
-    """Look for an order of the steps. By revision, each that is not optional has one."""
+    """Search for a linearization. With `by="revision"`, every required step needs a revision."""
     given = list(steps)
     quick = _Search(model, given, by, visits)
     found = quick.run()
@@ -83,10 +81,13 @@ def find_order(
 
 
 class _Search(Generic[S]):
-    """One search. `merged`: whether what it found may be no order.
+    """One run of the search.
 
     Args:
         merging: whether configurations may be merged.
+
+    Attributes:
+        merged: whether any were merged, which makes a success inconclusive.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class _Search(Generic[S]):
         self.merged = False
 
     def _alike(self) -> dict[int, int]:
-        """Optional step → the one before it that does the same."""
+        """Map each optional step to the previous equivalent one."""
         older: dict[int, int] = {}
         last: dict[Hashable, int] = {}
         for number in range(self._count, len(self._steps)):
@@ -161,7 +162,8 @@ class _Search(Generic[S]):
         return Found(word, self._steps[number].operation, states, before, visited)
 
     def _pass(self, kept: Kept[S], number: int) -> Kept[S]:
-        """The configurations in which this step, the next by place, has taken effect."""
+        """Return the configurations in which step `number`, the next by position, has taken
+        effect."""
         may, begin = self._steps[number].may, self._begins[number]
         while self._next_goal < len(self._goals) and self._goals[self._next_goal] < number:
             self._next_goal += 1
@@ -186,7 +188,7 @@ class _Search(Generic[S]):
         return following
 
     def _first(self, kept: Kept[S], most: int) -> Kept[S]:
-        """Some of them: those with the least help of optional steps."""
+        """Return the `most` configurations that used the fewest optional steps."""
         every = [(state, *rest) for state, several in kept.by_state.items() for rest in several]
         every.sort(key=lambda item: sum(number >= self._count for number in item[1]))
         few: Kept[S] = Kept(self._passive)
@@ -195,8 +197,7 @@ class _Search(Generic[S]):
         return few
 
     def _bound(self, ahead: Ahead) -> int:
-        """The first end among the steps that have not taken effect: none that begins behind it
-        may be next."""
+        """Return the earliest end of a pending step; steps invoked later cannot be next."""
         at = self._first_end
         while at < self._count:
             number = self._by_end[at]
@@ -208,7 +209,7 @@ class _Search(Generic[S]):
     def _explore(
         self, state: S, ahead: Ahead, trail: Trail, number: int, following: Kept[S]
     ) -> None:
-        """All ways in which other steps, and then this one, take effect from a configuration."""
+        """Add every way to apply other steps and then step `number` to `following`."""
         step = self._steps[number]
         seen: Kept[S] = Kept(self._passive)
         seen.add(state, ahead, trail)
@@ -237,8 +238,10 @@ class _Search(Generic[S]):
                     waiting.append(item)
 
     def _leads(self, state: S, ahead: Ahead, number: int, limit: int = FOREVER) -> bool:
-        """Whether the steps to come may be explained from this state, for all that is known: the
-        one with this limit, and the next goal, if that is not the step of this number."""
+        """Return whether the state is within `limit` and can still satisfy the next goal step.
+
+        The goal is ignored if it is step `number`.
+        """
         if self._model.level(state) > limit:
             return False
         if self._next_goal == len(self._goals):
@@ -250,10 +253,11 @@ class _Search(Generic[S]):
     def _settled(
         self, state: S, ahead: Ahead, number: int
     ) -> tuple[Ahead, int, list[tuple[int, S]]]:
-        """Let take effect what leaves the state as it is.
+        """Apply all steps that leave the state unchanged.
 
-        Gives what took effect then, the bound, and the steps that would change the state, each
-        with the state behind it.
+        Returns:
+            The new `ahead` set, the time bound, and each state-changing step with its resulting
+                state.
         """
         while True:
             bound = self._bound(ahead)
@@ -275,7 +279,7 @@ class _Search(Generic[S]):
             ahead = ahead.union(still)
 
     def _candidates(self, bound: int) -> list[int]:
-        """The steps that may take effect ahead of their place, by their begin."""
+        """Return the steps invoked early enough to take effect ahead of their position."""
         while self._next_begin < len(self._by_begin):
             number = self._by_begin[self._next_begin]
             if self._begins[number] > bound:
@@ -294,7 +298,7 @@ class _Search(Generic[S]):
         return self._begun + self._unheard
 
     def _tidied(self, kept: Kept[S]) -> Kept[S]:
-        """Without optional steps that can take effect no more."""
+        """Drop the optional steps that cannot take effect any more."""
         lowest = min(map(self._model.level, kept.by_state))
         spent = {
             number

@@ -8,7 +8,7 @@ from chaos.history import FOREVER, History
 
 
 class SessionEnds:
-    """Bounds for the end of each session, as the judge of sessions knows them."""
+    """Earliest and latest end of each session, and thus of everything it holds."""
 
     def __init__(self, history: History) -> None:
         self._earliest: dict[int, int] = {}
@@ -21,17 +21,16 @@ class SessionEnds:
             self._closed[session] = min(closes, default=FOREVER)
 
     def earliest(self, session: int | None) -> int:
-        """It surely lives until then; `FOREVER` where there is no session."""
+        """Return the session's earliest end; `FOREVER` for None."""
         return FOREVER if session is None else self._earliest.get(session, 0)
 
     def gone(self, session: int | None) -> int:
-        """By then it has surely ended."""
+        """Return the time by which the session had certainly ended."""
         return FOREVER if session is None else self._gone.get(session, FOREVER)
 
     def closed(self, session: int | None) -> int:
-        """By then somebody had closed it, and what ends with it was collected."""
+        """Return the time by which it had been closed and its resources released."""
         return FOREVER if session is None else self._closed.get(session, FOREVER)
 
 
 session_ends = once(SessionEnds)
-"""The bounds of a history."""

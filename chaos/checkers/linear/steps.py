@@ -1,4 +1,4 @@
-"""What the search for an order works on, and what it says."""
+"""Input and result types of the linearizability search."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ Word = Literal["linearizable", "not linearizable", "undecided"]
 
 @dataclass(slots=True, eq=False)
 class Step(Generic[S]):
-    """An operation as the model sees it.
+    """An operation expressed as a model transition.
 
     Args:
-        may: state → the states it may lead to; none where the state does not explain its answer.
-        optional: nobody heard what became of it.
-        read: it changes nothing, and was evaluated where its revision says.
-        limit: the highest `level` of a state that explains it.
-        leads: whether a state can still become one that explains it, however the object goes on.
-        alike: optional steps of which this is equal do the same; the one that began first goes
-            first, for it can stand wherever the others can.
-        until: an optional step takes effect before, or never.
+        transition: returns the possible next states; none if the state contradicts the response.
+        optional: the outcome is unknown.
+        read: the operation changes nothing and was evaluated at its revision.
+        limit: highest `Model.level` at which the step can apply.
+        reachable: returns whether a state can still evolve into one that allows the step.
+        equivalence: optional steps with the same value are interchangeable. The oldest is used
+            first, since it fits wherever the others do.
+        until: latest time at which an optional step can take effect.
     """
 
     operation: Operation
@@ -38,24 +38,24 @@ class Step(Generic[S]):
 
     @property
     def begin(self) -> int:
-        """Nothing of it happened before."""
+        """Time of the invocation."""
         return self.operation.begin
 
     @property
     def end(self) -> int:
-        """Where it is not optional: everything of it happened before."""
+        """Time of the response; does not bound an optional step."""
         return self.operation.end
 
 
 @dataclass(frozen=True)
 class Model(Generic[S]):
-    """What an object is.
+    """Sequential specification of an object.
 
     Args:
-        initial: its state before all operations.
-        alone: state → (moment, state): what may happen by itself, and from when on.
-        level: a number that never falls, however the state goes on.
-        words: a state for people.
+        initial: the state before any operation.
+        spontaneous: returns the changes possible without a request, as (earliest time, new state).
+        level: returns a number that never decreases as the state evolves.
+        describe: formats a state for messages.
     """
 
     initial: S
@@ -66,13 +66,13 @@ class Model(Generic[S]):
 
 @dataclass(frozen=True)
 class Found(Generic[S]):
-    """What the search says.
+    """Result of a search.
 
     Args:
-        at: the operation that no state explains, where there is one.
-        states: those reached before it.
-        before: what led to the first of them, the last few.
-        visited: configurations.
+        at: the operation that could not be linearized, if any.
+        states: the states reached before it.
+        before: the last few operations leading to the first of these states.
+        visited: number of configurations visited.
     """
 
     word: Word
@@ -83,12 +83,12 @@ class Found(Generic[S]):
 
 
 def place_by_time(step: Step[S]) -> tuple[int, ...]:
-    """Where a step stands in the order of time."""
+    """Return the sort key for real-time order."""
     return step.end, step.begin
 
 
 def place_by_revision(step: Step[S]) -> tuple[int, ...]:
-    """Where it stands in the order of revisions; at one of them, what it changed comes first."""
+    """Return the sort key for revision order; within a revision the write comes first."""
     revision = step.operation.revision
     assert revision is not None
     return revision, step.read or not step.operation.ok, step.end

@@ -1,11 +1,11 @@
-"""The model of a transaction: votes, one decision by the rule, acknowledgements.
+"""Model of a transaction: votes, one decision and acknowledgements.
 
-What happens by itself: an open one aborts at its timeout, or with its session; who is told what was
-decided acknowledges it. Transactions whose beginning nobody heard of are left out: their
-participants are not known. Prepares of the simple protocol stand in `deals`.
+An open transaction aborts spontaneously at its timeout or when its session ends. Participants with
+a callback acknowledge spontaneously. Transactions with an unacknowledged begin are skipped, because
+their participants are unknown. `simple` covers the simple protocol.
 
-Source of the rule: Mohan, Lindsay, Obermarck, Transaction Management in the R* Distributed Database
-Management System (TODS 1986) §3.
+The decision rule is from Mohan, Lindsay and Obermarck, Transaction Management in the R* Distributed
+Database Management System (TODS 1986) §3.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ BY_ITSELF = frozenset(("timeout", "session-gone"))
 
 
 class Case(NamedTuple):
-    """A transaction that was begun.
+    """State of a transaction.
 
     Args:
-        votes, acked: of the participants, in their order.
-        decision: commit, abort, or None where it is open.
+        votes: each participant's vote, in order.
+        acked: whether each participant has acknowledged.
+        decision: "commit", "abort", or None while open.
     """
 
     votes: tuple[str | None, ...]
@@ -39,7 +40,7 @@ class Case(NamedTuple):
 
     @property
     def state(self) -> str:
-        """As answers name it."""
+        """The state's name in responses."""
         if self.decision is None:
             return "open"
         if all(self.acked):
@@ -48,25 +49,25 @@ class Case(NamedTuple):
 
 
 State = Case | None
-"""None: not begun."""
+"""None before the transaction begins."""
 States = tuple[State, ...]
 NOTHING: States = ()
 Done = tuple[State, str | None]
-"""The state behind a command, and what it was refused with."""
+"""The state after a command and its error slug, if rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """What is known of a transaction from its beginning.
+    """Properties of a transaction that are fixed at its begin.
 
     Args:
-        places: participant → its place.
-        votes: those that came with the beginning.
-        told: places of those who are told at a URL.
-        guarded: where commit would be decided, a guard may abort it. Whether it was right to, the
-            judge of `guards` says.
-        timeout: when it may time out, at the earliest. session_ends: the same of its session.
-        forgotten: when it may be forgotten, at the earliest.
+        positions: index of each participant.
+        votes: votes sent with the begin.
+        callbacks: indexes of the participants with a callback URL.
+        guarded: a guard may turn a commit into an abort; the `guards` checker verifies that.
+        timeout: earliest timeout.
+        session_ends: earliest end of its session.
+        forgotten: earliest end of its retention.
     """
 
     places: Mapping[str, int]
@@ -80,8 +81,7 @@ class Kind:
 
 
 def alone(kind: Kind, state: State) -> Iterable[tuple[int, State]]:
-    """An open one aborts at its timeout, or with its session; who is told of a decision may
-    acknowledge it."""
+    """Return the possible timeouts, session expiries and callback acknowledgements."""
     if state is None:
         return ()
     if state.decision is not None:
@@ -97,7 +97,6 @@ def alone(kind: Kind, state: State) -> Iterable[tuple[int, State]]:
 
 
 def words(kind: Kind, state: State) -> str:
-    """For people."""
     if state is None:
         return "not begun"
     votes = ", ".join(f"{name}: {state.votes[place]}" for name, place in kind.places.items())
@@ -106,7 +105,6 @@ def words(kind: Kind, state: State) -> str:
 
 
 def begin(kind: Kind, state: State) -> Done:
-    """Begin it."""
     if state is not None:
         return state, "begun"
     begun = Case(kind.votes, (False,) * len(kind.places))
@@ -118,7 +116,6 @@ def begin(kind: Kind, state: State) -> Done:
 
 
 def vote(name: str, what: str, kind: Kind, state: State) -> Done:
-    """Give a vote."""
     if state is None:
         return state, "unknown-transaction"
     place = kind.places.get(name)
@@ -141,7 +138,6 @@ def vote(name: str, what: str, kind: Kind, state: State) -> Done:
 
 
 def commit(kind: Kind, state: State) -> Done:
-    """Ask for the commit."""
     if state is None:
         return state, "unknown-transaction"
     if state.decision is not None:
@@ -152,7 +148,6 @@ def commit(kind: Kind, state: State) -> Done:
 
 
 def rollback(kind: Kind, state: State) -> Done:
-    """Roll it back."""
     if state is None:
         return state, "unknown-transaction"
     if state.decision is not None:
@@ -161,7 +156,6 @@ def rollback(kind: Kind, state: State) -> Done:
 
 
 def acknowledge(name: str, kind: Kind, state: State) -> Done:
-    """Say that a participant carried the decision out."""
     if state is None:
         return state, "unknown-transaction"
     place = kind.places.get(name)
@@ -174,7 +168,6 @@ def acknowledge(name: str, kind: Kind, state: State) -> Done:
 
 
 def look(kind: Kind, state: State) -> Done:
-    """Read it."""
     return state, "unknown-transaction" if state is None else None
 
 
@@ -197,11 +190,11 @@ def _command(item: Operation) -> Command | None:
     return None
 
 
-# What an answer says of the state.
+# Matching responses against the state.
 
 
 def _fits(shown: Mapping[str, Any], kind: Kind, state: Case) -> bool:
-    """Whether a transaction in this state is shown so; fields that are not shown say nothing."""
+    """Return whether the fields present in a response match the state."""
     if "state" in shown and shown["state"] != state.state:
         return False
     if "decision" in shown and shown["decision"] != state.decision:
@@ -218,7 +211,7 @@ def _fits(shown: Mapping[str, Any], kind: Kind, state: Case) -> bool:
 def _same_reason(reason: str | None, kind: Kind, state: Case) -> bool:
     if reason == state.reason:
         return True
-    # Until it is collected, the reason of an end by itself is reckoned anew by each who looks.
+    # Until an expired transaction is collected, each read recomputes the abort reason.
     return kind.session_ends is not None and {reason, state.reason} == BY_ITSELF
 
 
@@ -233,8 +226,11 @@ def _same_participants(shown: Mapping[str, Any], kind: Kind, state: Case) -> boo
 
 
 def _outcomes(command: Command, kind: Kind, state: State) -> Iterator[Done]:
-    """What a command may do: a commit that is guarded may be an abort instead, and a vote that was
-    given before may be refused to who has rolled back since."""
+    """Yield the possible results of a command.
+
+    A guarded commit may abort instead. A repeated vote may be rejected once its participant has
+    rolled back.
+    """
     after, refused = command(kind, state)
     yield after, refused
     if refused is None and _is_closed(command, kind, state):
@@ -246,7 +242,7 @@ def _outcomes(command: Command, kind: Kind, state: State) -> Iterator[Done]:
 
 
 def _is_closed(command: Command, kind: Kind, state: State) -> bool:
-    """Whether it is a vote of somebody who has rolled back."""
+    """Return whether the command is a vote by a participant that has rolled back."""
     if state is None or state.decision != "abort" or not isinstance(command, partial):
         return False
     return command.func is vote and state.acked[kind.places[command.args[0]]]
@@ -263,7 +259,7 @@ def _answered(
 
 
 _SILENT = frozenset(("unknown-transaction", "unknown-participant", "vote-conflict"))
-"""Refusals that show nothing of the state but what they are refused for."""
+"""Rejections that do not include the transaction's state."""
 
 
 def _unheard(command: Command, kind: Kind, state: State) -> States:
@@ -275,7 +271,7 @@ def _unheard(command: Command, kind: Kind, state: State) -> States:
 
 
 def _conflict(place: int | None, given: str | None, state: State) -> States:
-    """A vote was refused because of another one of the same participant."""
+    """Apply a vote that was rejected because the participant had voted differently."""
     if state is None or place is None or state.decision is not None:
         return NOTHING
     return (state,) if state.votes[place] == given else NOTHING
@@ -289,7 +285,7 @@ def _forgotten(begin: bool, state: State) -> States:
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[State], list[Step[State]]]]:
-    """(name, model, steps) of each transaction whose beginning was acknowledged."""
+    """Yield the name, model and steps of each transaction with an acknowledged begin."""
     clocks, sessions = clocks_of(history), session_ends(history)
     kinds: dict[int, Kind] = {}
     steps: dict[int, list[Step[State]]] = {}
@@ -357,4 +353,4 @@ _REFUSALS = frozenset(
         "votes-missing",
     )
 )
-"""Refusals by the state; others (no leader, overloaded) say nothing of it."""
+"""Rejections that depend on the state, unlike `no-leader` or `overloaded`."""

@@ -1,9 +1,9 @@
-"""Faults of the disks of real nodes.
+"""Disk faults.
 
-- `syncs`, `reads`: syncs and reads that fail or take long, disks that are full.
-- `damage`: bits of the data that are other ones, while the node is down.
-- `small`: a full file system of its own, for root.
-- `mounted`: the same and power cuts on the file system of `chaos.nemesis.fuse`.
+- `io`: failing or slow syncs and reads, and full disks.
+- `corruption`: flipped bits in the files of a stopped node.
+- `power`: power cuts that drop unsynced writes.
+- `tmpfs`, `mounting`: a real file system that fills up; needs root.
 """
 
 from __future__ import annotations

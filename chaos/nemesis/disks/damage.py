@@ -1,7 +1,7 @@
-"""Bits of a node's data that are other ones while it is down.
+"""Flipped bits in the files of a stopped node.
 
-The documented way back is the same as for data that is lost: `python3 -m cluster rejoin N`, which
-sets what is damaged aside and starts the node empty, as a learner (`serve --join`).
+Recovery is the documented procedure for lost data: `python3 -m cluster rejoin N` moves the data
+aside and starts the node empty, as a learner (`serve --join`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftcoord.consensus.storage.recovery import recover
 from raftcoord.consensus.storage.segments import Header
 
 SNAPSHOT_EVERY = 256 << 10
-"""Bytes of log behind which a snapshot is taken, where one is wanted soon."""
+"""Log bytes between snapshots, for faults that need a snapshot early."""
 FEW_ENTRIES = 500
 
 
@@ -30,7 +30,7 @@ def flip_bit(file: Path, bit: int) -> None:
 
 
 def headers(journal: Path) -> dict[Path, Header]:
-    """The files of a journal that have a header, and what it says."""
+    """Return the header of each journal file that has one."""
     found = {}
     for file in sorted(journal.glob("journal-*.log")):
         number = segments.number_of(file.name) or 0
@@ -41,7 +41,7 @@ def headers(journal: Path) -> dict[Path, Header]:
 
 
 def synced_bytes(journal: Path) -> dict[Path, int]:
-    """How far each file of a journal was surely synced, as its markers and headers tell."""
+    """Return the synced length of each journal file, according to markers and headers."""
     ends = {}
     for file, header in headers(journal).items():
         number = segments.number_of(file.name) or 0
@@ -54,7 +54,7 @@ def synced_bytes(journal: Path) -> dict[Path, int]:
 
 
 class FlippedJournal(FaultyFault):
-    """A bit in what was synced is another one: the node refuses to start, and rejoins."""
+    """A flipped bit in synced journal data: the node must refuse to start, then rejoin."""
 
     name = "flipped-journal"
     about = "a bit of one node's journal is flipped while it is down; it is refused, and rejoins"
@@ -62,7 +62,6 @@ class FlippedJournal(FaultyFault):
     spans = ((0.1, 0.5),)
 
     def start(self) -> None:
-        """Kill it, flip the bit, and see it refuse."""
         node = self.choose(leader=0.3)
         self.site.nodes.kill(node)
         self.detail = self.damage(self.site.nodes.place(node).data)
@@ -71,9 +70,9 @@ class FlippedJournal(FaultyFault):
         self.until_ended(" at byte ")
 
     def stop(self) -> None:
-        """The documented way back."""
+        """Rejoin the node without its data."""
         if not self.nodes:
-            return  # it was never begun
+            return  # never started
         self.site.leader()
         self.site.nodes.kill(self.node)
         self.site.nodes.set_aside(self.node)
@@ -82,7 +81,7 @@ class FlippedJournal(FaultyFault):
         self.site.wait(lambda: joined(self.node), f"{self.node} is no voter again")
 
     def damage(self, data: Path) -> str:
-        """Flip a bit of the journal; which one, for people. Raises CannotInject."""
+        """Flip a bit of the journal and describe its location. Raises CannotInject."""
         ends = synced_bytes(data / "journal")
         if not ends:
             raise CannotInject(f"nothing in the journal of {self.node} was synced")
@@ -93,19 +92,19 @@ class FlippedJournal(FaultyFault):
 
 
 class FlippedSnapshot(FlippedJournal):
-    """The same of a snapshot."""
+    """A flipped bit in a snapshot: the node must refuse to start, then rejoin."""
 
     name = "flipped-snapshot"
     about = "a bit of one node's newest snapshot is flipped while it is down; the same follows"
 
     @classmethod
     def prepare(cls, site: Site) -> None:
-        """Snapshots soon and often."""
+        """Configure frequent snapshots."""
         super().prepare(site)
         add_flags(site, raft_snapshot_bytes=SNAPSHOT_EVERY, raft_keep_entries=FEW_ENTRIES)
 
     def damage(self, data: Path) -> str:
-        """Flip a bit of the newest snapshot; of the journal where there is none yet."""
+        """Flip a bit of the newest snapshot, or of the journal if there is none."""
         file = newest_snapshot(data)
         if file is None:
             return super().damage(data)
@@ -115,8 +114,7 @@ class FlippedSnapshot(FlippedJournal):
 
 
 def newest_snapshot(data: Path) -> Path | None:
-    """The snapshot that the journal marks last, which is what a start reads; None where there is
-    none."""
+    """Return the snapshot that a restart would load (the last one in the journal), if any."""
     for file, header in headers(data / "journal").items():
         found = recover(RealDisk(), str(file.parent), header.cluster, header.node)
         marker = found.contents.snapshot

@@ -18,11 +18,15 @@ from cluster.environment import ROOT
 from cluster.member import last_line
 
 PATIENCE = 10.0
-"""Seconds within which a helper answers, and ends."""
+"""Seconds for the helper to respond or exit."""
 
 
 class Helper:
-    """One helper, `python3 -m MODULE FOLDER …`. Raises CannotInject where it attaches nothing."""
+    """A process, `python3 -m MODULE FOLDER …`, that keeps a mount until its stdin closes.
+
+    The mount is therefore also removed if the runner is killed. Raises CannotInject if mounting
+    fails.
+    """
 
     def __init__(self, module: str, folder: Path, *arguments: str) -> None:
         mounting.sweep()
@@ -36,7 +40,7 @@ class Helper:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=out,
-                # A Ctrl-C at the terminal reaches only the runner, which ends the input.
+                # Ctrl-C must reach only the runner, which then closes stdin.
                 start_new_session=True,
             )
         if self._heard() != "ready":
@@ -44,7 +48,7 @@ class Helper:
             raise CannotInject(f"{folder} could not be attached: {last_line(self._log)}")
 
     def close(self) -> None:
-        """Detach and end."""
+        """Unmount and wait for the helper to exit."""
         for stream in (self._process.stdin, self._process.stdout):
             assert stream is not None
             with contextlib.suppress(OSError):

@@ -1,7 +1,7 @@
-"""Attaching file systems of the nemesis, and detaching them for sure.
+"""Mounts file systems for the nemesis and makes sure that they are unmounted.
 
-A mount has a name that says which process answers for it. Whatever is still attached while that
-process is gone (a runner that was killed takes its helpers along) is detached at the next start.
+A mount's name identifies the owning process. If that process was killed, the next run removes the
+mount.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ TABLE = Path("/proc/self/mountinfo")
 
 
 def own_name() -> str:
-    """The name of this process's mounts."""
+    """Return the name for this process's mounts."""
     identity = Identity.of(os.getpid())
     return f"{PREFIX}:{identity.pid}:{identity.birth}"
 
 
 def mount(folder: Path, kind: str, options: str) -> None:
-    """mount(2), under this process's name. Raises OSError."""
+    """Call mount(2) with this process as the owner. Raises OSError."""
     library = ctypes.CDLL(None, use_errno=True)
     words = (own_name().encode(), os.fsencode(folder), kind.encode())
     if library.mount(*words, MS_NOSUID | MS_NODEV, options.encode()) != 0:
@@ -35,12 +35,12 @@ def mount(folder: Path, kind: str, options: str) -> None:
 
 
 def unmount(folder: Path) -> None:
-    """Detach what is attached there, if anything is, also while it is in use."""
+    """Unmount the folder if it is mounted, even while in use."""
     ctypes.CDLL(None, use_errno=True).umount2(os.fsencode(folder), MNT_DETACH)
 
 
 def mounts() -> dict[Path, str]:
-    """Where the nemesis' file systems are attached, and under which name."""
+    """Return the name of each nemesis mount, by mount point."""
     found = {}
     for line in TABLE.read_text(encoding="utf-8", errors="replace").splitlines():
         place, _, source = line.partition(" - ")
@@ -52,7 +52,7 @@ def mounts() -> dict[Path, str]:
 
 
 def sweep() -> list[Path]:
-    """Detach what was left by processes that are gone; where that was."""
+    """Unmount and return the mounts of dead processes."""
     left = []
     with contextlib.suppress(OSError):
         for folder, name in mounts().items():

@@ -7,7 +7,7 @@ from chaos.nemesis.faulty_nodes import FaultyFault
 
 
 class ReadError(FaultyFault):
-    """Reads fail while a node starts: it must not start without what it could not read."""
+    """Read errors during startup: the node must not start with incomplete data."""
 
     name = "read-error"
     about = "a node is killed and cannot read its journal at the start (EIO), then it can"
@@ -15,7 +15,6 @@ class ReadError(FaultyFault):
     spans = ((0.1, 0.5),)
 
     def start(self) -> None:
-        """Kill it, and start it where reads fail."""
         node = self.choose(leader=0.3)
         self.site.nodes.kill(node)
         self.control.fail_reads(where=JOURNAL)
@@ -25,7 +24,7 @@ class ReadError(FaultyFault):
 
 
 class FlippedRead(FaultyFault):
-    """One bit is read as another: the node must notice. The data itself is sound."""
+    """A flipped bit in data read during startup, which the node must detect. Files stay intact."""
 
     name = "flipped-read"
     about = "a node is killed and reads a flipped bit of its journal at the start"
@@ -33,10 +32,9 @@ class FlippedRead(FaultyFault):
     spans = ((0.1, 0.5),)
 
     def start(self) -> None:
-        """Kill it, and start it where each read of the journal has a flipped bit."""
         node = self.choose(leader=0.3)
         self.site.nodes.kill(node)
-        # The first bytes: every file has its header there, in front of anything else.
+        # Hit the header, which every file has in its first bytes.
         self.control.flip_reads(self.random.randrange(64 * 8), where=JOURNAL)
         self.site.nodes.start(node)
         self.site.nodes.expect_end(node)

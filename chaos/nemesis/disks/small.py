@@ -1,6 +1,6 @@
-"""A full file system of the operating system's own: a small tmpfs, for root.
+"""A real full file system: a small tmpfs. Needs root.
 
-The helper that attaches it: `python3 -m chaos.nemesis.disks.small FOLDER BYTES`.
+The module is also the mount helper: `python3 -m chaos.nemesis.disks.small FOLDER BYTES`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _helpers: dict[Path, Helper] = {}
 
 
 def fill(file: Path) -> int:
-    """Write a file until there is no room; its size."""
+    """Write a file until the disk is full and return its size."""
     size = 0
     with file.open("wb", buffering=0) as stream:
         for piece in (PIECE, 4096):
@@ -37,7 +37,7 @@ def fill(file: Path) -> int:
 
 
 class FullTmpfs(Fault):
-    """The last node's data lies on a small tmpfs; a ballast takes what is left of it."""
+    """A ballast file that fills the small tmpfs holding the last node's data."""
 
     name = "full-tmpfs"
     about = "the last node's file system, a small tmpfs, is full, then it has room again"
@@ -47,12 +47,11 @@ class FullTmpfs(Fault):
 
     @classmethod
     def missing(cls) -> str | None:
-        """Why it cannot be done here."""
         return other_program() or super().missing()
 
     @classmethod
     def prepare(cls, site: Site) -> None:
-        """Attach it, and let the last node have its data there."""
+        """Mount the tmpfs and place the last node's data on it."""
         node = site.nodes.ids[-1]
         folder = site.folder / "tmpfs"
         add_flags(
@@ -68,7 +67,7 @@ class FullTmpfs(Fault):
 
     @classmethod
     def clear(cls, site: Site) -> None:
-        """Save what is on it and detach it."""
+        """Save the data and unmount the tmpfs."""
         folder = site.folder / "tmpfs"
         helper = _helpers.pop(folder, None)
         if helper is not None:
@@ -77,23 +76,21 @@ class FullTmpfs(Fault):
             helper.close()
 
     def start(self) -> None:
-        """Fill it."""
         self.nodes = (self.site.nodes.ids[-1],)
         self.detail = f"{fill(self.site.folder / 'tmpfs' / 'ballast') >> 20} MiB of ballast"
 
     def stop(self) -> None:
-        """Room again."""
         (self.site.folder / "tmpfs" / "ballast").unlink(missing_ok=True)
 
 
 def save(folder: Path, to: Path) -> None:
-    """Keep what lies on a file system that is about to go, to be looked at."""
+    """Copy a file system's content for later inspection."""
     with contextlib.suppress(OSError, shutil.Error):
         shutil.copytree(folder, to, dirs_exist_ok=True)
 
 
 def main() -> int:
-    """Attach, wait for the end of the input, detach; 74 where it cannot be attached."""
+    """Keep the tmpfs mounted until stdin closes. Return 74 if mounting fails."""
     folder, size = Path(sys.argv[1]), sys.argv[2]
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)

@@ -1,4 +1,7 @@
-"""Syncs that fail or take long, and disks without room: a node meets them while it runs."""
+"""I/O faults: failing or slow syncs, full disks, and failing or corrupt reads.
+
+A node reads its data at startup, so read faults restart it.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +10,13 @@ from chaos.nemesis.faulty_control import JOURNAL
 from chaos.nemesis.faulty_nodes import FaultyFault, add_flags
 
 SEGMENT = 64 << 10
-"""Bytes of a journal file where a full disk is to be met soon."""
+"""Size of a journal file in bytes, small enough to run into a full disk quickly."""
 SLOW = (0.005, 0.15)
-"""Seconds that a sync takes longer."""
+"""Range of the added sync latency in seconds."""
 
 
 class FailedSync(FaultyFault):
-    """One sync fails. What was written is then unknown, so the node has to end, and say why."""
+    """One failed sync. The disk's content is then unknown, so the node must exit with a reason."""
 
     name = "failed-sync"
     about = "a sync of one node's journal fails; the node ends, and is started again"
@@ -21,21 +24,19 @@ class FailedSync(FaultyFault):
     spans = ((0.1, 1.0),)
 
     def start(self) -> None:
-        """Let one fail, and wait for the end."""
         self.site.nodes.expect_end(self.choose(leader=0.5))
         self.control.fail_syncs(times=1, where=JOURNAL)
         self.until_ended("the journal cannot be synced", "a journal file cannot be made")
 
 
 class SlowSync(FaultyFault):
-    """Every sync of a node takes longer; it goes on, slower."""
+    """Added latency for every sync of one node."""
 
     name = "slow-sync"
     about = "syncs of one node take 5 to 150 ms longer"
     spans = ((0.5, 2.0), (2.0, 6.0))
 
     def start(self) -> None:
-        """Slow it down."""
         self.choose(leader=0.6)
         seconds = self.random.uniform(*SLOW)
         self.control.slow_syncs(seconds)
@@ -43,7 +44,7 @@ class SlowSync(FaultyFault):
 
 
 class StalledSync(FaultyFault):
-    """No sync of a node ends; it does not count and does not acknowledge meanwhile."""
+    """Hanging syncs: the node must neither acknowledge entries nor count its own copy."""
 
     name = "stalled-disk"
     about = "syncs of one node do not end until the fault does"
@@ -51,13 +52,12 @@ class StalledSync(FaultyFault):
     spans = ((0.3, 1.5), (1.5, 6.0))
 
     def start(self) -> None:
-        """Stall it."""
         self.choose(leader=0.6)
         self.control.stall_syncs()
 
 
 class FullDisk(FaultyFault):
-    """There is no room: a leader hands over, a follower stops acknowledging; both recover."""
+    """A full disk: a leader hands over, a follower stops acknowledging, and both recover."""
 
     name = "full-disk"
     about = "files of one node cannot grow (ENOSPC), then there is room again"
@@ -66,11 +66,10 @@ class FullDisk(FaultyFault):
 
     @classmethod
     def prepare(cls, site: Site) -> None:
-        """Small journal files, so that room for a new one is needed often."""
+        """Configure small journal files, so that nodes allocate space often."""
         super().prepare(site)
         add_flags(site, raft_segment_bytes=SEGMENT)
 
     def start(self) -> None:
-        """No room from now on."""
         self.choose(leader=0.6)
         self.control.limit_room(0)
