@@ -239,10 +239,10 @@ def read_lines(file: Path) -> list[Line]:
             except UNREADABLE as error:
                 raise Unreadable(str(file), number, str(error)) from error
             if isinstance(line, Header) != (number == 1):
-                reason = "the first line must say `history`, and no other may"
+                reason = "the first line, and only the first, must be a `history` header"
                 raise Unreadable(str(file), number, reason)
             if isinstance(line, Header) and line.version != FORMAT:
-                reason = f"format version {line.version} is not known here, only {FORMAT}"
+                reason = f"format version {line.version} is not supported; expected {FORMAT}"
                 raise Unreadable(str(file), number, reason)
             lines.append(line)
     if not lines:

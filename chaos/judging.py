@@ -28,9 +28,9 @@ STRANGE = (
 
 def register(commands: Any) -> None:
     """Add the command to the sub-parsers of an argument parser."""
-    judge = commands.add_parser("judge", help="judge saved histories, together as one")
+    judge = commands.add_parser("judge", help="check saved histories, merged into one")
     judge.add_argument("file", type=Path, nargs="+")
-    judge.add_argument("--report", type=Path, help="write the report as one HTML page, too")
+    judge.add_argument("--report", type=Path, help="also write the report as an HTML page")
     judge.set_defaults(go=_judge)
 
 
@@ -80,7 +80,7 @@ def _blamed(found: History, files: Sequence[Path], error: Exception) -> Unreadab
             else:
                 high = middle
         why = _stumbles(judge, _part(found, high)) or error
-        said = f"the judge of {name} makes nothing of it ({type(why).__name__}: {why})"
+        said = f"the {name} checker cannot interpret it ({type(why).__name__}: {why})"
         if high == 0:
             return Unreadable(str(files[0]), 1, said)
         item = found.operations[high - 1]

@@ -41,7 +41,7 @@ def main(argv: Sequence[str]) -> int:
         return _failed(f"{error.filename or 'chaos'}: {error.strerror or error}", UNAVAILABLE)
     except Exception as error:  # noqa: BLE001
         traceback.print_exc()
-        return _failed(f"this is a bug of chaos itself, {type(error).__name__}", BUG)
+        return _failed(f"this is a bug in chaos, {type(error).__name__}", BUG)
 
 
 class _Parser(argparse.ArgumentParser):

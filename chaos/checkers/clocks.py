@@ -63,5 +63,3 @@ def is_leap(fault: Fault) -> bool:
 
 TRUE_CLOCKS = Clocks()
 """Clocks unaffected by faults."""
-
-__all__ = ["HONEST", "RATE_ERROR", "TRUE_CLOCKS", "Clocks", "clocks_of", "is_leap"]

@@ -83,8 +83,8 @@ def _missing(
         sent = bisect_left(begins, item.end)
         if missing > sent:
             text = (
-                f"at {counter} {number} there are {missing} numbers that no answer shows, and"
-                f" {sent} requests that may have made them: something was executed twice"
+                f"at {counter} {number} {missing} numbers appear in no response, but only"
+                f" {sent} requests can account for them: a request was executed twice"
             )
             yield Violation("executed twice", text, shown(item))
             return

@@ -31,7 +31,7 @@ def judge_answers(history: History) -> Iterator[Violation]:
         nameless = not item.ok and error is None
         if wrong or nameless:
             seen.add((item.kind, item.slug))
-            text = f"{item.kind} was answered with status {item.status}, {item.slug or 'no slug'}"
+            text = f"{item.kind} returned status {item.status}, {item.slug or 'no slug'}"
             yield Violation("unexpected answer", text, shown(item))
 
 
@@ -39,7 +39,7 @@ def judge_coverage(history: History) -> Iterator[Violation]:
     """Check that every kind of request was acknowledged at least once."""
     counts = history.counts()
     if not any(counts[kind]["ok"] for kind in counts if is_write(kind)):
-        yield Violation("nothing acknowledged", "not one write was acknowledged in this history")
+        yield Violation("nothing acknowledged", "no write was acknowledged in this history")
         return
     for kind, outcomes in counts.items():
         if outcomes["ok"] == 0 and sum(outcomes.values()) >= ENOUGH:

@@ -110,8 +110,8 @@ def _shown_values(values: _Values) -> Iterator[Violation]:
     for read, value, token in values.reads:
         maker = values.makers.get(value)
         if value is not None and (maker is None or maker.begin > read.end):
-            text = f"election {values.name} shows {value!r}, which nobody can have proclaimed"
-            yield Violation("value of nobody", text, shown(maker, read))
+            text = f"election {values.name} shows {value!r}, which was never proclaimed"
+            yield Violation("value never proclaimed", text, shown(maker, read))
             continue
         if maker is not None and maker.arguments.get("token", token) != token:
             text = f"{value!r} was proclaimed in term {maker.arguments['token']}, not in {token}"
@@ -165,7 +165,7 @@ def _slots(history: History) -> Iterator[Violation]:
         first = given.get((name, slot))
         free = item.ok and item.answer.get("claimant") is None
         if free and first is not None and first.end < item.begin:
-            text = f"slot {slot} of {name} is free, though it was given away before"
+            text = f"slot {slot} of {name} is free, although it was claimed earlier"
             yield Violation("slot lost", text, shown(first, item))
 
 

@@ -35,7 +35,7 @@ def judge(history: History) -> Iterator[Violation]:
         for earlier, later in falls(seen):
             text = f"{name} had token {earlier.number}, and later {later.number}"
             yield Violation(
-                "ownership token falls", text, shown(earlier.operation, later.operation)
+                "ownership token decreases", text, shown(earlier.operation, later.operation)
             )
         owners: dict[int, Life] = {}
         for (_, token), life in lives.items():

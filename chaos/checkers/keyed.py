@@ -47,24 +47,24 @@ def _same(name: str, asked: list[Operation]) -> Iterator[Violation]:
         field = MADE[item.kind]
         if item.ok and item.answer.get(field) != first.answer.get(field):
             text = (
-                f"{item.kind} under key {name} was answered {field} {first.answer.get(field)}, and"
+                f"{item.kind} under key {name} returned {field} {first.answer.get(field)}, and"
                 f" then {item.answer.get(field)}"
             )
-            yield Violation("another answer under a key", text, shown(first, item))
+            yield Violation("different response for one key", text, shown(first, item))
         elif item.slug in _REFUSALS:
-            text = f"{item.kind} under key {name} was done, and then refused: {item.slug}"
-            yield Violation("another answer under a key", text, shown(first, item))
+            text = f"{item.kind} under key {name} succeeded and was then rejected: {item.slug}"
+            yield Violation("different response for one key", text, shown(first, item))
 
 
 def _own(name: str, asked: list[Operation]) -> Iterator[Violation]:
     for item in asked:
         if item.slug == "already-held":
-            text = f"an attempt under key {name} is refused by what another one took"
+            text = f"an attempt under key {name} conflicts with an earlier attempt's grant"
             yield Violation("refused by its own attempt", text, shown(*asked[:3], item))
         elif item.slug == "grant-over" and not any(other.ok for other in asked):
             lived = float(item.arguments["ttl"]) * SURELY * SECOND
             if item.end - asked[0].begin < lived:
-                text = f"who asks under key {name} is told of a grant that nobody heard of"
+                text = f"a retry with key {name} was rejected because of an undelivered grant"
                 yield Violation("refused by its own attempt", text, shown(*asked[:3], item))
 
 
@@ -77,5 +77,5 @@ def _given_back(
             continue
         lived = float(taken.arguments["ttl"]) * SURELY * SECOND
         if item.end - taken.begin < lived:
-            text = f"token {item.arguments['token']} was granted, and is nobody's when given back"
+            text = f"token {item.arguments['token']} was granted, but its release was rejected"
             yield Violation("grant lost", text, shown(taken, *asked[:3], item))

@@ -26,8 +26,8 @@ from chaos.checkers.transactions import transactions_of
 from chaos.checkers.violation import Violation, shown
 from chaos.history import FOREVER, History, Operation
 
-TOO_LONG = "lives too long"
-TOO_MUCH = "more left than was given"
+TOO_LONG = "expired too late"
+TOO_MUCH = "more time left than granted"
 TOO_LATE = "committed too late"
 
 
@@ -96,7 +96,7 @@ def _too_long(term: Term, passing: Passing) -> Violation | None:
         seconds = heard_of + _unheard(term, item, (since, heard_of, most), passing)
         if passing.over(since, seconds, item.begin, left):
             text = (
-                f"{term.name} was there {(item.begin - since) / 1e9:.1f} s after it was given"
+                f"{term.name} still existed {(item.begin - since) / 1e9:.1f} s after it was given"
                 f" {seconds:g} s at most, while writes were accepted"
             )
             if left:

@@ -144,5 +144,5 @@ def _lease_as_asked(acquires: Asked, clocks: Clocks) -> Iterator[Violation]:
             continue
         kept = got >= 0 and item.end + got * SECOND >= clocks.surely_until(item.begin, asked)
         if not (kept and item.arguments.get("wait")):
-            text = f"a lease of {asked:g} s was asked for, {got:g} s were granted"
+            text = f"a lease of {asked:g} s was requested, but {got:g} s were granted"
             yield Violation("lease too short", text, shown(item))

@@ -35,11 +35,11 @@ def judge(history: History) -> Iterator[Violation]:
         for item in holds[1:]:
             if item.arguments["token"] <= last.arguments["token"]:
                 text = f"{name} was held with token {item.arguments['token']} after a greater one"
-                yield Violation("tokens fall", text, shown(last, item))
+                yield Violation("tokens decrease", text, shown(last, item))
             stopped = any(
                 window.begin <= last.end and window.end >= last.begin for window in paused
             ) or any(last.begin <= at <= item.begin for at in excused)
             if last.end != FOREVER and item.begin < last.end and honest and not stopped:
-                text = f"two believed to hold {name} at the same moment"
-                yield Violation("two believe", text, shown(last, item))
+                text = f"two clients considered {name} held at the same time"
+                yield Violation("two holders in the client library", text, shown(last, item))
             last = item

@@ -26,11 +26,11 @@ from chaos.checkers.violation import Violation, shown
 from chaos.history import FOREVER, SECOND, History, Operation
 
 PASSED = "not first come first served"
-TOO_MANY = "more wait than can"
-TOO_FEW = "fewer wait than must"
+TOO_MANY = "queue too long"
+TOO_FEW = "queue too short"
 CUT_SHORT = "wait cut short"
-NOBODY = "refused by nobody"
-NOT_ANSWERED = "wait without an end"
+NOBODY = "refused without a cause"
+NOT_ANSWERED = "wait not timed out"
 
 Holder = tuple[str, int | None]
 
@@ -136,7 +136,7 @@ def _as_many_as_can(queue: Queue) -> Iterator[Violation]:
         holders = {_holder(other) for other in waiting}.union(lingering)
         if count > len(holders):
             text = (
-                f"lock {queue.name} was shown with {count} in its queue, and at most"
+                f"lock {queue.name} reported {count} waiters, but at most"
                 f" {len(holders)} can have waited"
             )
             yield Violation(TOO_MANY, text, shown(*waiting[:3], item))
@@ -171,7 +171,7 @@ def _cut_short(queue: Queue, in_vain: list[Place]) -> Iterator[Violation]:
         item = place.waiter
         if item.end < place.until:
             text = (
-                f"who wanted to wait {item.arguments['wait']:g} s for lock {queue.name} was refused"
+                f"a wait of {item.arguments['wait']:g} s for lock {queue.name} was refused"
                 f" after {(item.end - item.begin) / 1e9:.2f} s"
             )
             yield Violation(CUT_SHORT, text, shown(item))
@@ -208,7 +208,7 @@ def _as_many_as_must(queue: Queue, in_vain: list[Place], entries: Entries) -> It
     for at, waiters in there.items():
         item, count = queue.sights[at]
         if count < len({_holder(waiter) for waiter in waiters}):
-            text = f"lock {queue.name} was shown with {count} in its queue, where more waited"
+            text = f"lock {queue.name} reported {count} waiters, but more were queued"
             yield Violation(TOO_FEW, text, shown(*waiters[:3], item))
 
 
@@ -229,7 +229,7 @@ def _in_order(queue: Queue, places: list[Place]) -> Iterator[Violation]:
             if passed and not _may_have_joined(queue, other):
                 text = (
                     f"{_holder(other)[0]} got lock {queue.name}, though {_holder(waiter)[0]} was"
-                    " waiting for it before they asked"
+                    " already waiting for it"
                 )
                 yield Violation(PASSED, text, shown(waiter, place.sight, other))
 
@@ -286,7 +286,7 @@ def _free_but_refused(history: History) -> Iterator[Violation]:
             continue
         free = not item.arguments.get("wait") and holders_of(item.answer) == []
         if free or item.answer.get("reason") == "queued":
-            text = "a lock was refused because of nobody: its own answer shows nobody in the queue"
+            text = "an acquire was rejected in favour of a waiter, but the queue was empty"
             yield Violation(NOBODY, text, shown(item))
 
 
@@ -313,7 +313,7 @@ def _answered(history: History) -> Iterator[Violation]:
             said = item.slug or item.outcome
             text = (
                 f"a wait of {wait:g} s took {(item.end - item.begin) / 1e9:.1f} s ({said}), while"
-                f" {item.node} answered others"
+                f" {item.node} served other requests"
             )
             yield Violation(NOT_ANSWERED, text, shown(item))
 
@@ -334,6 +334,3 @@ def _served(history: History, node: str) -> Passing:
         and (item.kind in WRITES or item.kind in READS)
         and "consistency" not in item.arguments
     )
-
-
-__all__ = ["CUT_SHORT", "NOBODY", "NOT_ANSWERED", "PASSED", "TOO_FEW", "TOO_MANY", "judge"]

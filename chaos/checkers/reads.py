@@ -65,12 +65,12 @@ def _revisions(history: History) -> Iterator[Violation]:
     ]
     for earlier, later in falls(seen):
         text = (
-            f"an answer at revision {earlier.number} was followed by one at {later.number}, which"
+            f"a response at revision {earlier.number} was followed by one at {later.number}, which"
             " began after it"
         )
-        yield Violation("revisions fall", text, shown(earlier.operation, later.operation))
+        yield Violation("revisions decrease", text, shown(earlier.operation, later.operation))
     for first, second in repeats(seen):
-        text = f"two writes stand at revision {first.number}"
+        text = f"two writes share revision {first.number}"
         yield Violation("revision repeated", text, shown(first.operation, second.operation))
 
 
@@ -78,7 +78,7 @@ def _reached(history: History) -> Iterator[Violation]:
     for item in history.operations:
         wanted = item.arguments.get("min_revision")
         if wanted and item.ok and item.revision is not None and item.revision < wanted:
-            text = f"revision {wanted} was asked for, {item.revision} was answered"
+            text = f"revision {wanted} was required, but the response has {item.revision}"
             yield Violation("revision not reached", text, shown(item))
 
 
@@ -97,7 +97,7 @@ def _one_content(history: History) -> Iterator[Violation]:
         content = _to_json(_steady(item.answer))
         first, expected = contents.setdefault((_question(item), item.revision), (item, content))
         if content != expected:
-            text = f"{item.kind} has two answers at revision {item.revision}"
+            text = f"{item.kind} has two different responses at revision {item.revision}"
             yield Violation("two contents of a revision", text, shown(first, item))
 
 
@@ -130,4 +130,4 @@ def _same_in_the_end(history: History) -> Iterator[Violation]:
     for question, asked in examples.items():
         if not any(nodes >= set(history.nodes) for nodes in answers[question].values()):
             text = f"not all nodes answered {asked[-1].kind} at the same revision in the end"
-            yield Violation("no agreement in the end", text, shown(*asked[-3:]))
+            yield Violation("no convergence", text, shown(*asked[-3:]))

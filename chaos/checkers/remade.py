@@ -63,7 +63,7 @@ def _there(name: str, items: list[Operation]) -> Iterator[Violation]:
                 and (delete.outcome == "unknown" or delete.end > made.begin)
                 for delete in deletes
             ):
-                text = f"ring {name} was made, and is not there later; nobody deleted it"
+                text = f"ring {name} was created and never deleted, but is missing"
                 yield Violation("ring lost", text, shown(made, item))
                 return
 
@@ -81,5 +81,5 @@ def _settings(name: str, items: list[Operation]) -> Iterator[Violation]:
             continue
         wanted, has = put.arguments.get("virtual_nodes"), item.answer.get("virtual_nodes")
         if wanted is not None and has != wanted:
-            text = f"ring {name} has {has} virtual nodes where {wanted} were asked for"
-            yield Violation("other settings", text, shown(put, item))
+            text = f"ring {name} has {has} virtual nodes instead of the requested {wanted}"
+            yield Violation("wrong ring settings", text, shown(put, item))

@@ -111,7 +111,7 @@ def _versions(ring: Ring) -> Iterator[Violation]:
     for earlier, later in falls(ring.versions):
         if not (earlier.made and later.made and earlier.number == later.number):
             text = f"ring {ring.name} was at version {later.number} after {earlier.number}"
-            yield Violation("versions fall", text, shown(earlier.operation, later.operation))
+            yield Violation("versions decrease", text, shown(earlier.operation, later.operation))
 
 
 def _one_content(ring: Ring) -> Iterator[Violation]:
@@ -134,7 +134,7 @@ def _one_content(ring: Ring) -> Iterator[Violation]:
         if members != expected_members:
             text = (
                 f"key {key} of ring {ring.name} belongs to {members} in version {version};"
-                f" by its members to {expected_members}"
+                f" its members imply {expected_members}"
             )
             yield Violation("wrong lookup", text, shown(first, item))
 
@@ -192,7 +192,7 @@ def _lost_change(
     item: Operation,
 ) -> Violation:
     if member not in ring.changes:
-        text = f"version {version} of ring {ring.name} has {member}, which nobody put in"
+        text = f"version {version} of ring {ring.name} has {member}, which never joined"
         return Violation("member from nowhere", text, shown(item))
     text = (
         f"version {version} of ring {ring.name} shows {member} {_said(shows)}, it should be"
@@ -209,7 +209,7 @@ def _changes_once(ring: Ring) -> Iterator[Violation]:
             if into is OUT or item.answer.get("changed") is not False:
                 continue
             if not any(other is not item and other.begin <= item.end for other in requests):
-                text = f"{member} was put into ring {ring.name} once, and that changed nothing"
+                text = f"{member} joined ring {ring.name} for the first time without changing it"
                 yield Violation("executed twice", text, shown(item))
 
 
@@ -244,6 +244,6 @@ def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Viola
         ]
         for item in lost(life):
             before, last = life.witness()
-            text = f"{life.name} with session {changes.sessions[0]} came or went without it"
-            yield Violation("member and session apart", text, shown(before, item, last))
+            text = f"{life.name} did not last exactly as long as session {changes.sessions[0]}"
+            yield Violation("member not bound to its session", text, shown(before, item, last))
             break

@@ -54,16 +54,16 @@ def judge(history: History) -> Iterator[Violation]:
     for life in session_lives(history).values():
         before, behind = life.witness()
         for item in lost(life):
-            text = f"{life.name} was not there, though it surely lived before and after"
-            yield Violation("session lost or back again", text, shown(before, item, behind))
+            text = f"{life.name} was reported gone while it must have been alive"
+            yield Violation("session lost or resurrected", text, shown(before, item, behind))
     seen = [
         Seen(item, session, made=True)
         for item in history.of("session.open")
         if item.ok and (session := session_of(item)) is not None
     ]
     for first, second in repeats(seen):
-        text = f"session id {first.number} was given twice"
+        text = f"session id {first.number} was assigned twice"
         yield Violation("session id repeated", text, shown(first.operation, second.operation))
     for earlier, later in falls(seen):
-        text = f"session id {later.number} was given after {earlier.number}"
-        yield Violation("session ids fall", text, shown(earlier.operation, later.operation))
+        text = f"session id {later.number} was assigned after {earlier.number}"
+        yield Violation("session ids decrease", text, shown(earlier.operation, later.operation))

@@ -126,9 +126,9 @@ def _fits(lock: _Lock) -> Iterator[Violation]:
         held[token] = None
         if taken > lock.limit:
             names = ", ".join(map(str, held))
-            text = f"more than there is of lock {lock.name} was held at one moment: tokens {names}"
+            text = f"lock {lock.name} was held beyond its capacity: tokens {names}"
             seen = [lock.lives[one].witness()[0] for one in held]
-            yield Violation("more holders than room", text, shown(*seen))
+            yield Violation("capacity exceeded", text, shown(*seen))
 
 
 def _tokens(lock: _Lock) -> Iterator[Violation]:
@@ -145,5 +145,5 @@ def _not_lost(lock: _Lock) -> Iterator[Violation]:
         for token in lock.permits:
             life = lock.lives[token]
             if token not in tokens and life.first() <= item.begin and item.end <= life.last():
-                text = f"{life.name} was not shown, though it was surely held before and after"
+                text = f"{life.name} is missing from a read while it must have been held"
                 yield Violation("grant lost", text, shown(life.witness()[0], item))

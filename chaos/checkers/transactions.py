@@ -83,11 +83,11 @@ def judge(history: History) -> Iterator[Violation]:
         if item.ok and (number := transaction_id(item)) is not None
     ]
     for first, second in repeats(begun):
-        text = f"transaction id {first.number} was given twice"
+        text = f"transaction id {first.number} was assigned twice"
         yield Violation("transaction id repeated", text, shown(first.operation, second.operation))
     for earlier, later in falls(begun):
-        text = f"transaction id {later.number} was given after {earlier.number}"
-        yield Violation("transaction ids fall", text, shown(earlier.operation, later.operation))
+        text = f"transaction id {later.number} was assigned after {earlier.number}"
+        yield Violation("transaction ids decrease", text, shown(earlier.operation, later.operation))
     unheard = {
         (str(name), str(vote))
         for item in history.of("transaction.begin")
@@ -135,7 +135,7 @@ def _votes_kept(asked: Asked, unheard: Set[tuple[str, str]]) -> Iterator[Violati
                 for item, what in requests
             )
             if vote is not None and not given and (name, vote) not in unheard:
-                text = f"{name} never voted {vote} in transaction {asked.id}, but it shows so"
+                text = f"{name} never voted {vote} in transaction {asked.id}, but is shown to have"
                 yield Violation("vote from nowhere", text, shown(sight.operation))
 
 

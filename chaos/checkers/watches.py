@@ -64,8 +64,8 @@ def _in_order(one: Heard) -> Iterator[Violation]:
     # A watch may report a later start than requested if it received the full state again.
     if not grow or steps[-1] > one.seen or one.since < asked:
         yield Violation(
-            "a watch tells revisions in their order, each once",
-            f"behind {asked} it told {steps} and ended at {one.seen}",
+            "watch events repeated or out of order",
+            f"a watch since {asked} delivered {steps} and ended at {one.seen}",
             shown(one.operation),
         )
 
@@ -89,8 +89,8 @@ def _all_the_same(heard: list[Heard]) -> Iterator[Violation]:
                     change for change in mine if change[1] == path
                 ):
                     yield Violation(
-                        "all watchers are told the same",
-                        f"{path} at revision {revision} is not told alike",
+                        "watchers disagree",
+                        f"{path} at revision {revision} differs between watchers",
                         shown(first[revision, path], one.operation),
                     )
 
@@ -120,7 +120,7 @@ def _grants(history: History, heard: list[Heard]) -> Iterator[Violation]:
             )
             if told != 1:
                 yield Violation(
-                    "a watcher is told of every grant",
-                    f"{path}, token {item.answer['token']}: told {told} times",
+                    "grant not delivered exactly once",
+                    f"{path}, token {item.answer['token']}: delivered {told} times",
                     shown(item, one.operation),
                 )

@@ -9,7 +9,7 @@ class KillClient(Fault):
     """Crash of a client with requests in flight; a new client replaces it."""
 
     name = "kill-client"
-    about = "SIGKILL to a client in the midst of its requests; what it held runs out"
+    about = "SIGKILL to a client with requests in flight; its leases expire"
     spans = ((0.0, 0.2),)
     foreign = True
 

@@ -73,7 +73,7 @@ class WallClock(FaultyFault):
     """A different wall clock offset of up to a week on each node."""
 
     name = "wall-clock"
-    about = "the wall clocks of all nodes are wrong by up to a week, each by its own"
+    about = "each node's wall clock is offset by up to a week"
     spans = ((0.5, 2.0), (2.0, 10.0))
 
     def start(self) -> None:

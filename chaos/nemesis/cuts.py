@@ -25,7 +25,7 @@ class _Link(Fault):
 
     @property
     def links(self) -> Network:
-        assert self.site.links is not None, "the run has no hold on the links"
+        assert self.site.links is not None, "the run does not control the network"
         return self.site.links
 
     def rules(self) -> list[Rule]:
@@ -65,7 +65,7 @@ class Halves(_Link):
     """Partition into two random groups of nearly equal size."""
 
     name = "halves"
-    about = "the nodes divided into two groups that do not hear each other"
+    about = "partition into two random groups"
     takes = True
 
     def rules(self) -> list[Rule]:
@@ -81,7 +81,7 @@ class CutPair(_Link):
     """Cut between the leader and one follower; the other nodes reach both."""
 
     name = "cut-pair"
-    about = "no link between the leader and one follower; the others hear both"
+    about = "no link between the leader and one follower; the others reach both"
 
     def rules(self) -> list[Rule]:
         leader, follower = self.leader(), self.follower()
@@ -135,7 +135,7 @@ class LossyLinks(_Link):
     """Loss with retransmission and occasional resets, at a different rate on each link."""
 
     name = "lossy-links"
-    about = "pieces lost and sent again after 0.2 s and more, connections reset"
+    about = "data lost and retransmitted after 0.2 s or more; occasional resets"
     proxied = True
     spans = ((1.0, 2.0), (3.0, 8.0))
 

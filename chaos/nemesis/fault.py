@@ -118,7 +118,7 @@ class Site:
             found.extend([] if leader is None else [leader])
             return leader is not None
 
-        self.wait(lead, "nobody leads")
+        self.wait(lead, "no leader was elected")
         return found[-1]
 
     def until_ready(self, *nodes: str) -> None:

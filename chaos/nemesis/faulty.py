@@ -28,7 +28,7 @@ LOOK = 0.005
 
 
 def _error(number: int, what: str) -> OSError:
-    return OSError(number, f"{os.strerror(number)} (a fault of the nemesis: {what})")
+    return OSError(number, f"{os.strerror(number)} (injected by the nemesis: {what})")
 
 
 class FaultyFile(RealFile):
@@ -206,10 +206,10 @@ def main(argv: Sequence[str]) -> int:
     border = argv.index("--") if "--" in argv else len(argv)
     parser = argparse.ArgumentParser(
         prog="python3 -m chaos.nemesis.faulty",
-        description="Run a node whose disk and clock fail as a file says.",
+        description="Run a node with disk and clock faults set through a control file.",
         usage="%(prog)s --control FILE -- serve --config FILE",
     )
-    parser.add_argument("--control", type=Path, required=True, help="made by the nemesis")
+    parser.add_argument("--control", type=Path, required=True, help="control file of the nemesis")
     parser.add_argument("--track-unsynced", type=Path, help="data folder to prepare for power cuts")
     options = parser.parse_args(argv[:border])
     try:

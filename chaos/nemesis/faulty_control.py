@@ -63,7 +63,7 @@ class Control:
             if create:
                 os.ftruncate(descriptor, _SIZE)
             if os.fstat(descriptor).st_size != _SIZE:
-                raise ValueError(f"{file} is no control of faults")
+                raise ValueError(f"{file} is not a fault control file")
             self._map = mmap.mmap(descriptor, _SIZE)
         finally:
             os.close(descriptor)
@@ -74,7 +74,7 @@ class Control:
             self.clear()
             self.fields.magic = _MAGIC
         if self.fields.magic != _MAGIC:
-            raise ValueError(f"{file} is no control of faults")
+            raise ValueError(f"{file} is not a fault control file")
 
     # Called by the nemesis.
 

@@ -64,7 +64,7 @@ def other_program() -> str | None:
     program = shlex.split(os.environ.get(PROGRAM, ""))
     if not program or program[-2:] == PRODUCT:
         return None
-    return f"{PROGRAM} names another program than the product's"
+    return f"{PROGRAM} names a program other than raftcoord"
 
 
 class FaultyFault(Fault):
@@ -116,7 +116,7 @@ class FaultyFault(Fault):
         Raises NotReached otherwise.
         """
         node = self.node
-        self.site.wait(lambda: not self.site.nodes.running(node), f"{node} did not end")
+        self.site.wait(lambda: not self.site.nodes.running(node), f"{node} did not exit")
         said = last_line(self.site.nodes.place(node).log)
         if not any(reason in said for reason in reasons):
-            raise NotReached(f"{node} ended, but said: {said}")
+            raise NotReached(f"{node} exited for an unexpected reason: {said}")

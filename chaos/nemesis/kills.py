@@ -27,7 +27,7 @@ class _Kill(Fault):
 class KillLeader(_Kill):
     name = "kill-leader"
     role = "leader"
-    about = "SIGKILL to the leader, and its start"
+    about = "SIGKILL to the leader, then restart"
 
     def victims(self) -> tuple[str, ...]:
         return (self.leader(),)
@@ -36,7 +36,7 @@ class KillLeader(_Kill):
 class KillFollower(_Kill):
     name = "kill-follower"
     role = "follower"
-    about = "SIGKILL to a follower, and its start"
+    about = "SIGKILL to a follower, then restart"
 
     def victims(self) -> tuple[str, ...]:
         return (self.follower(),)
@@ -45,7 +45,7 @@ class KillFollower(_Kill):
 class KillAll(_Kill):
     name = "kill-all"
     role = "all"
-    about = "SIGKILL to all nodes at once, and their start"
+    about = "SIGKILL to all nodes at once, then restart"
 
     def victims(self) -> tuple[str, ...]:
         """Return all nodes, once there is a leader."""
@@ -95,4 +95,6 @@ class WipedNode(Fault):
         (node,) = self.nodes
         self.site.leader()
         self.site.nodes.start(node)
-        self.site.wait(lambda: self.site.nodes.note_joined(node), f"{node} is no voter again")
+        self.site.wait(
+            lambda: self.site.nodes.note_joined(node), f"{node} did not become a voter again"
+        )

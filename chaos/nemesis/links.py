@@ -12,7 +12,8 @@ from pathlib import Path
 import msgspec
 
 from chaos.nemesis import proxy
-from chaos.nemesis.proxy import Change, Counters, Rule, Table
+from chaos.nemesis.proxy import Change, Table
+from chaos.nemesis.relay import Counters, Rule
 from cluster.environment import ROOT
 from cluster.member import last_line
 
@@ -112,7 +113,7 @@ class Links:
     def _say(self, said: Table | Change) -> Counters:
         process = self._process
         if process is None:
-            raise LinksFailed("the link proxy does not run")
+            raise LinksFailed("the link proxy is not running")
         assert process.stdin is not None
         assert process.stdout is not None
         try:
@@ -123,7 +124,7 @@ class Links:
         except OSError:
             answer = b""
         if not answer:
-            raise LinksFailed(f"the link proxy does not answer: {last_line(self._log)}")
+            raise LinksFailed(f"the link proxy does not respond: {last_line(self._log)}")
         return msgspec.json.decode(answer, type=Counters)
 
 

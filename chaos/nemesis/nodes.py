@@ -15,15 +15,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from chaos.doors import OPEN, Door
-from chaos.nemesis.members import Members, Said
+from chaos.nemesis.members import Members
 from cluster.environment import ROOT
 from cluster.folder import DataFolder
 from cluster.places import NodePlace
 from cluster.processes import spawn
 
 STOP_PATIENCE = 10.0
-
-__all__ = ["Launch", "Nodes", "Said"]
 
 
 @dataclass

@@ -44,7 +44,7 @@ class PauseLeader(_Pause):
 
 class PauseFollower(_Pause):
     name = "pause-follower"
-    about = "SIGSTOP to a follower, for as long"
+    about = "SIGSTOP to a follower, for the same durations as pause-leader"
 
     def victims(self) -> tuple[str, ...]:
         return (self.follower(),)

@@ -21,7 +21,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from chaos.nemesis.relay import LIMIT, Counters, Link, Rule, Rules
+from chaos.nemesis.relay import Counters, Link, Rule, Rules
 from chaos.nemesis.sockets import who_calls
 from raftcoord.consensus.transport.handshake import Hello, Refused
 
@@ -30,8 +30,6 @@ HELLO = len(Hello("c", "n", "t", 0, 0, b"").pack())
 """Bytes of the first part of a handshake."""
 TLS = b"\x16"
 """First byte of a TLS connection: a handshake record (RFC 8446, §5.1)."""
-
-__all__ = ["LIMIT", "Change", "Counters", "Rule", "Table"]
 
 
 class Table(Struct, frozen=True):

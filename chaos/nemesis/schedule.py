@@ -98,16 +98,16 @@ def write(file: Path, steps: Iterable[Step]) -> None:
 def _problem(step: Step, before: list[Step], known: Mapping[str, type[Fault]]) -> str | None:
     kind = known.get(step.fault)
     if kind is None:
-        return f"there is no fault `{step.fault}`; there are {', '.join(known)}"
+        return f"unknown fault `{step.fault}`; choose from {', '.join(known)}"
     if (reason := kind.missing()) is not None:
-        return f"`{step.fault}` cannot be done here: {reason}"
+        return f"`{step.fault}` is not supported here: {reason}"
     for field in ("before", "lasts"):
         if not 0 <= getattr(step, field) <= LONGEST:
-            return f"`{field}` is seconds, 0 to {LONGEST:g}"
+            return f"`{field}` must be 0 to {LONGEST:g} seconds"
     if not 0 <= step.pick <= 1:
-        return "`pick` is 0 to 1"
+        return "`pick` must be 0 to 1"
     if step.overlaps and not before:
-        return "`overlaps`: there is no fault before the first"
+        return "`overlaps`: not allowed on the first fault"
     if step.overlaps and before[-1].overlaps:
         return "`overlaps`: at most two faults at a time"
     return None

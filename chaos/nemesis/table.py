@@ -69,10 +69,10 @@ def chosen(text: str, known: Mapping[str, type[Fault]]) -> dict[str, type[Fault]
         return {name: kind for name, kind in known.items() if kind.missing() is None}
     names = list(filter(None, text.split(",")))
     if not names:
-        raise ValueError(f"no kind of fault is named; there are {', '.join(known)}")
+        raise ValueError(f"no kind of fault is named; choose from {', '.join(known)}")
     for name in names:
         if name not in known:
-            raise ValueError(f"there is no fault {name}; there are {', '.join(known)}")
+            raise ValueError(f"unknown fault {name}; choose from {', '.join(known)}")
         if (reason := known[name].missing()) is not None:
-            raise ValueError(f"{name} cannot be done here: {reason}")
+            raise ValueError(f"{name} is not supported here: {reason}")
     return {name: known[name] for name in names}

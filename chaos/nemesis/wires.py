@@ -42,7 +42,7 @@ def missing() -> str | None:
         return "network namespaces need root"
     for tool in TOOLS:
         if shutil.which(tool) is None:
-            return f"network namespaces need `{tool}`, which is not here"
+            return f"network namespaces need `{tool}`, which is not installed"
     return None
 
 
@@ -145,7 +145,7 @@ class Wires:
         holder = self._holders[name]
         while os.readlink(f"/proc/{holder.pid}/ns/net") == ours:
             if holder.poll() is not None or time.monotonic() > until:
-                raise CannotInject(f"no network namespace can be made here; see {self._log}")
+                raise CannotInject(f"cannot create a network namespace; see {self._log}")
             time.sleep(0.005)
 
     def _ip(self, name: str, *commands: str) -> None:

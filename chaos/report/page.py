@@ -18,7 +18,7 @@ from chaos.report.windows import Summary, summaries
 
 SORT_WORDS = {
     "kill": "process killed",
-    "start": "coming back",
+    "start": "restarting",
     "pause": "process paused",
     "link": "network",
     "disk": "disk",
@@ -47,14 +47,14 @@ def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str
         _section("Undecided", *_undecided(verdict)) if verdict.undecided else "",
         _section("Timeline", _above(found), _figure(history, series, found)),
         _section(
-            "How long nothing was accepted",
-            tag("p", "From each fault's begin to the end of the first write that began behind it "
-                "and was accepted. Longest gap: without any accepted write, while the fault was at "
-                "work or just over.", class_="note"),
+            "Recovery times",
+            tag("p", "Time from the start of each fault until a write sent after it "
+                "was accepted. The longest gap is the time without any accepted write during or "
+                "just after the fault.", class_="note"),
             windows_table(fallen),
         ) if fallen else "",
         _section("Operations", counts_table(verdict.counts)),
-        _section("What was run", words_list({**words, **_run(history, words)})),
+        _section("Run parameters", words_list({**words, **_run(history, words)})),
     ]  # fmt: skip
     title = f"{verdict.summary.capitalize()}: a run of {seconds(series.seconds)}"
     return document(title, tag("main", *sections), resource("page.css"), resource("page.js"))
@@ -71,7 +71,7 @@ def _head(history: History, verdict: Verdict, series: Series, done: list[Window]
     nodes = f"{len(history.nodes)} nodes, " if history.nodes else ""
     sentence = (
         f"{nodes}{number(len(history.operations))} operations and {number(len(done))} faults"
-        f" of {kinds} kinds in {seconds(series.seconds)}, judged by"
+        f" of {kinds} kinds in {seconds(series.seconds)}, checked by"
     )
     return tag(
         "header",
@@ -88,13 +88,13 @@ def _judge(name: str, broken: int, verdict: Verdict) -> str:
 
 
 def _undecided(verdict: Verdict) -> list[str]:
-    words = "What a judge could not tell within its bound; it counts neither way."
+    words = "The search reached its limit, so the validity of these objects is unknown."
     rows = [
         (tag("th", say(name), scope="row"), say(said.of), say(said.text))
         for name, found in verdict.undecided.items()
         for said in found
     ]
-    return [tag("p", words, class_="note"), table(("judge", "of", "why"), rows)]
+    return [tag("p", words, class_="note"), table(("checker", "object", "reason"), rows)]
 
 
 def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
@@ -104,8 +104,8 @@ def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
     accepted = [value for value in series.median if value is not None]
     middle = sorted(accepted)[len(accepted) // 2] if accepted else None
     tiles = [
-        ("accepted", number(total["ok"]), f"{rate:,.0f} a second"),
-        ("refused", number(total["refused"]), "a definite no"),
+        ("accepted", number(total["ok"]), f"{rate:,.0f} per second"),
+        ("refused", number(total["refused"]), "not executed"),
         ("unknown", number(total["unknown"]), f"and {number(total['never-sent'])} never sent"),
         ("faults", number(faults), f"of {len(fallen)} kinds"),
         ("latency", "–" if middle is None else seconds(middle), "median of the medians"),
@@ -151,10 +151,7 @@ def _above(found: list[Span]) -> str:
 
 def _figure(history: History, series: Series, found: list[Span]) -> str:
     width = seconds(series.width / SECOND)
-    caption = (
-        f"One step is {width}. Drag over the picture to see a part of it in full; double-click"
-        " shows all again."
-    )
+    caption = f"One step is {width}. Drag over the chart to zoom in; double-click to reset."
     return tag(
         "figure",
         tag("div", picture(history, series, found), class_="scroll"),
@@ -166,6 +163,3 @@ def _figure(history: History, series: Series, found: list[Span]) -> str:
 def _run(history: History, words: Mapping[str, object]) -> dict[str, object]:
     """Return the history's run parameters that are not in `parameters`."""
     return {key: value for key, value in history.run.items() if key not in words}
-
-
-__all__ = ["page", "write"]

@@ -24,8 +24,6 @@ _SORTS = {
     "clock": ("clock", "drift", "leap"),
     "pause": ("pause", "suspend"),
 }
-SORTS = (*_SORTS, "other")
-"""What sorts of faults there are to a reader; each has a colour."""
 
 
 @dataclass(frozen=True)

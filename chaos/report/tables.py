@@ -40,7 +40,7 @@ def words_list(words: Mapping[str, object]) -> str:
 def windows_table(found: list[Summary]) -> str:
     """Render the recovery times by kind of fault."""
     heads = (
-        *("fault", "times", "median", "longest", "longest gap", "none after"),
+        *("fault", "count", "median", "longest", "longest gap", "unrecovered"),
         _strip_scale(),
     )
     return table(heads, (_window_row(item) for item in found), "windows")

@@ -50,7 +50,7 @@ def _recoveries(verdict: Verdict) -> Iterator[str]:
     for role, what in (
         ("leader", "the leader"),
         ("follower", "a follower"),
-        ("all", "all nodes, and their start"),
+        ("all", "all nodes, then restart"),
     ):
         kills = [found for found in verdict.recoveries if found.kill.role == role]
         times = [found.seconds for found in kills if found.seconds is not None]
@@ -62,9 +62,9 @@ def _recoveries(verdict: Verdict) -> Iterator[str]:
 def _windows(found: list[Summary]) -> Iterator[str]:
     if not found:
         return
-    heads = ("times", "median", "longest", "longest gap", "none after")
+    heads = ("count", "median", "longest", "longest gap", "unrecovered")
     yield ""
-    yield f"{'seconds to a write, behind':<28}" + "".join(f"{head:>12}" for head in heads)
+    yield f"{'recovery in seconds':<28}" + "".join(f"{head:>12}" for head in heads)
     for item in found:
         times = (item.median, item.longest, item.gap)
         cells = (str(item.count), *map(_seconds, times), str(item.without or "-"))

@@ -190,7 +190,7 @@ def _rates(axis: Axis, series: Series, top: float) -> Iterator[str]:
     accepted = [series.rate("ok", bucket) for bucket in size]
     both = [accepted[bucket] + series.rate("refused", bucket) for bucket in size]
     highest = _round_up(max(both, default=0))
-    yield _title("operations a second", top)
+    yield _title("operations per second", top)
     yield from _scale(top, RATES, [0, highest / 2, highest], lambda v: v / highest, _count)
     yield _on_time(
         _area(axis, series, both, highest, top, RATES, "refused"),
@@ -203,7 +203,7 @@ def _without_answer(axis: Axis, series: Series, top: float) -> Iterator[str]:
     unknown = [series.rate("unknown", bucket) for bucket in size]
     both = [unknown[bucket] + series.rate("never-sent", bucket) for bucket in size]
     highest = _round_up(max(both, default=0))
-    yield _title("without an outcome, a second", top)
+    yield _title("unknown or never sent, per second", top)
     yield from _scale(top, NOTHING, [0, highest], lambda v: v / highest, _count)
     yield _on_time(
         _area(axis, series, both, highest, top, NOTHING, "never-sent"),
@@ -219,7 +219,7 @@ def _latencies(axis: Axis, series: Series, top: float) -> Iterator[str]:
     def share(value: float) -> float:
         return (math.log10(max(value, 1e-9)) - lowest) / decades
 
-    yield _title("latency of what was accepted", top)
+    yield _title("latency of accepted operations", top)
     steps = [10.0**power for power in range(lowest, lowest + decades + 1)]
     yield from _scale(top, LATENCIES, steps, share, seconds)
     yield _on_time(

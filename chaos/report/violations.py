@@ -24,7 +24,7 @@ def violations(history: History, verdict: Verdict) -> Iterator[str]:
         for violation in found:
             number += 1
             shown = piece_table(history, violation) if number <= SHOWN else ""
-            head = tag("h3", say(violation.rule), tag("small", f"judge: {say(judge)}"))
+            head = tag("h3", say(violation.rule), tag("small", f"checker: {say(judge)}"))
             yield tag(
                 "article", head, tag("p", say(violation.text)), shown, id=f"violation-{number}"
             )
@@ -38,7 +38,7 @@ def piece_table(history: History, violation: Violation) -> str:
     begin = time_of(items[0])
     end = max(_end(item) for item in items)
     rows = [_row(history, item, begin, max(end - begin, 1)) for item in items]
-    heads = ("begin", "end", "who", "what", "outcome", "when")
+    heads = ("begin", "end", "actor", "event", "outcome", "when")
     return table(heads, rows, "piece")
 
 

@@ -53,18 +53,20 @@ def register(commands: Any) -> None:
     """Add the command to the sub-parsers of an argument parser."""
     run = commands.add_parser(
         "run",
-        help="hurt the nodes of a real cluster under load, and judge what was seen",
-        epilog="exit status: 0 no rule was broken, 1 one was, 64 usage, 65 unreadable,"
+        help="inject faults into a real cluster under load and check the history",
+        epilog="exit status: 0 valid, 1 violation, 64 usage error, 65 unreadable input,"
         " 69 could not run or undecided, 130 Ctrl-C or SIGTERM",
     )
-    run.add_argument("--minutes", type=_above(0.0), help="how long faults begin; all kinds once")
-    run.add_argument("--rounds", type=_from(1), help="faults (default: each kind once)")
-    run.add_argument("--seed", type=int, help="of the faults and the load (default: a random one)")
-    run.add_argument("--schedule", type=Path, help="a file with the faults, instead of a seed's")
+    run.add_argument(
+        "--minutes", type=_above(0.0), help="minutes to inject faults; each kind runs at least once"
+    )
+    run.add_argument("--rounds", type=_from(1), help="number of faults (default: each kind once)")
+    run.add_argument("--seed", type=int, help="seed for faults and workloads (default: random)")
+    run.add_argument("--schedule", type=Path, help="replay the faults in this file")
     run.add_argument(
         "--kinds",
-        help="kinds of faults with commas; all: what this machine can do; list: say which there"
-        " are (default: those that need no root)",
+        help="comma-separated faults, `all` for all supported ones, or `list` to print them"
+        " (default: all but power cuts, aliases and those that need root)",
     )
     run.add_argument(
         "--namespaces",
@@ -74,48 +76,48 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--secure",
         action="store_true",
-        help="members and clients speak TLS, and clients show a credential",
+        help="use TLS everywhere and require client credentials",
     )
     run.add_argument("--clients", type=_from(1), default=6, help="client processes (default 6)")
     run.add_argument(
         "--workloads",
         default=",".join(EVERYWHERE),
-        help="what each client does: %(default)s, or package.module:Class of your own",
+        help="workloads of each client, by name or as package.module:Class (default %(default)s)",
     )
     run.add_argument(
         "--rate",
         type=_above(0.0),
         default=300.0,
-        help="operations a second of all clients (default 300)",
+        help="operations per second of all clients (default 300)",
     )
-    run.add_argument("--report", type=Path, help="where the report goes, one HTML page")
+    run.add_argument("--report", type=Path, help="path of the HTML report")
     run.add_argument("--history", type=Path, help="where to save the history")
     run.add_argument(
-        "--port", type=_from(1, LAST_PORT), help="of the first node (default: free ones)"
+        "--port", type=_from(1, LAST_PORT), help="port of the first node (default: a free one)"
     )
     run.add_argument("--data", type=Path, help="an empty folder for the cluster; it is kept")
     run.add_argument(
-        "--keep", action="store_true", help="keep the nodes' data and logs also when all is well"
+        "--keep", action="store_true", help="keep the nodes' data and logs even after a valid run"
     )
     run.add_argument(
         "--seconds-max",
         type=_above(0.0),
-        help="begin no fault so late that all takes longer than this",
+        help="stop injecting faults in time to finish within this many seconds",
     )
     run.add_argument(
         "--patience",
         type=_above(0.0),
         default=60.0,
-        help="seconds to accept a write and be ready again; later is a violation (default 60)",
+        help="recovery timeout in seconds; exceeding it is a violation (default 60)",
     )
     run.add_argument(
-        "--cluster", metavar="URL,URL,…", help="the nodes of a running cluster, not one of its own"
+        "--cluster", metavar="URL,URL,…", help="test this running cluster instead of starting one"
     )
     run.add_argument(CONSENT, action="store_true", dest="consent", help="needed with --cluster")
     run.add_argument(
         "--inject",
         metavar="COMMAND",
-        help="with --cluster: called as COMMAND start|stop NAME for kinds not known here",
+        help="with --cluster: called as COMMAND start|stop NAME for user-defined faults",
     )
     run.set_defaults(go=go)
 
@@ -151,14 +153,14 @@ class _Once:
                 ended = Run(settings, cluster, live).go()
             if ended.loaded:
                 if ended.interrupted:
-                    _say("all is stopped; judging what was seen")
+                    _say("all processes stopped; checking the history")
                 self._judge()
         except (CannotRun, Problem) as error:
             return _failed(str(error), UNAVAILABLE)
         finally:
             self._tidy()
         if not ended.loaded:
-            return _failed("interrupted before the load had begun; nothing to judge", INTERRUPTED)
+            return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
         _say(f"seed {settings.seed}, {len(ended.steps)} faults")
         return INTERRUPTED if ended.interrupted and self._code == 0 else self._code
 
@@ -203,7 +205,7 @@ def _settings(options: argparse.Namespace) -> Settings:
     """Validate the options. Raises ValueError, Unreadable, CannotRead or OSError."""
     addresses, door = _foreign(options)
     if options.secure and (addresses or options.namespaces):
-        raise ValueError("--secure goes with a cluster of the run's own, and not with --namespaces")
+        raise ValueError("--secure cannot be combined with --cluster or --namespaces")
     seed = secrets.randbelow(1 << 31) if options.seed is None else options.seed
     workloads = tuple(options.workloads.split(","))
     for name in workloads:
@@ -221,7 +223,7 @@ def _settings(options: argparse.Namespace) -> Settings:
     for file in filter(None, (options.report, options.history)):
         # Fail now rather than after the run.
         if file.is_dir() or not (file.parent.is_dir() or file.parent == options.data):
-            raise ValueError(f"{file} cannot be written: name a file in a folder that there is")
+            raise ValueError(f"{file} cannot be written: name a file in an existing folder")
     if options.data is not None and options.data.is_dir() and any(options.data.iterdir()):
         raise ValueError(f"{options.data} is not empty; give an empty folder")
     folder = options.data or Path(tempfile.mkdtemp(prefix="raftcoord-chaos-"))
@@ -256,15 +258,15 @@ def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
     """
     if options.cluster is None:
         if options.consent or options.inject is not None:
-            raise ValueError(f"{CONSENT} and --inject go with --cluster")
+            raise ValueError(f"{CONSENT} and --inject require --cluster")
         return (), OPEN
     addresses, secure = zip(*map(address_of, options.cluster.split(",")), strict=True)
     if len(set(secure)) > 1:
-        raise ValueError(f"{options.cluster}: all nodes speak https, or none")
+        raise ValueError(f"{options.cluster}: cannot mix http and https")
     if not options.consent:
         raise ValueError(
-            f"{options.cluster} is not this run's own cluster: its load takes locks, joins rings"
-            f" and opens transactions there, and its faults hurt; say {CONSENT} if that is meant"
+            f"{options.cluster} is an external cluster: the run takes locks, joins rings"
+            f" and opens transactions there, and injects faults; pass {CONSENT} to confirm"
         )
     return addresses, Door(secure[0], os.environ.get(CA, ""), os.environ.get(CREDENTIAL, ""))
 
@@ -274,7 +276,7 @@ def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]
     known: Mapping[str, type[Fault]] = FAULTS
     if options.namespaces:
         if foreign:
-            raise ValueError("--namespaces goes with a cluster of the run's own only")
+            raise ValueError("--namespaces cannot be combined with --cluster")
         if (reason := wires.missing()) is not None:
             raise ValueError(f"--namespaces: {reason}")
         known = {name: kind for name, kind in FAULTS.items() if not kind.proxied}
@@ -300,7 +302,7 @@ def _from(lowest: int, highest: int | None = None) -> Callable[[str], int]:
         try:
             number = int(text)
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is no whole number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not an integer") from None
         if number < lowest:
             raise argparse.ArgumentTypeError(f"{number} is below {lowest}")
         if highest is not None and number > highest:
@@ -315,7 +317,7 @@ def _above(lowest: float) -> Callable[[str], float]:
         try:
             number = float(text)
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is no number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not a number") from None
         if not lowest < number < float("inf"):
             raise argparse.ArgumentTypeError(f"{text} is not above {lowest:g}")
         return number

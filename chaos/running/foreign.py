@@ -38,7 +38,7 @@ class Foreign:
             status = status_of(address, 5.0, door)
             node = status.get("node")
             if not isinstance(node, str):
-                raise CannotRun(f"{address} does not answer as a node of a cluster does")
+                raise CannotRun(f"{address} does not respond as a raftcoord node")
             if node in found:
                 raise CannotRun(f"{address} and {found[node]} are the same node, {node}")
             found[node] = address
@@ -98,7 +98,7 @@ class Injected(Fault):
 def injected(name: str, command: Iterable[str]) -> type[Fault]:
     """Create a user-defined fault. Raises ValueError for an invalid name."""
     if not name.replace("-", "").isalnum() or not name.isascii():
-        raise ValueError(f"{name!r} is no name of a fault: letters, digits and dashes")
+        raise ValueError(f"{name!r} is not a valid fault name; use letters, digits and dashes")
     return type("Injected", (Injected,), {"name": name, "command": tuple(command)})
 
 
@@ -115,6 +115,8 @@ def address_of(url: str) -> tuple[str, bool]:
         or parts.path.strip("/")
         or port is None
     ):
-        raise ValueError(f"{url!r} is no address of a node: http://host:port or https://host:port")
+        raise ValueError(
+            f"{url!r} is not a node address; use http://host:port or https://host:port"
+        )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     return f"{host}:{port}", parts.scheme == "https"

@@ -36,7 +36,7 @@ class Own:
 
     def __init__(self, settings: Settings, folder: DataFolder) -> None:
         state = folder.settle(NODES, settings.port or free_port(2 * NODES))
-        check_ports(folder.places.nodes(NODES, state.port), "give others with --port")
+        check_ports(folder.places.nodes(NODES, state.port), "choose other ports with --port")
         self.door = OPEN
         if settings.secure:
             state.secure = True
@@ -90,7 +90,7 @@ class Own:
             connection.request("POST", "/v1/access:begin", b'{"identity": "chaos"}', headers)
             credential = json.loads(connection.getresponse().read())["credential"]
         except (OSError, HTTPException, ValueError, KeyError) as error:
-            raise CannotRun(f"{address} gave no credential: {error!r}") from error
+            raise CannotRun(f"{address} did not issue a credential: {error!r}") from error
         finally:
             connection.close()
         self.door = replace(self.door, credential=credential)
@@ -99,7 +99,7 @@ class Own:
         """Describe a node that exited unexpectedly, including its last log line."""
         for node, code in self.nodes.ended().items():
             said = last_line(self.nodes.place(node).log)
-            return f"{node} ended by itself ({describe_end(code)}): {said}"
+            return f"{node} exited unexpectedly ({describe_end(code)}): {said}"
         return None
 
     def stop(self, patience: float = STOP_PATIENCE) -> None:

@@ -105,7 +105,7 @@ class Run:
         except KeyboardInterrupt:
             self._hurry()
             self.ended.interrupted = True
-            self._say("interrupted; stopping what was started")
+            self._say("interrupted; stopping all processes")
         except (ClientDied, CannotInject, LinksFailed) as error:
             raise CannotRun(str(error)) from error
         finally:
@@ -209,9 +209,9 @@ class Run:
     def _last_look(self) -> None:
         members = self._cluster.members
         if not wait_for_rest(members, REST):
-            detail = "the nodes did not come to rest in the end"
+            detail = "the nodes did not become idle after the workload"
             if not self._cluster.fresh:
-                self._say(f"{detail}: somebody else writes, and the last look is left out")
+                self._say(f"{detail}: other clients are writing; skipping the final reads")
                 return
             number = len(self.ended.steps)
             self._writer.write(

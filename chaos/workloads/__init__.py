@@ -61,13 +61,13 @@ def workload(name: str) -> type[Workload]:
     module, _, attribute = name.partition(":")
     if not attribute:
         known = ", ".join(WORKLOADS)
-        raise ValueError(f"there is no workload {name}; there are {known}, or package.module:Class")
+        raise ValueError(f"unknown workload {name}; choose from {known}, or package.module:Class")
     try:
         found = getattr(importlib.import_module(module), attribute)
     except (ImportError, AttributeError) as error:
         raise ValueError(f"workload {name} cannot be imported: {error}") from error
     if not (isinstance(found, type) and issubclass(found, Workload)):
-        raise ValueError(f"{name} is no subclass of chaos.workloads.Workload")
+        raise ValueError(f"{name} is not a subclass of chaos.workloads.Workload")
     return found
 
 

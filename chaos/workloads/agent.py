@@ -32,7 +32,7 @@ def drive(coroutine: Coroutine[Any, Any, _T]) -> _T:
     except StopIteration as ended:
         return ended.value  # type: ignore[no-any-return]
     coroutine.close()
-    raise RuntimeError("a workload waits only by `await self.agent.ask(…)` and `.pause(…)`")
+    raise RuntimeError("a workload may only wait with `await self.agent.ask(…)` and `.pause(…)`")
 
 
 class Agent(Caller):
@@ -113,6 +113,3 @@ class _Grasp:
     async def release(self) -> None:
         with suppress(RaftcoordError):
             self._grant.release()
-
-
-__all__ = ["PATIENCE", "Agent", "drive"]

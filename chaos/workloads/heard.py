@@ -33,7 +33,7 @@ def hear(status: int, revision: str | None, body: bytes) -> Heard:
     except msgspec.DecodeError:
         answer = None
     if not isinstance(answer, dict):
-        return Heard("unknown", status, why="the answer is no JSON object")
+        return Heard("unknown", status, why="the response is not a JSON object")
     number = int(revision) if revision is not None and revision.isdigit() else None
     if 200 <= status < 300:
         return Heard("ok", status, None, number, answer)

@@ -1,4 +1,4 @@
-"""What each kind of operation sends: the one place of the load that knows the API's routes.
+"""Maps each operation kind to its HTTP request.
 
 Arguments are named as in the API; durations are seconds.
 
@@ -8,7 +8,7 @@ Arguments are named as in the API; durations are seconds.
 | lock.release, lock.refresh | name, owner, token, session?; refresh: ttl? |
 | lock.check | name, token |
 | lock.read; locks.list | name; limit |
-| sharing.acquire, .release, .read | as of lock; acquire: mode?, limit?, permits?, delay?, … |
+| sharing.acquire, .release, .read | as for lock; acquire: mode?, limit?, permits?, delay?, … |
 | sharing.acquire-all; .release-all | names, as acquire; tokens, owner |
 | sharing.cancel; .force | name, owner; name |
 | election.campaign | name, owner, session?, ttl?, wait?, value? |
@@ -30,13 +30,13 @@ Arguments are named as in the API; durations are seconds.
 | simple.lock, simple.prepare | key, expire, value |
 | simple.unlock, simple.commit | key, value |
 | simple.rollback | key, prepared? |
-| keyed.open, .begin, .acquire, .release | as the same of session, transaction and lock |
+| keyed.open, .begin, .acquire, .release | as for session, transaction and lock |
 
 | rights.begin; .role, .identity | identity; name, rules or roles |
 | rights.credential; .revoke | name; id |
-| rights.acquire, .release, .read | as of lock |
+| rights.acquire, .release, .read | as for lock |
 
-Any write takes `idempotency_key` too, and everything a `credential`.
+Every write also accepts `idempotency_key`, and every operation `credential`.
 """
 
 from __future__ import annotations

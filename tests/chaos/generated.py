@@ -13,7 +13,6 @@ from random import Random
 from typing import Any
 
 from chaos.checkers.counters import FRESH
-from chaos.checkers.facts import READS
 from chaos.history import FOREVER, SECOND, History, Operation, Outcome
 from tests.chaos.played import Answered, Cluster
 
@@ -170,8 +169,3 @@ class _Caller:
         if draw < 0.8:
             return "transaction.ack", {"id": number, "participant": random.choice(names)}
         return ("transaction.commit" if draw < 0.95 else "transaction.rollback"), {"id": number}
-
-
-def is_read(item: Operation) -> bool:
-    """Whether it only looks."""
-    return item.kind in READS

@@ -39,13 +39,13 @@ class Waits:
         while not reached():
             ended = self.nodes.ended() if self.nodes is not None else {}
             if ended:
-                raise NotReached(f"{ended} ended by itself")
+                raise NotReached(f"{ended} exited unexpectedly")
             if time.monotonic() > until:
                 raise NotReached(what)
             time.sleep(0.005)
 
     def rest(self, seconds: float) -> None:
-        raise AssertionError("a fault of the disk does not rest")
+        raise AssertionError("disk faults do not sleep")
 
 
 class Nobody:

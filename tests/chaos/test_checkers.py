@@ -34,7 +34,7 @@ GOOD: dict[str, Story] = {
         read(4, 5, revision=12),
         read(4, 5, revision=9),
     ],
-    "a refusal of the cluster says nothing about the state": lambda: [
+    "availability errors do not constrain revisions": lambda: [
         acquire(0, 1, "a", 1, revision=5),
         acquire(2, 3, "b", slug="no-leader", status=503, revision=1),
     ],
@@ -58,18 +58,18 @@ GOOD: dict[str, Story] = {
 
 BAD: dict[str, tuple[str, Story]] = {
     "a read goes back": (
-        "revisions fall",
+        "revisions decrease",
         lambda: [acquire(0, 1, "a", 1, ttl=0.1, revision=5), read(2, 3, revision=4)],
     ),
     "a refusal goes back": (
-        "revisions fall",
+        "revisions decrease",
         lambda: [
             acquire(0, 1, "a", 1, revision=5),
             acquire(2, 3, "b", slug="lock-held", revision=4),
         ],
     ),
     "a write at a revision that was seen before": (
-        "revisions fall",
+        "revisions decrease",
         lambda: [
             acquire(0, 1, "a", 1, lock="M", revision=5),
             acquire(2, 3, "b", 2, revision=5),
@@ -108,15 +108,15 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a node that never comes to the same revision": (
-        "no agreement in the end",
+        "no convergence",
         lambda: [acquire(0, 1, "a", 1), final("n1", 7), final("n2", 7), final("n3", 6)],
     ),
-    "a node that does not answer in the end": (
-        "no agreement in the end",
+    "a node that does not respond in the end": (
+        "no convergence",
         lambda: [acquire(0, 1, "a", 1), final("n1", 7), final("n2", 7)],
     ),
-    "a node that says no in the end": (
-        "no agreement in the end",
+    "a node rejects the final read": (
+        "no convergence",
         lambda: [
             acquire(0, 1, "a", 1),
             final("n1", 7),

@@ -132,7 +132,7 @@ GOOD: dict[str, Story] = {
         look(0.5, 1.5, None),
         look(4, 5, "a"),
     ],
-    "a claim that nobody heard of": lambda: [
+    "an unacknowledged claim": lambda: [
         look(0, 1, None),
         claim(0, None, "a"),
         claim(2, 3, "b", taken_by="a"),
@@ -176,7 +176,7 @@ BAD: dict[str, tuple[str, Story]] = {
             read(5, 6, holder("a", 1), "v1", 1),
         ],
     ),
-    "what came with the campaign takes the place of what was proclaimed": (
+    "the campaign value replaces a later proclamation": (
         "value lost",
         lambda: [
             campaign(0, 1, "a", 1, value="v1"),
@@ -195,8 +195,8 @@ BAD: dict[str, tuple[str, Story]] = {
             read(6, 7, holder("b", 2), "v1", 1),
         ],
     ),
-    "a value that nobody proclaimed": (
-        "value of nobody",
+    "a value that was never proclaimed": (
+        "value never proclaimed",
         lambda: [
             campaign(0, 1, "a", 1),
             proclaim(1, 2, "a", 1, "v1", slug="not-holder"),

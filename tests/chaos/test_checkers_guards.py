@@ -52,7 +52,7 @@ GOOD: dict[str, Story] = {
         commit(2, 5),
         release(3, 4, "a", 1),
     ],
-    "nobody heard of the abort": lambda: [
+    "an unacknowledged abort": lambda: [
         acquire(0, 1, "a", 1),
         begun(1, 2),
         release(2, 3, "a", 1),
@@ -64,7 +64,7 @@ GOOD: dict[str, Story] = {
         begun(1, 1.5),
         commit(3, 4, ABORTED),
     ],
-    "a release of which nobody heard": lambda: [
+    "a release with an unknown outcome": lambda: [
         acquire(0, 1, "a", 1),
         begun(1, 2),
         release(2, None, "a", 1),
@@ -79,7 +79,7 @@ GOOD: dict[str, Story] = {
 }
 
 BAD: dict[str, tuple[str, Story]] = {
-    "committed behind the release": (
+    "committed after the release": (
         "commit past a guard",
         lambda: [acquire(0, 1, "a", 1), begun(1, 2), release(2, 3, "a", 1), commit(4, 5)],
     ),
@@ -92,7 +92,7 @@ BAD: dict[str, tuple[str, Story]] = {
             commit(4, 5),
         ],
     ),
-    "committed behind the end of its session": (
+    "committed after the end of its session": (
         "commit past a guard",
         lambda: [
             op(0, 1, "session.open", ttl=9.0, answer={"id": 5}),
@@ -101,7 +101,7 @@ BAD: dict[str, tuple[str, Story]] = {
             commit(4, 5),
         ],
     ),
-    "committed by a vote behind the release": (
+    "committed by a vote after the release": (
         "commit past a guard",
         lambda: [
             acquire(0, 1, "a", 1),

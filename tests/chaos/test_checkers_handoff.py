@@ -109,7 +109,7 @@ def test_two_owners_are_found(story: Story) -> None:
 
 def test_tokens_grow_from_owner_to_owner() -> None:
     falls = [look(1, 2, 1, 7), ack(3, 4, 1, 8), look(5, 6, 2, 6)]
-    assert _rules(falls) == {"ownership token falls"}
+    assert _rules(falls) == {"ownership token decreases"}
     same = [look(1, 2, 1, 7), ack(3, 4, 1, 8), look(5, 6, 2, 7)]
     assert _rules(same) == {"ownership token repeated"}
 

@@ -62,7 +62,7 @@ GOOD: dict[str, Story] = {
         freed(3, 4, "f", 3),
         taken(4, 5, "k", slug="grant-over"),
     ],
-    "what nobody heard of was given back, and is taken anew": lambda: [
+    "an undelivered grant is released and acquired again": lambda: [
         taken(0, None, "k"),
         taken(7, 8, "k", 2),
     ],
@@ -75,26 +75,26 @@ GOOD: dict[str, Story] = {
 }
 BAD: dict[str, tuple[str, Story]] = {
     "another session": (
-        "another answer under a key",
+        "different response for one key",
         lambda: [opened(0, 1, "k", 1), opened(1, 2, "k", 2)],
     ),
     "another grant": (
-        "another answer under a key",
+        "different response for one key",
         lambda: [taken(0, 1, "k", 1), taken(1, 2, "k", 2)],
     ),
     "refused after it was done": (
-        "another answer under a key",
+        "different response for one key",
         lambda: [taken(0, 1, "k", 1), taken(1, 2, "k", slug="lock-held")],
     ),
     "refused by its first attempt": (
         "refused by its own attempt",
         lambda: [taken(0, None, "k"), taken(1, 2, "k", slug="already-held")],
     ),
-    "refused by what was given back": (
+    "rejected because of a released grant": (
         "refused by its own attempt",
         lambda: [taken(0, None, "k"), taken(7, 8, "k", slug="grant-over")],
     ),
-    "given back twice": (
+    "released twice": (
         "grant lost",
         lambda: [
             taken(0, 1, "k", 1),

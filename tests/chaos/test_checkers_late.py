@@ -88,7 +88,7 @@ GOOD: dict[str, Story] = {
         seen(20, token=2),
         acquire(15, 15.1, "a", 2, ttl=10.0),
     ],
-    "nobody led for a long time": lambda: [
+    "no leader for a long time": lambda: [
         *writes(until=1),
         acquire(0, 0.1, "a", 1, ttl=2.0),
         seen(60, 1.0),
@@ -105,7 +105,7 @@ GOOD: dict[str, Story] = {
         *(refresh(at, at + 0.1, "a", 1, answer={"expires_in": 5.0}) for at in range(4, 60, 4)),
         seen(60, 4.0),
     ],
-    "refreshes of which nobody heard": lambda: [
+    "refreshes with an unknown outcome": lambda: [
         *writes(),
         acquire(0, 0.1, "a", 1, ttl=10.0),
         refresh(9, None, "a", 1),
@@ -118,19 +118,19 @@ GOOD: dict[str, Story] = {
         refresh(0.5, None, "a", 1, ttl=60.0),
         seen(50, 9.0),
     ],
-    "whoever waits gets the lease of the place that it joined": lambda: [
+    "a waiter inherits the lease of the queue entry that it joins": lambda: [
         *writes(),
         acquire(0, None, "a", ttl=60.0, wait=5),
         acquire(1, 1.1, "a", 1, ttl=1.0, wait=5, got=60.0),
         seen(50, 9.0),
     ],
-    "or that of one that was refused meanwhile": lambda: [
+    "a waiter inherits the lease of a rejected request": lambda: [
         *writes(),
         acquire(0, 2, "a", ttl=60.0, wait=2, slug="lock-held", answer={"holders": []}),
         acquire(1, 3, "a", 1, ttl=1.0, wait=5, got=60.0),
         seen(50, 9.0),
     ],
-    "what a session holds has no end of its own": lambda: [
+    "a session's grant has no lease of its own": lambda: [
         *writes(),
         opened(60.0),
         acquire(1, 1.1, "a", 1, ttl=None, session=1, got=59.0),
@@ -142,21 +142,21 @@ GOOD: dict[str, Story] = {
         *(kept(at, at + 0.1) for at in range(1, 50)),
         op(50, 50.1, "session.read", by="a", id=1, answer={"id": 1, "expires_in": 1.0}),
     ],
-    "keepalives that nobody heard of": lambda: [
+    "keepalives with an unknown outcome": lambda: [
         *writes(),
         opened(10.0),
         kept(9, None),
         kept(18, None),
         op(25, 25.1, "session.read", by="a", id=1, answer={"id": 1, "expires_in": 1.0}),
     ],
-    "a commit in time is told again much later": lambda: [
+    "a commit in time is repeated much later": lambda: [
         *writes(),
         begun(),
         vote(0.2, 0.3),
         commit(0.4, None),
         commit(50, 50.1),
     ],
-    "a decision by the last vote is told again much later": lambda: [
+    "a decision by the last vote is repeated much later": lambda: [
         *writes(),
         begun(decide="auto"),
         vote(0.2, 0.3, COMMITTED),
@@ -168,7 +168,7 @@ GOOD: dict[str, Story] = {
         deal_committed(0.2, None),
         deal_committed(50, 50.1),
     ],
-    "a stale read shows what was": lambda: [
+    "a stale read shows an expired grant": lambda: [
         *writes(),
         acquire(0, 0.1, "a", 1, ttl=1.0),
         read(60, 60.1, {**holder("a", 1), "expires_in": 0.5}, consistency="stale"),
@@ -180,7 +180,7 @@ BAD: dict[str, tuple[str, Story]] = {
         TOO_LONG,
         lambda: [*writes(), acquire(0, 0.1, "a", 1, ttl=1.0), seen(60)],
     ),
-    "its token is told to hold": (
+    "an expired token is reported valid": (
         TOO_LONG,
         lambda: [*writes(), acquire(0, 0.1, "a", 1, ttl=1.0), check(60, 60.1, 1, True)],
     ),
@@ -192,7 +192,7 @@ BAD: dict[str, tuple[str, Story]] = {
             refresh(60, 60.1, "a", 1, answer={"expires_in": 1.0}),
         ],
     ),
-    "a refresh that nobody heard of explains a little only": (
+    "a refresh with an unknown outcome explains a little only": (
         TOO_LONG,
         lambda: [
             *writes(),
@@ -210,7 +210,7 @@ BAD: dict[str, tuple[str, Story]] = {
             seen(60),
         ],
     ),
-    "a grant that nobody heard of stays for ever": (
+    "a grant with an unknown outcome stays for ever": (
         TOO_LONG,
         lambda: [*writes(), acquire(0, None, "a", ttl=1.0), seen(1), seen(60)],
     ),
@@ -264,7 +264,7 @@ BAD: dict[str, tuple[str, Story]] = {
             read(50, 50.1, {**holder("a", 1, 1), "expires_in": 1.0}),
         ],
     ),
-    "a session is told three times of what it has": (
+    "a session reports three times its TTL": (
         TOO_MUCH,
         lambda: [opened(), kept(1, 1.1, 6.0)],
     ),

@@ -54,19 +54,19 @@ GOOD: dict[str, Story] = {
         refresh(1, None, "a", 1, ttl=1),
         acquire(3, 4, "b", 2),
     ],
-    "who joins a place of its own gets its lease": lambda: [
+    "a request inherits the lease of its queue entry": lambda: [
         acquire(0, None, "a", ttl=1, wait=5),
         acquire(1, 2, "a", 1, ttl=10, got=1),
         acquire(3, 4, "b", 2),
     ],
-    "who asks for no lease and joins a place of its own gets its lease": lambda: [
+    "a request without a TTL inherits the lease of its queue entry": lambda: [
         op(0, 0.5, "session.open", ttl=10.0, answer={"id": 5}),
         acquire(0.6, None, "a", ttl=1, wait=5, session=5),
         acquire(1, 2, "a", 1, ttl=None, got=1, session=5),
         acquire(3.5, 4, "b", 2),
         op(5, 6, "session.keepalive", id=5),
     ],
-    "a grant that nobody heard of is taken back": lambda: [
+    "a grant with an unknown outcome is taken back": lambda: [
         acquire(0, None, "a", ttl=100),
         acquire(1, 2, "a", slug="already-held", answer={"grant": holder("a", 1)}),
         refresh(2, 3, "a", 1, ttl=100),
@@ -87,7 +87,7 @@ GOOD: dict[str, Story] = {
         acquire(2.5, 5, "b", slug="lock-held", answer={"holders": [holder("a")]}),
         read(3, 6),
     ],
-    "a no to somebody else says nothing about the holder": lambda: [
+    "rejecting another owner does not affect the holder": lambda: [
         acquire(0, 1, "a", 1),
         release(2, 3, "b", 1, slug="not-holder"),
         check(4, 5, 1, True),
@@ -104,7 +104,7 @@ GOOD: dict[str, Story] = {
         acquire(1.7, 1.9, "b", 2),
         refresh(2, 2.1, "a", 1, session=5, slug="session-gone"),
     ],
-    "a waiter whose grant its node was not shown hears what is left of it": lambda: [
+    "a grant learned from a snapshot reports the remaining time": lambda: [
         acquire(0, 1, "a", 1, ttl=0.3, got=0.145, wait=1.5),
         acquire(1.2, 1.3, "b", 2),
     ],
@@ -139,7 +139,7 @@ BAD: dict[str, tuple[str, Story]] = {
         "token repeated",
         lambda: [acquire(0, 1, "a", 1), release(2, 3, "a", 1), acquire(4, 5, "a", 1)],
     ),
-    "a grant of a session that ends early, though nobody asked for less": (
+    "a grant of a session that ends early without a shorter lease": (
         "two holders",
         lambda: [
             op(0, 0.5, "session.open", ttl=10.0, answer={"id": 5}),
@@ -166,7 +166,7 @@ BAD: dict[str, tuple[str, Story]] = {
         "lease too short",
         lambda: [acquire(0, 1, "a", 1, ttl=10, got=8.5, wait=5)],
     ),
-    "less left than nothing": (
+    "negative remaining time": (
         "lease too short",
         lambda: [acquire(0, 1, "a", 1, ttl=0.3, got=-0.1, wait=5)],
     ),

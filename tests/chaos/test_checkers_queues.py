@@ -45,21 +45,21 @@ GOOD: dict[str, Story] = {
         release(4, 4.5, "x", 1),
         release(6, 6.5, "a", 2),
     ],
-    "who was not heard joins the place that it had": lambda: [
+    "a retry joins its unacknowledged queue entry": lambda: [
         held(),
         acquire(1, None, "b", wait=9),
         in_vain(2, 7, "a", 5),
         acquire(3, 5, "b", 2, wait=9),
         release(4, 4.5, "x", 1),
     ],
-    "so does another request of one holder": lambda: [
+    "a second request joins its holder's queue entry": lambda: [
         held(),
         in_vain(1, 4, "b", 3),
         in_vain(2, 7, "a", 5),
         acquire(3, 5, "b", 2, wait=9),
         release(4, 4.5, "x", 1),
     ],
-    "nobody knows who came first": lambda: [
+    "the arrival order is unknown": lambda: [
         held(),
         acquire(1, 7, "a", 3, wait=9),
         acquire(1.5, 5, "b", 2, wait=9),
@@ -92,7 +92,7 @@ GOOD: dict[str, Story] = {
         acquire(2.5, 3.9, "b", 2, wait=9),
         release(3.5, 3.8, "x", 1),
     ],
-    "somebody hung up": lambda: [
+    "a waiter disconnected": lambda: [
         held(),
         acquire(1, None, "a", wait=9),
         waited_for(2, 1),
@@ -105,12 +105,12 @@ GOOD: dict[str, Story] = {
         in_vain(1.5, 8, "a", 6),
         waited_for(2, 1),
     ],
-    "one that nobody heard of may still wait": lambda: [
+    "one with an unknown outcome may still wait": lambda: [
         held(),
         acquire(1, None, "a", wait=1),
         waited_for(90, 1),
     ],
-    "who is refused by the head of the queue": lambda: [
+    "rejected in favour of the first waiter": lambda: [
         op(
             0,
             1,
@@ -123,18 +123,18 @@ GOOD: dict[str, Story] = {
         ),
         acquire(0, 1, "a", 1, wait=5),
     ],
-    "who came late to the queue need not be counted before": lambda: [
+    "a delayed waiter need not be counted early": lambda: [
         *writes(),
         held(),
         in_vain(1, 9, "a", 6),
         waited_for(2.9, 0),
     ],
-    "nor as long as nothing says that it was committed": lambda: [
+    "a possibly uncommitted waiter need not be counted": lambda: [
         held(),
         in_vain(1, 9, "a", 6),
         waited_for(4, 0),
     ],
-    "nor when its wait may be over": lambda: [
+    "a possibly expired waiter need not be counted": lambda: [
         *writes(),
         held(),
         in_vain(1, 7.1, "a", 6),
@@ -168,7 +168,7 @@ BAD: dict[str, tuple[str, Story]] = {
             release(6, 6.5, "b", 2),
         ],
     ),
-    "and the first waits in vain": (
+    "an overtaken waiter times out": (
         PASSED,
         lambda: [
             held(),
@@ -178,7 +178,7 @@ BAD: dict[str, tuple[str, Story]] = {
             release(4, 4.5, "x", 1),
         ],
     ),
-    "and nobody saw it wait, but it was told late enough": (
+    "an overtaken waiter is known only from its timeout": (
         PASSED,
         lambda: [
             held(),
@@ -188,7 +188,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a wait is over too early": (CUT_SHORT, lambda: [held(), in_vain(1, 3, "a", 6)]),
-    "somebody waits and is not counted": (
+    "a waiter is not counted": (
         TOO_FEW,
         lambda: [*writes(), held(), in_vain(1, 7.1, "a", 6), waited_for(4, 0)],
     ),
@@ -202,14 +202,14 @@ BAD: dict[str, tuple[str, Story]] = {
             waited_for(4, 1),
         ],
     ),
-    "refused by the queue, in which nobody is": (
+    "rejected because of an empty queue": (
         NOBODY,
         lambda: [
             held(),
             acquire(3, 4, "a", slug="lock-held", answer={**HELD, "queue": 0, "reason": "queued"}),
         ],
     ),
-    "a place that was left long ago is joined by nobody": (
+    "a long expired queue entry cannot be joined": (
         PASSED,
         lambda: [
             held(),
@@ -219,7 +219,7 @@ BAD: dict[str, tuple[str, Story]] = {
             release(304, 304.5, "x", 1),
         ],
     ),
-    "one who does not wait passes": (
+    "an acquire without a wait overtakes": (
         PASSED,
         lambda: [
             held(),
@@ -230,7 +230,7 @@ BAD: dict[str, tuple[str, Story]] = {
             release(6, 6.5, "b", 2),
         ],
     ),
-    "one of the simple protocol passes": (
+    "a simple lock overtakes": (
         PASSED,
         lambda: [
             held(),
@@ -240,7 +240,7 @@ BAD: dict[str, tuple[str, Story]] = {
             op(4, 5, "simple.lock", by="b", key="L", value="v", expire=1.0, answer={"token": 2}),
         ],
     ),
-    "two who wait are two, and are passed": (
+    "two waiters are overtaken": (
         PASSED,
         lambda: [
             held(),
@@ -257,11 +257,11 @@ BAD: dict[str, tuple[str, Story]] = {
         TOO_MANY,
         lambda: [held(), in_vain(1, 8, "a", 6), waited_for(2, 2)],
     ),
-    "somebody in a queue whose wait was over": (
+    "an expired waiter is counted": (
         TOO_MANY,
         lambda: [held(), in_vain(1, 3, "a", 1), waited_for(4, 1)],
     ),
-    "refused by nobody": (
+    "refused without a cause": (
         NOBODY,
         lambda: [
             held(),

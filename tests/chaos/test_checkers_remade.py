@@ -60,7 +60,7 @@ def test_a_ring_that_is_made_again_goes_on_above() -> None:
         (read(8, 9.5, 2, 16, "a"), "deleted ring seen"),
         (read(16, 17), "ring lost"),
         (read(5.1, 5.5), "ring lost"),
-        (read(16, 17, 4, 16, "b"), "other settings"),
+        (read(16, 17, 4, 16, "b"), "wrong ring settings"),
         (read(16, 17, 5, 32, "b"), None),
         (read(6.5, 7.5, 2, 16, "a"), None),
         (read(6.5, 7.5), None),
@@ -84,7 +84,7 @@ def test_a_version_that_begins_anew() -> None:
 def test_a_ring_that_is_first_made_behind_a_deleted_one_begins_above_it() -> None:
     other = op(8, 9, "ring.join", ring="S", member="a", answer={"version": 2, "changed": True})
     assert found(put(0, 1, 1), delete(2, 3, 1), other) == []
-    assert found(put(0, 1, 1), other) == [], "of one that was perhaps deleted nothing is known"
+    assert found(put(0, 1, 1), other) == [], "the first version of such a ring is unknown"
 
 
 def peek(begin: float, revision: int, version: int, **more: Any) -> Operation:

@@ -100,14 +100,14 @@ GOOD: dict[str, Story] = {
         closed(3, 4, 5),
         read(4.1, 5, 2),
     ],
-    "one whose session ran out stays until that is collected": lambda: [
+    "an expired session's member stays until collected": lambda: [
         opened(0, 1, 5, ttl=2),
         join(1, 1.5, "a", 1, session=5),
         kept(3, 3.1, 5, slug="unknown-session"),
         read(3.2, 3.3, 1, "a", session=5),
         read(4, 5, 2),
     ],
-    "one whose session ran out before it was closed": lambda: [
+    "a member's session expires before it is closed": lambda: [
         opened(0, 1, 5, ttl=2),
         join(1, 1.5, "a", 1, session=5),
         closed(3, 3.1, 5, slug="unknown-session"),
@@ -160,7 +160,7 @@ BAD: dict[str, tuple[str, Story]] = {
         lambda: [join(0, 1, "a", 1), read(3, 4, 1, "a", "x")],
     ),
     "an older version later": (
-        "versions fall",
+        "versions decrease",
         lambda: [join(0, 1, "a", 1), join(1, 2, "b", 2), read(3, 4, 1, "a")],
     ),
     "a version for two changes": (
@@ -186,7 +186,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a member is gone though its session lives": (
-        "member and session apart",
+        "member not bound to its session",
         lambda: [
             opened(0, 1, 5),
             join(1, 2, "a", 1, session=5),
@@ -195,7 +195,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a member stays though its session was closed": (
-        "member and session apart",
+        "member not bound to its session",
         lambda: [
             opened(0, 1, 5),
             join(1, 2, "a", 1, session=5),
@@ -204,11 +204,11 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a session is gone before its time": (
-        "session lost or back again",
+        "session lost or resurrected",
         lambda: [opened(0, 1, 5), kept(2, 3, 5, slug="unknown-session")],
     ),
     "a session is gone though it was kept alive": (
-        "session lost or back again",
+        "session lost or resurrected",
         lambda: [
             opened(0, 0.5, 5, ttl=2),
             kept(1.5, 1.6, 5),
@@ -216,7 +216,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a session is gone though its closing was refused": (
-        "session lost or back again",
+        "session lost or resurrected",
         lambda: [
             opened(0, 1, 5),
             closed(1, 2, 5, slug="no-leader", status=503),
@@ -224,7 +224,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a session is gone and back": (
-        "session lost or back again",
+        "session lost or resurrected",
         lambda: [
             opened(0, 1, 5, ttl=2),
             kept(4, 5, 5, slug="unknown-session"),
@@ -232,7 +232,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a closed session is back": (
-        "session lost or back again",
+        "session lost or resurrected",
         lambda: [opened(0, 1, 5), closed(2, 3, 5), kept(4, 5, 5)],
     ),
     "a session id for two": (
@@ -240,7 +240,7 @@ BAD: dict[str, tuple[str, Story]] = {
         lambda: [opened(0, 2, 5), opened(1, 3, 5)],
     ),
     "a lower session id later": (
-        "session ids fall",
+        "session ids decrease",
         lambda: [opened(0, 1, 5), opened(2, 3, 4)],
     ),
 }

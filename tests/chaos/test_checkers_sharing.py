@@ -52,21 +52,21 @@ def test_who_shares_holds_it_beside_others() -> None:
 
 def test_who_wants_it_alone_has_it_alone() -> None:
     shared = take(0, 0.1, 1, "a", mode="shared")
-    assert rules(shared, take(0.2, 0.3, 2, "b")) == ["more holders than room"]
+    assert rules(shared, take(0.2, 0.3, 2, "b")) == ["capacity exceeded"]
     assert rules(take(0, 0.1, 1, "a"), take(0.2, 0.3, 2, "b", mode="shared")) == [
-        "more holders than room"
+        "capacity exceeded"
     ]
 
 
 def test_a_semaphore_gives_no_more_permits_than_it_has() -> None:
     two = take(0, 0.1, 1, "a", limit=3, permits=2)
     assert not rules(two, take(0.2, 0.3, 2, "b", limit=3))
-    assert rules(two, take(0.2, 0.3, 2, "b", limit=3, permits=2)) == ["more holders than room"]
+    assert rules(two, take(0.2, 0.3, 2, "b", limit=3, permits=2)) == ["capacity exceeded"]
 
 
 def test_a_lease_that_may_be_over_is_in_nobodys_way() -> None:
     assert not rules(take(0, 0.1, 1, "a"), take(3.0, 3.1, 2, "b"))
-    assert rules(take(0, 0.1, 1, "a"), take(2.0, 2.1, 2, "b")) == ["more holders than room"]
+    assert rules(take(0, 0.1, 1, "a"), take(2.0, 2.1, 2, "b")) == ["capacity exceeded"]
 
 
 def test_tokens_grow() -> None:
@@ -96,7 +96,7 @@ def force(begin: float, end: float | None, *tokens: int) -> Operation:
 
 def test_several_at_once_are_held_each() -> None:
     several = take_all(0, 0.1, {"sharing/1": 1, "sharing/2": 2}, "a")
-    assert rules(several, take(0.2, 0.3, 3, "b")) == ["more holders than room"]
+    assert rules(several, take(0.2, 0.3, 3, "b")) == ["capacity exceeded"]
     tokens = {"sharing/1": 1, "sharing/2": 2}
     back = op(0.15, 0.18, "sharing.release-all", by="a", owner="a", tokens=tokens)
     assert not rules(several, back, take(0.2, 0.3, 3, "b"))
@@ -117,7 +117,7 @@ def test_who_has_it_once_more_has_it_until_the_last_release() -> None:
         0.4, 0.5, "sharing.release", answer={"token": 1, "count": 1}, name="sharing/1", token=1
     )
     held = take(0, 0.1, 1, "a"), again, once
-    assert rules(*held, take(0.6, 0.7, 2, "b")) == ["more holders than room"]
+    assert rules(*held, take(0.6, 0.7, 2, "b")) == ["capacity exceeded"]
     assert not rules(*held, give_back(0.5, 0.6, 1, "a"), take(0.6, 0.7, 2, "b"))
 
 
@@ -126,4 +126,4 @@ def test_what_was_taken_away_is_held_no_more() -> None:
     assert not rules(held, force(0.2, 0.3, 1), later)
     assert not rules(held, force(0.2, None), later)
     assert not rules(force(0.0, None), take(0.1, 0.15, 1, "a"), later)
-    assert rules(held, force(0.2, 0.3), later) == ["more holders than room"]
+    assert rules(held, force(0.2, 0.3), later) == ["capacity exceeded"]

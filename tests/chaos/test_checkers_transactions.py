@@ -270,7 +270,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "an id for two": ("transaction id repeated", lambda: [begin(0, 3, 5), begin(1, 3, 5)]),
-    "a lower id later": ("transaction ids fall", lambda: [begin(0, 1, 5), begin(2, 3, 4)]),
+    "a lower id later": ("transaction ids decrease", lambda: [begin(0, 1, 5), begin(2, 3, 4)]),
 }
 
 NOT_LINEARIZABLE: dict[str, Story] = {
@@ -346,17 +346,17 @@ NOT_LINEARIZABLE: dict[str, Story] = {
         prepare(0, 1, "v1"),
         deal_commit(2, 3, "v1", slug="transaction-decided"),
     ],
-    "a deal committed and rolled back": lambda: [
+    "a prepare committed and rolled back": lambda: [
         prepare(0, 1, "v1"),
         deal_commit(2, 3, "v1"),
         deal_rollback(4, 5, "v1"),
     ],
-    "a deal's decision is gone": lambda: [
+    "a prepare's decision is gone": lambda: [
         prepare(0, 1, "v1"),
         deal_commit(2, 3, "v1"),
         deal_commit(4, 5, "v1", slug="not-prepared"),
     ],
-    "a deal decided in two ways through /v1": lambda: [
+    "a prepare decided in two ways through /v1": lambda: [
         prepare(0, 1, "v1", 5),
         op(2, 3, "transaction.commit", id=5, answer={}),
         deal_rollback(4, 5, "v1"),

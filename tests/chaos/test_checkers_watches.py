@@ -8,9 +8,9 @@ from chaos.checkers import watches
 from chaos.history import Operation
 from tests.chaos.histories import Story, history, op
 
-ALIKE = "all watchers are told the same"
-ORDER = "a watch tells revisions in their order, each once"
-GRANTS = "a watcher is told of every grant"
+ALIKE = "watchers disagree"
+ORDER = "watch events repeated or out of order"
+GRANTS = "grant not delivered exactly once"
 
 
 def granted(revision: int, name: str, token: int) -> dict[str, Any]:
@@ -34,7 +34,7 @@ def broken(*operations: Operation) -> set[str]:
 
 
 GOOD: dict[str, Story] = {
-    "one goes on behind the other": lambda: [
+    "a watch resumes after another": lambda: [
         acquire(0, "x", 1, 3),
         acquire(1, "y", 2, 7),
         listen(0, 5, granted(3, "x", 1)),
@@ -54,18 +54,18 @@ GOOD: dict[str, Story] = {
 }
 
 BAD: dict[str, tuple[str, Story]] = {
-    "told twice": (ORDER, lambda: [listen(0, 9, granted(3, "x", 1), granted(3, "x", 1))]),
-    "told again after going on": (ORDER, lambda: [listen(3, 9, granted(3, "x", 1))]),
-    "told too early": (ORDER, lambda: [listen(0, 2, granted(3, "x", 1))]),
-    "one misses what another is told": (
+    "delivered twice": (ORDER, lambda: [listen(0, 9, granted(3, "x", 1), granted(3, "x", 1))]),
+    "delivered again after resuming": (ORDER, lambda: [listen(3, 9, granted(3, "x", 1))]),
+    "delivered too early": (ORDER, lambda: [listen(0, 2, granted(3, "x", 1))]),
+    "one watcher misses an event": (
         ALIKE,
         lambda: [listen(0, 9, granted(3, "x", 1)), listen(2, 9)],
     ),
-    "told otherwise": (
+    "different events": (
         ALIKE,
         lambda: [listen(0, 9, granted(3, "x", 1)), listen(0, 9, granted(3, "x", 2))],
     ),
-    "nobody is told": (
+    "a grant is never delivered": (
         GRANTS,
         lambda: [acquire(0, "x", 1, 3), acquire(1, "x", 2, 9), listen(3, 9)],
     ),

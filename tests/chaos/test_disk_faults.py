@@ -54,7 +54,9 @@ def test_a_failed_sync_ends_the_node_with_a_reason(site: Site, monkeypatch: Patc
         assert code_of(site, fault.node) == 70
         assert "Input/output error" in last_line(site.nodes.place(fault.node).log)
         load.more()  # the other two nodes continue
-        with pytest.raises(NotReached, match=r"ended, but said: .*a fault of the nemesis"):
+        with pytest.raises(
+            NotReached, match=r"exited for an unexpected reason: .*injected by the nemesis"
+        ):
             fault.until_ended("it was tired")
         fault.stop()
 
@@ -111,12 +113,16 @@ def test_a_leader_whose_disk_is_full_hands_over(site: Site, monkeypatch: Patch) 
     fault = of(FullDisk, site, monkeypatch, leader=True)
     with judged(site, pad=2_000) as load:
         fault.start()
-        site.wait(lambda: status(site, fault.node).get("full") is True, "it says that it is full")
+        site.wait(
+            lambda: status(site, fault.node).get("full") is True, "the node reports a full disk"
+        )
         site.wait(lambda: site.leader() != fault.node, "another leads")
         load.more(100)
         assert site.nodes.running(fault.node)
         fault.stop()
-        site.wait(lambda: status(site, fault.node).get("full") is False, "it has room again")
+        site.wait(
+            lambda: status(site, fault.node).get("full") is False, "the node reports free space"
+        )
     assert "disk is full, handing over" in log_of(site, fault.node)
 
 

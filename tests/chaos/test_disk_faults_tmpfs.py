@@ -40,12 +40,16 @@ def test_a_node_on_a_full_tmpfs_recovers_with_room(tmp_path: Path) -> None:
         fault = FullTmpfs(site, 0.5)
         with judged(site, pad=2_000) as load:
             fault.start()
-            site.wait(lambda: status(site, "n3").get("full") is True, "it says that it is full")
+            site.wait(
+                lambda: status(site, "n3").get("full") is True, "the node reports a full disk"
+            )
             load.more()
             assert site.nodes.running("n3")
             fault.stop()
             fault.stop()
-            site.wait(lambda: status(site, "n3").get("full") is False, "it has room again")
+            site.wait(
+                lambda: status(site, "n3").get("full") is False, "the node reports free space"
+            )
     assert tmp_path / "tmpfs" not in mounting.mounts()
     assert any((tmp_path / "data-of-tmpfs" / "n3" / "journal").iterdir())
 
@@ -62,7 +66,7 @@ def test_a_file_takes_all_the_room(tmp_path: Path) -> None:
 
 
 def test_what_cannot_be_attached_is_said(tmp_path: Path) -> None:
-    with pytest.raises(CannotInject, match=r"could not be attached: tmpfs: .*Invalid argument"):
+    with pytest.raises(CannotInject, match=r"could not be mounted: tmpfs: .*Invalid argument"):
         Helper("chaos.nemesis.disks.small", tmp_path / "disk", "1,nosuchoption=1")
 
 
@@ -109,5 +113,5 @@ def test_what_a_killed_helper_left_is_detached_at_the_next_start(tmp_path: Path)
     with runner(folder) as (_, helper):
         assert folder not in mounting.sweep()  # its owner is still alive
         os.kill(helper, signal.SIGKILL)
-        wait_for(lambda: folder in mounting.sweep(), "the helper is gone, and what it left too")
+        wait_for(lambda: folder in mounting.sweep(), "the dead helper's mount is removed")
         assert folder not in mounting.mounts()

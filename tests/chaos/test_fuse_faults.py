@@ -63,7 +63,7 @@ def test_a_cluster_that_acknowledges_what_it_did_not_sync_is_found_out(tmp_path:
         site.nodes.start(*site.nodes.ids)
         site.until_ready()
         # Either grants are missing or a node reports a damaged journal.
-        with pytest.raises((AssertionError, NotReached), match=r"lost, e\.g\.|ended by itself"):
+        with pytest.raises((AssertionError, NotReached), match=r"lost, e\.g\.|exited unexpectedly"):
             cut_and_judge(site)
 
 

@@ -30,10 +30,10 @@ def saved(file: Path, *operations: tuple[str, dict[str, Any], dict[str, Any]]) -
 STRANGE = {
     "an argument that is missing": ("lock.acquire", {"owner": "o", "ttl": 5.0}, GRANT),
     "an argument of another type": ("lock.check", {"name": "L", "token": []}, {"holds": True}),
-    "a number that is none": ("lock.acquire", LOCK, {**GRANT, "expires_in": "soon"}),
-    "a list that is none": ("rings.list", {"limit": 5}, {"rings": 3}),
-    "an object that is none": ("rings.list", {"limit": 5}, {"rings": ["r"]}),
-    "a transaction of nobody": ("transaction.begin", {"timeout": 9.0}, {"id": 3}),
+    "not a number": ("lock.acquire", LOCK, {**GRANT, "expires_in": "soon"}),
+    "not a list": ("rings.list", {"limit": 5}, {"rings": 3}),
+    "not an object": ("rings.list", {"limit": 5}, {"rings": ["r"]}),
+    "missing participants": ("transaction.begin", {"timeout": 9.0}, {"id": 3}),
 }
 
 

@@ -65,7 +65,7 @@ GOOD: dict[str, Story] = {
         op(2, 3, "transaction.rollback", id=1, answer=case("finished", "abort")),
         prepared(3, 4, "w", 2),
     ],
-    "nobody heard of it, and a stranger decides it": lambda: [
+    "another client decides an unacknowledged prepare": lambda: [
         prepared(0, None, "v"),
         op(2, 3, "transaction.rollback", id=1, answer=case("finished", "abort")),
         deal(4, 5, "commit", "v", 1, slug="transaction-decided", state="aborted"),

@@ -43,13 +43,13 @@ def unlock(begin: float, end: float | None, value: str, **more: Any) -> Operatio
 SIMPLE = holder("simple protocol")
 
 GOOD: dict[str, Story] = {
-    "a wait is granted when the lock is given back": lambda: [
+    "a wait is granted when the lock is released": lambda: [
         acquire(0, 1, "a", 1),
         acquire(1, 4, "b", 2, wait=5),
         release(2, 3, "a", 1),
         read(4, 5, holder("b", 2)),
     ],
-    "a wait that is over shows who had it": lambda: [
+    "a timed-out wait reports the holder": lambda: [
         acquire(0, 1, "a", 1),
         held(1, 3, "b", holder("a"), wait=1),
         release(2, 4, "a", 1),
@@ -59,7 +59,7 @@ GOOD: dict[str, Story] = {
         acquire(1, 5, "b", 2, wait=5),
         held(1, 4, "c"),
     ],
-    "free, for one whose wait is over when its turn comes": lambda: [
+    "free, but reserved for a waiter that has timed out": lambda: [
         acquire(0, 1, "a", 1, ttl=1),
         acquire(1, 2.5, "b", wait=1, slug="lock-held", answer={"holders": []}),
         held(1.5, 2.4, "c"),
@@ -79,7 +79,7 @@ GOOD: dict[str, Story] = {
         simple(3, 4, "w", slug="lock-held", answer={"holders": [holder("a")]}),
         unlock(4, 5, "w", slug="not-holder"),
     ],
-    "an answer shows the token of a grant of which nobody heard": lambda: [
+    "an answer shows the token of a grant with an unknown outcome": lambda: [
         acquire(0, None, "a"),
         read(1, 2, holder("a", 4)),
         check(3, 4, 4, True),
@@ -97,7 +97,7 @@ GOOD: dict[str, Story] = {
         listed(1, 2, next="K"),
         listed(1, 2, after="M"),
     ],
-    "a shorter lease by a refresh of which nobody heard": lambda: [
+    "a shorter lease by a refresh with an unknown outcome": lambda: [
         acquire(0, 1, "a", 1),
         refresh(1, None, "a", 1, ttl=1),
         read(3, 4),
@@ -108,7 +108,7 @@ GOOD: dict[str, Story] = {
         acquire(3, 4, "b", 2),
         op(5, 6, "session.keepalive", id=5, slug="unknown-session"),
     ],
-    "what was refused by the cluster says nothing": lambda: [
+    "availability errors have no effect": lambda: [
         acquire(0, 1, "a", 1),
         acquire(1, 2, "b", slug="no-leader", status=503),
         release(2, 3, "a", 1, slug="overloaded", status=503),
@@ -133,7 +133,7 @@ BAD: dict[str, Story] = {
         release(2, 3, "a", 1),
         held(4, 5, "b", holder("a")),
     ],
-    "refused though nobody has it and nobody waits": lambda: [
+    "refused without a holder or waiter": lambda: [
         acquire(0, 1, "a", 1),
         release(2, 3, "a", 1),
         held(4, 5, "b"),
@@ -156,7 +156,7 @@ BAD: dict[str, Story] = {
         acquire(0, 1, "a", 1),
         acquire(2, 3, "b", slug="already-held", answer={"grant": holder("a", 1)}),
     ],
-    "granted to whom a starting node refused without a wait": lambda: [
+    "granted despite a not-ready rejection without a wait": lambda: [
         acquire(0, 1, "a", slug="not-ready", status=503),
         read(2, 3, holder("a", 1)),
     ],
@@ -166,13 +166,13 @@ BAD: dict[str, Story] = {
         op(1.6, 1.8, "session.close", id=5),
         read(2, 3, holder("a", 1, 5)),
     ],
-    "the unheard request explains one grant, not two": lambda: [
+    "an unacknowledged request explains one grant, not two": lambda: [
         acquire(0, None, "a"),
         read(1, 2, holder("a", 1)),
         read(3, 4),
         read(5, 6, holder("a", 2)),
     ],
-    "the unheard request got a token that was given before": lambda: [
+    "an unacknowledged request got a token that was given before": lambda: [
         acquire(0, 1, "b", 5),
         release(1, 2, "b", 5),
         acquire(2, None, "a"),
@@ -217,6 +217,5 @@ def test_an_order_by_time_that_contradicts_the_revisions_is_a_violation() -> Non
 def test_a_violation_says_what_was_there_before_it() -> None:
     (violation,) = orderless(acquire(0, 1, "a", 1), read(2, 3))
     assert violation.text == (
-        "lock L: no order explains that lock.read was answered ok; before it: held by a with"
-        " token 1"
+        "lock L: no order allows lock.read to return ok; previous state: held by a with token 1"
     )

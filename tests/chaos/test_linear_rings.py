@@ -41,7 +41,7 @@ GOOD: dict[str, Story] = {
         joined(0, 2, "a", 1),
         ring(2, 3, 1, "a"),
     ],
-    "changes of which nobody heard fill the versions": lambda: [
+    "changes with an unknown outcome fill the versions": lambda: [
         joined(0, 1, "a", 1),
         joined(1, None, "b"),
         left(1, None, "a"),
@@ -56,7 +56,7 @@ GOOD: dict[str, Story] = {
         ring(5, 6, 5, "c"),
         op(7, 8, "rings.list", answer={"rings": [{"name": "R", "version": 5}]}),
     ],
-    "a version in the answer to what changed nothing": lambda: [
+    "a no-op returns the current version": lambda: [
         joined(0, 1, "a", 1),
         joined(1, 2, "a", 1, changed=False),
         left(2, 3, "x", 1, changed=False),

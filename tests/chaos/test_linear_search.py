@@ -153,9 +153,9 @@ def test_reads_stand_where_their_revision_says_and_writes_there_or_before() -> N
         return find_order(Model((0, 0)), story(read_at, write_at), "revision").word
 
     assert place(7, 6) == "linearizable"
-    assert place(7, 8) == "linearizable", "the request was repeated: its answer is the repetition's"
+    assert place(7, 8) == "linearizable", "a retry reports its own revision"
     assert place(4, 6) == "not linearizable", (
-        "the read that shows it stands before that which does not"
+        "the read that sees the write precedes the read that misses it"
     )
     assert find_order(Model((0, 0)), story(4, 6)).word == "linearizable"
 

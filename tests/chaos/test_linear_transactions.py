@@ -68,7 +68,7 @@ GOOD: dict[str, Story] = {
         ask(0, 1, "read", slug="unknown-transaction", status=404),
         begun(0, 2, "p"),
     ],
-    "a commit of which nobody heard": lambda: [
+    "a commit with an unknown outcome": lambda: [
         begun(0, 1, "p"),
         voted(1, 2, "p"),
         ask(2, None, "commit"),
@@ -85,7 +85,7 @@ GOOD: dict[str, Story] = {
         ask(4, 5, "read", case("aborted", "abort", reason="session-gone")),
         ask(6, 7, "read", case("aborted", "abort", reason="timeout")),
     ],
-    "a vote behind the rollback, refused or, as it once was, taken for the one before": lambda: [
+    "a vote repeated after the rollback may be rejected or accepted": lambda: [
         begun(0, 1, "p", "q"),
         voted(1, 2, "p"),
         voted(2, 3, "q", "abort"),
@@ -93,7 +93,7 @@ GOOD: dict[str, Story] = {
         voted(4, 5, "p", answer=ABORTED, slug="transaction-decided"),
         voted(5, 6, "p", answer=ABORTED),
     ],
-    "who is told acknowledges by itself": lambda: [
+    "a callback acknowledges spontaneously": lambda: [
         begun(0, 1, "p", "q", callbacks={"p": "http://r/"}, votes={"p": "commit"}),
         voted(1, 2, "q", "abort"),
         ask(3, 4, "read", case("aborted", "abort", reason="vote", participants=told(False))),
@@ -107,7 +107,7 @@ GOOD: dict[str, Story] = {
 }
 
 BAD: dict[str, Story] = {
-    "who is told loses its acknowledgement": lambda: [
+    "a callback's acknowledgement is lost": lambda: [
         begun(0, 1, "p", "q", callbacks={"p": "http://r/"}, votes={"p": "commit"}),
         voted(1, 2, "q", "abort"),
         ask(3, 4, "read", case("aborted", "abort", reason="vote", participants=told(True))),

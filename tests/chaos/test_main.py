@@ -70,4 +70,4 @@ def test_a_bug_of_the_tool_is_no_broken_rule(
     assert main.main(["judge", "x"]) == main.BUG
     said = capsys.readouterr().err
     assert "ZeroDivisionError: once more" in said
-    assert "bug of chaos itself" in said
+    assert "bug in chaos" in said

@@ -69,7 +69,7 @@ class Cluster:
             found.extend(leads)
             return bool(leads)
 
-        self.until(other, f"nobody leads but {node}")
+        self.until(other, f"no leader other than {node}")
         return found[-1]
 
     def rest(self) -> None:
@@ -120,7 +120,7 @@ def test_a_kill_takes_the_process_and_stop_brings_it_back(cluster: Cluster) -> N
     killed = before[fault.nodes[0]]
     assert killed is not None
     assert birth(killed) is None
-    assert cluster.nodes.ended() == {}, "what the fault ended has not ended by itself"
+    assert cluster.nodes.ended() == {}, "a killed node is not an unexpected exit"
     cluster.leader_but(fault.nodes[0])
     fault.stop()
     cluster.rest()
@@ -276,7 +276,7 @@ def test_a_node_that_ends_by_itself_is_noticed_unless_it_may(cluster: Cluster) -
     pid = cluster.nodes.pid(node)
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
-    with pytest.raises(NotReached, match=f"{node} ended by itself .SIGKILL"):
+    with pytest.raises(NotReached, match=f"{node} exited unexpectedly .SIGKILL"):
         cluster.watch.rest(10)
     cluster.nodes.expect_end(node)
     assert cluster.nodes.ended() == {}

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from chaos.nemesis.links import Links, LinksFailed
-from chaos.nemesis.proxy import HOST, Rule
+from chaos.nemesis.proxy import HOST
+from chaos.nemesis.relay import Rule
 from cluster.places import free_port, is_free
 from cluster.processes import birth
 from raftcoord.consensus.transport.handshake import Hello

@@ -69,7 +69,7 @@ def refused(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
 def test_without_consent_it_refuses_and_says_why(capsys: pytest.CaptureFixture[str]) -> None:
     code, said = refused(capsys, "--cluster", "http://127.0.0.1:1")
     assert code == USAGE
-    assert "is not this run's own cluster" in said
+    assert "is an external cluster" in said
     assert CONSENT in said
 
 
@@ -156,7 +156,7 @@ def test_faults_that_touch_processes_are_refused(
     there = ("--cluster", "http://127.0.0.1:1", CONSENT)
     code, said = refused(capsys, *there, "--kinds", "kill-leader")
     assert code == USAGE
-    assert "there is no fault kill-leader" in said
+    assert "unknown fault kill-leader" in said
     file = tmp_path / "schedule"
     file.write_text('{"fault": "kill-all", "before": 0.1, "lasts": 0.2}\n')
     code, said = refused(capsys, *there, "--schedule", str(file))
@@ -168,15 +168,15 @@ def test_how_another_cluster_speaks_is_said_by_its_addresses(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     code, said = refused(capsys, "--cluster", "https://a:1,http://b:1", CONSENT)
-    assert (code, "all nodes speak https, or none" in said) == (USAGE, True)
+    assert (code, "cannot mix http and https" in said) == (USAGE, True)
     code, said = refused(capsys, "--cluster", "https://a:1", CONSENT, "--secure")
-    assert (code, "--secure goes with" in said) == (USAGE, True)
+    assert (code, "--secure cannot be combined" in said) == (USAGE, True)
 
 
 def test_who_does_not_answer_as_a_node_is_named() -> None:
     ended = run("--cluster", "http://127.0.0.1:1", CONSENT)
     assert ended.returncode == UNAVAILABLE
-    assert "127.0.0.1:1 does not answer" in ended.stderr
+    assert "127.0.0.1:1 does not respond" in ended.stderr
 
 
 @pytest.mark.parametrize("words", [(CONSENT,), ("--inject", "true")])
@@ -220,5 +220,5 @@ def test_addresses_of_nodes() -> None:
     assert address_of("10.0.0.1:80") == ("10.0.0.1:80", False)
     assert address_of("https://[::1]:8080") == ("[::1]:8080", True)
     for wrong in ("ftp://a:1", "http://a", "a", "http://a:b", "http://a:1/v1", "http://a:99999"):
-        with pytest.raises(ValueError, match="no address"):
+        with pytest.raises(ValueError, match="not a node address"):
             address_of(wrong)

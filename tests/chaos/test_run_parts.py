@@ -104,7 +104,7 @@ UNREADABLE = {
         3,
         "ends before",
     ),
-    "an outcome that is none": (
+    "an invalid outcome": (
         HEAD + READ + '{"line":"result","at":9,"id":"a","outcome":"perhaps"}\n',
         3,
         "perhaps",

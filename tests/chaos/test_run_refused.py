@@ -59,7 +59,7 @@ def test_what_cannot_be_written_is_refused_before_the_run(
     code, said = refused(tmp_path, capsys, word, str(tmp_path / "no" / "file"))
     assert code == main.USAGE
     assert f"{tmp_path / 'no' / 'file'} cannot be written" in said
-    assert not (tmp_path / "cluster").exists(), "what is refused makes nothing"
+    assert not (tmp_path / "cluster").exists(), "a rejected run must create nothing"
 
 
 def test_an_unknown_workload_or_kind_is_named(
@@ -67,11 +67,11 @@ def test_an_unknown_workload_or_kind_is_named(
 ) -> None:
     code, said = refused(tmp_path, capsys, "--workloads", "looks")
     assert code == main.USAGE
-    assert "there is no workload looks" in said
+    assert "unknown workload looks" in said
     code, said = refused(tmp_path, capsys, "--kinds", "kill-bill")
     assert code == main.USAGE
-    assert "there is no fault kill-bill" in said
-    assert not (tmp_path / "cluster").exists(), "what is refused makes nothing"
+    assert "unknown fault kill-bill" in said
+    assert not (tmp_path / "cluster").exists(), "a rejected run must create nothing"
 
 
 @pytest.mark.parametrize(

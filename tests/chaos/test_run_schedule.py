@@ -78,7 +78,7 @@ KILL = '{"fault": "kill-leader", "before": 1, "lasts": 1}'
         (KILL.replace('"before": 1', '"before": 1e9'), 1, "`before`"),
         (KILL.replace("}", ', "pick": 2}'), 1, "`pick`"),
         (KILL.replace("}", ', "pack": 2}'), 1, "pack"),
-        (KILL.replace("kill-leader", "kill-nobody"), 1, "there is no fault `kill-nobody`"),
+        (KILL.replace("kill-leader", "kill-nobody"), 1, "unknown fault `kill-nobody`"),
         ('{"fault": "kill-leader", "before": 1}', 1, "lasts"),
         ('{"victim": "leader", "before": 1, "down": 1}', 1, "victim"),
         (KILL.replace("}", ', "overlaps": true}'), 1, "`overlaps`"),
@@ -98,12 +98,12 @@ def test_an_unreadable_schedule_is_refused(
 def test_kinds_that_are_not_known_or_not_possible_are_named(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    with pytest.raises(ValueError, match="there is no fault kill-bill; there are kill-leader"):
+    with pytest.raises(ValueError, match="unknown fault kill-bill; choose from kill-leader"):
         chosen("kill-leader,kill-bill", FAULTS)
     with pytest.raises(ValueError, match="no kind"):
         chosen(",", FAULTS)
     monkeypatch.setattr(FAULTS["halves"], "missing", classmethod(lambda cls: "no links today"))
-    with pytest.raises(ValueError, match="halves cannot be done here: no links today"):
+    with pytest.raises(ValueError, match="halves is not supported here: no links today"):
         chosen("halves", FAULTS)
     assert "halves" not in chosen("all", FAULTS)
     assert "halves" not in usual()

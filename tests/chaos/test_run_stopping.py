@@ -56,7 +56,7 @@ os.register_at_fork(after_in_parent=interrupt)
 """
     with begun(tmp_path, *KILLS, "--rounds", "1", first=hook) as process:
         output = process.communicate(timeout=60)[0]
-    assert "Exception ignored" in output, "Python passes over what is raised in such a hook"
+    assert "Exception ignored" in output, "Python ignores exceptions in fork hooks"
     assert process.returncode == main.INTERRUPTED, output
     assert processes_of(tmp_path) == []
 
@@ -68,13 +68,13 @@ def test_who_waits_for_a_paused_cluster_is_not_waited_for(tmp_path: Path) -> Non
         process.send_signal(signal.SIGINT)
         output = read_until(process, "interrupted; stopping")
         began = time.monotonic()
-        output += read_until(process, "all is stopped")
+        output += read_until(process, "all processes stopped")
         assert time.monotonic() - began < 5, "a client waits 6 s for an answer"
         assert process.stdout is not None
         output += process.stdout.read()
         process.wait()
     assert process.returncode == main.INTERRUPTED, output
-    words = ("interrupted; stopping", "all is stopped; judging", "no violation")
+    words = ("interrupted; stopping", "all processes stopped; checking", "no violation")
     assert [word for word in words if word in output] == list(words), output
     assert processes_of(tmp_path) == []
 
@@ -106,6 +106,6 @@ def test_a_signal_before_the_load_has_begun_says_nothing_of_the_cluster(tmp_path
         output = process.communicate(timeout=60)[0]
     assert process.returncode == main.INTERRUPTED, output
     assert "VIOLATION" not in output
-    assert "interrupted before the load had begun" in output
+    assert "interrupted before the workload started" in output
     # A node interrupted during its start is untracked and dies with the runner.
     wait_for(lambda: not processes_of(tmp_path), "the nodes end")

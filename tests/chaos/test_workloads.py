@@ -16,7 +16,7 @@ def test_a_coroutine_that_waits_for_something_else_is_refused() -> None:
     async def lost() -> None:
         await asyncio.sleep(0)
 
-    with pytest.raises(RuntimeError, match="waits only by"):
+    with pytest.raises(RuntimeError, match="may only wait with"):
         drive(lost())
 
 

@@ -91,5 +91,5 @@ def _violation(rule: str, order: str, name: str, model: Model[S], found: Found[S
     assert at is not None
     states = "; or ".join(sorted(map(model.words, found.states))[:SHOWN_STATES])
     said = at.slug or at.outcome
-    text = f"{name}: no {order} explains that {at.kind} was answered {said}; before it: {states}"
+    text = f"{name}: no {order} allows {at.kind} to return {said}; previous state: {states}"
     return Violation(rule, text, shown(*found.before, at))

@@ -18,7 +18,7 @@ from chaos.history import FOREVER, History, Operation
 
 KEPT = 600.0
 """Retention of a decision in seconds."""
-UNNAMED = "a value of which nobody heard"
+UNNAMED = "an unacknowledged value"
 DECISIONS = {"commit": COMMITTED, "rollback": ABORTED}
 
 

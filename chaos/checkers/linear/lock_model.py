@@ -63,7 +63,7 @@ def words(lock: Lock) -> str:
     if lock.owner is None:
         return f"free after token {lock.last}" if lock.last else "free"
     session = "" if lock.session is None else f" of session {lock.session}"
-    token = f"token {lock.token}" if lock.token else "a token not shown yet"
+    token = f"token {lock.token}" if lock.token else "an unknown token"
     return f"held by {lock.owner.replace(chr(0), ', value ')}{session} with {token}"
 
 

@@ -57,7 +57,7 @@ def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
 
 def words(ring: Ring) -> str:
     if ring.version == 0:
-        return "not there"
+        return "absent"
     members = ", ".join(
         f"{member.id} ({member.weight:g})" for member in sorted(ring.members, key=lambda it: it.id)
     )

@@ -57,7 +57,7 @@ class FlippedJournal(FaultyFault):
     """A flipped bit in synced journal data: the node must refuse to start, then rejoin."""
 
     name = "flipped-journal"
-    about = "a bit of one node's journal is flipped while it is down; it is refused, and rejoins"
+    about = "flip a bit in a stopped node's journal; it refuses to start, then rejoins"
     takes = alone = True
     spans = ((0.1, 0.5),)
 
@@ -78,7 +78,7 @@ class FlippedJournal(FaultyFault):
         self.site.nodes.set_aside(self.node)
         self.site.nodes.start(self.node)
         joined = self.site.nodes.note_joined
-        self.site.wait(lambda: joined(self.node), f"{self.node} is no voter again")
+        self.site.wait(lambda: joined(self.node), f"{self.node} did not become a voter again")
 
     def damage(self, data: Path) -> str:
         """Flip a bit of the journal and describe its location. Raises CannotInject."""
@@ -95,7 +95,7 @@ class FlippedSnapshot(FlippedJournal):
     """A flipped bit in a snapshot: the node must refuse to start, then rejoin."""
 
     name = "flipped-snapshot"
-    about = "a bit of one node's newest snapshot is flipped while it is down; the same follows"
+    about = "flip a bit in a stopped node's snapshot; it refuses to start, then rejoins"
 
     @classmethod
     def prepare(cls, site: Site) -> None:

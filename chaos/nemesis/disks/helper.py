@@ -45,7 +45,7 @@ class Helper:
             )
         if self._heard() != "ready":
             self.close()
-            raise CannotInject(f"{folder} could not be attached: {last_line(self._log)}")
+            raise CannotInject(f"{folder} could not be mounted: {last_line(self._log)}")
 
     def close(self) -> None:
         """Unmount and wait for the helper to exit."""

@@ -10,7 +10,7 @@ class ReadError(FaultyFault):
     """Read errors during startup: the node must not start with incomplete data."""
 
     name = "read-error"
-    about = "a node is killed and cannot read its journal at the start (EIO), then it can"
+    about = "a node is killed and cannot read its journal at its first restart (EIO)"
     takes = alone = ends = True
     spans = ((0.1, 0.5),)
 

@@ -40,7 +40,7 @@ class FullTmpfs(Fault):
     """A ballast file that fills the small tmpfs holding the last node's data."""
 
     name = "full-tmpfs"
-    about = "the last node's file system, a small tmpfs, is full, then it has room again"
+    about = "the last node's file system, a small tmpfs, is temporarily full"
     needs = "root"
     takes = True
     spans = ((1.0, 2.5), (2.5, 6.0))

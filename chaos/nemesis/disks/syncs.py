@@ -19,7 +19,7 @@ class FailedSync(FaultyFault):
     """One failed sync. The disk's content is then unknown, so the node must exit with a reason."""
 
     name = "failed-sync"
-    about = "a sync of one node's journal fails; the node ends, and is started again"
+    about = "a sync of one node's journal fails; the node exits and is restarted"
     takes = alone = ends = True
     spans = ((0.1, 1.0),)
 
@@ -47,7 +47,7 @@ class StalledSync(FaultyFault):
     """Hanging syncs: the node must neither acknowledge entries nor count its own copy."""
 
     name = "stalled-disk"
-    about = "syncs of one node do not end until the fault does"
+    about = "syncs of one node hang until the fault ends"
     takes = True
     spans = ((0.3, 1.5), (1.5, 6.0))
 
@@ -60,7 +60,7 @@ class FullDisk(FaultyFault):
     """A full disk: a leader hands over, a follower stops acknowledging, and both recover."""
 
     name = "full-disk"
-    about = "files of one node cannot grow (ENOSPC), then there is room again"
+    about = "files of one node temporarily cannot grow (ENOSPC)"
     takes = True
     spans = ((1.0, 2.5), (2.5, 6.0))
 
