@@ -19,7 +19,7 @@ from cluster.environment import ROOT
 from cluster.member import last_line
 from cluster.processes import signalled_with_parent
 
-STOP_PATIENCE = 20.0
+STOP_TIMEOUT = 20.0
 """Seconds for agents to finish their current step; longer than any of their waits."""
 
 
@@ -116,8 +116,8 @@ class Clients:
         for client, process in self._processes.items():
             code = process.poll()
             if code is not None:
-                said = last_line(self._folder / f"{client}.log")
-                raise ClientDied(f"client process {client} ended with {code}: {said}")
+                message = last_line(self._folder / f"{client}.log")
+                raise ClientDied(f"client process {client} ended with {code}: {message}")
 
     def write_accepted(self, since: int) -> float | None:
         """Return the seconds from `since` (monotonic ns) until a later write succeeded, or None."""
@@ -128,9 +128,9 @@ class Clients:
         """Discard the writes seen so far."""
         self._writes.clear()
 
-    def stop(self, patience: float = STOP_PATIENCE) -> None:
+    def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Let the clients finish and kill those still running after `timeout` seconds."""
-        until = time.monotonic() + patience
+        until = time.monotonic() + timeout
         for client, process in self._processes.items():
             self.resume(client)
             if process.stdin is not None:
@@ -150,7 +150,7 @@ class Clients:
             if process.returncode is None:
                 process.kill()
 
-    def lines_whole(self) -> None:
+    def trim_partial_lines(self) -> None:
         """Remove incomplete last lines left by killed clients. Call after `stop`."""
         for file in self.files:
             if file.exists():

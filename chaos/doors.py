@@ -10,7 +10,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 
-class Door(Struct, frozen=True):
+class ConnectOptions(Struct, frozen=True):
     """Options for connecting to the nodes.
 
     Args:
@@ -36,19 +36,19 @@ class Door(Struct, frozen=True):
         """Return an unopened connection to "host:port". Raises OSError if `ca` is unreadable."""
         if not self.secure:
             return http.client.HTTPConnection(address, timeout=timeout)
-        return http.client.HTTPSConnection(address, timeout=timeout, context=_trusting(self.ca))
+        return http.client.HTTPSConnection(address, timeout=timeout, context=_tls_context(self.ca))
 
 
-OPEN = Door()
+PLAINTEXT = ConnectOptions()
 """No TLS and no authentication."""
 
 
 @lru_cache(8)
-def _trusting(ca: str) -> ssl.SSLContext:
+def _tls_context(ca: str) -> ssl.SSLContext:
     return ssl.create_default_context(cafile=ca or None)
 
 
-def is_over(connection: http.client.HTTPConnection) -> bool:
+def is_closed(connection: http.client.HTTPConnection) -> bool:
     """Return whether the peer has closed an idle connection."""
     wire = connection.sock
     if not select.select([wire], [], [], 0)[0]:

@@ -12,7 +12,7 @@ QUIET = 0.5
 """Seconds without a new revision after which the cluster counts as idle."""
 
 
-def wait_for_rest(nodes: Members, seconds: float) -> bool:
+def wait_until_idle(nodes: Members, seconds: float) -> bool:
     """Wait until all nodes are ready and stay at the same revision.
 
     Leases expire meanwhile, and each expiry adds a log entry.
@@ -21,9 +21,9 @@ def wait_for_rest(nodes: Members, seconds: float) -> bool:
     resting: int | None = None
     since = 0.0
     while time.monotonic() < until:
-        said = [nodes.said(node) for node in nodes.ids]
-        revisions = {what.revision for what in said if what is not None and what.ready}
-        ready = all(what is not None and what.ready for what in said)
+        status = [nodes.status(node) for node in nodes.ids]
+        revisions = {each.revision for each in status if each is not None and each.ready}
+        ready = all(each is not None and each.ready for each in status)
         if not ready or len(revisions) != 1 or revisions != {resting}:
             resting = revisions.pop() if ready and len(revisions) == 1 else None
             since = time.monotonic()

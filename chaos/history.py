@@ -149,7 +149,7 @@ class Operation:
         return self.outcome == "ok"
 
     @property
-    def sent(self) -> bool:
+    def may_have_run(self) -> bool:
         """Whether it may have taken effect."""
         return self.outcome in ("ok", "unknown")
 
@@ -219,13 +219,13 @@ def read_checked(
             if not line.strip():
                 continue
             try:
-                said = decoder.decode(line)
+                item = decoder.decode(line)
             except UNREADABLE as error:
                 raise Unreadable(str(file), number, str(error)) from error
-            reason = problem(said, found)
+            reason = problem(item, found)
             if reason is not None:
                 raise Unreadable(str(file), number, reason)
-            found.append(said)
+            found.append(item)
     return found
 
 

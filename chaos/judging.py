@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from chaos import checkers, history
-from chaos.checkers import Judge, Verdict
+from chaos.checkers import Checker, Verdict
 from chaos.history import History, Invoke, Operation, Result, Unreadable
 from chaos.inputs import reading
 from chaos.report import report
 
 UNAVAILABLE = 69
-STRANGE = (
+MALFORMED = (
     LookupError,
     TypeError,
     ValueError,
@@ -40,12 +40,12 @@ def verdict(found: History, files: Sequence[Path]) -> Verdict:
     Raises Unreadable with the line of the first operation that a checker cannot interpret.
     """
     try:
-        said = checkers.judge(found)
-    except STRANGE as error:
-        raise _blamed(found, files, error) from error
-    for line in report(found, said):
+        result = checkers.check_history(found)
+    except MALFORMED as error:
+        raise _locate_error(found, files, error) from error
+    for line in report(found, result):
         print(line, flush=True)
-    return said
+    return result
 
 
 def exit_code(result: Verdict) -> int:
@@ -58,53 +58,53 @@ def exit_code(result: Verdict) -> int:
 def _judge(options: argparse.Namespace) -> int:
     with reading(*options.file):
         found = history.load(*options.file)
-    said = verdict(found, options.file)
+    result = verdict(found, options.file)
     if options.report is not None:
         from chaos.report import page
 
-        page.write(options.report, found, said, dict(found.run))
+        page.write(options.report, found, result, dict(found.run))
         print(f"report: {options.report}")
-    return exit_code(said)
+    return exit_code(result)
 
 
-def _blamed(found: History, files: Sequence[Path], error: Exception) -> Unreadable:
+def _locate_error(found: History, files: Sequence[Path], error: Exception) -> Unreadable:
     """Locate the malformed operation: the end of the shortest prefix that crashes a checker."""
-    for name, judge in checkers.JUDGES.items():
-        if _stumbles(judge, found) is None:
+    for name, judge in checkers.CHECKERS.items():
+        if _crash(judge, found) is None:
             continue
         low, high = -1, len(found.operations)  # the first `high` operations crash it
         while high - low > 1:
             middle = (low + high) // 2
-            if _stumbles(judge, _part(found, middle)) is None:
+            if _crash(judge, _prefix(found, middle)) is None:
                 low = middle
             else:
                 high = middle
-        why = _stumbles(judge, _part(found, high)) or error
-        said = f"the {name} checker cannot interpret it ({type(why).__name__}: {why})"
+        why = _crash(judge, _prefix(found, high)) or error
+        result = f"the {name} checker cannot interpret it ({type(why).__name__}: {why})"
         if high == 0:
-            return Unreadable(str(files[0]), 1, said)
+            return Unreadable(str(files[0]), 1, result)
         item = found.operations[high - 1]
-        file, line, answered = _place(files, item)
+        file, line, answered = _position(files, item)
         where = f", answered in line {answered}" if answered is not None else ""
-        return Unreadable(file, line, f"operation {item.id}, {item.kind}{where}: {said}")
+        return Unreadable(file, line, f"operation {item.id}, {item.kind}{where}: {result}")
     return Unreadable(str(files[0]), 1, f"{type(error).__name__}: {error}")
 
 
-def _part(found: History, operations: int) -> History:
+def _prefix(found: History, operations: int) -> History:
     return replace(found, operations=found.operations[:operations])
 
 
-def _stumbles(judge: Judge, found: History) -> Exception | None:
+def _crash(judge: Checker, found: History) -> Exception | None:
     """Return the exception that the checker raises, if any."""
     try:
         for _ in judge(found):
             continue
-    except STRANGE as error:
+    except MALFORMED as error:
         return error
     return None
 
 
-def _place(files: Sequence[Path], item: Operation) -> tuple[str, int, int | None]:
+def _position(files: Sequence[Path], item: Operation) -> tuple[str, int, int | None]:
     """Return an operation's file and the line numbers of its invocation and result."""
     for file in files:
         lines: dict[type, int] = {}

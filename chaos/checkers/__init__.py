@@ -27,11 +27,9 @@ from chaos.checkers import (
     late,
     linear,
     locks,
-    native,
     queues,
     reads,
     recovery,
-    remade,
     rings,
     sessions,
     sharing,
@@ -42,31 +40,31 @@ from chaos.checkers.recovery import Recovery, Window, windows
 from chaos.checkers.violation import Undecided, Violation
 from chaos.history import History, Outcome
 
-Judge = Callable[[History], Iterable[Violation | Undecided]]
+Checker = Callable[[History], Iterable[Violation | Undecided]]
 
-JUDGES: dict[str, Judge] = {
-    "locks": locks.judge,
-    "sessions": sessions.judge,
-    "rings": rings.judge,
-    "remade rings": remade.judge,
-    "handoff": handoff.judge,
-    "transactions": transactions.judge,
-    "guards": guards.judge,
-    "lateness": late.judge,
-    "queues": queues.judge,
-    "elections": elections.judge,
-    "watches": watches.judge,
-    "keys": keyed.judge,
-    "sharing": sharing.judge,
-    "native": native.judge,
-    **linear.JUDGES,
-    "counters": counters.judge,
-    "reads": reads.judge,
-    "recovery": recovery.judge,
-    "answers": coverage.judge_answers,
-    "coverage": coverage.judge_coverage,
+CHECKERS: dict[str, Checker] = {
+    "locks": locks.check,
+    "sessions": sessions.check,
+    "rings": rings.check,
+    "remade rings": rings.check_recreated,
+    "handoff": handoff.check,
+    "transactions": transactions.check,
+    "guards": guards.check,
+    "lateness": late.check,
+    "queues": queues.check,
+    "elections": elections.check,
+    "watches": watches.check,
+    "keys": keyed.check,
+    "sharing": sharing.check,
+    "native": locks.check_client_library,
+    **linear.CHECKERS,
+    "counters": counters.check,
+    "reads": reads.check,
+    "recovery": recovery.check,
+    "answers": coverage.check_responses,
+    "coverage": coverage.check_coverage,
 }
-SHOWN = 20
+MAX_VIOLATIONS = 20
 """Maximum number of violations per checker; one bug often causes many."""
 
 
@@ -101,30 +99,30 @@ class Verdict:
         return "no violation"
 
 
-def judge(history: History) -> Verdict:
+def check_history(history: History) -> Verdict:
     """Run all checkers."""
     found: dict[str, list[Violation]] = {}
     undecided: dict[str, list[Undecided]] = {}
-    for name, ask in JUDGES.items():
+    for name, checker in CHECKERS.items():
         found[name] = []
-        for said in ask(history):
-            if isinstance(said, Undecided):
-                undecided.setdefault(name, []).append(said)
+        for finding in checker(history):
+            if isinstance(finding, Undecided):
+                undecided.setdefault(name, []).append(finding)
             else:
-                found[name].append(said)
-            if len(found[name]) >= SHOWN:
+                found[name].append(finding)
+            if len(found[name]) >= MAX_VIOLATIONS:
                 break
     return Verdict(found, history.counts(), recovery.recoveries(history), undecided)
 
 
 __all__ = [
-    "JUDGES",
-    "Judge",
+    "CHECKERS",
+    "Checker",
     "Recovery",
     "Undecided",
     "Verdict",
     "Violation",
     "Window",
-    "judge",
+    "check_history",
     "windows",
 ]

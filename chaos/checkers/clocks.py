@@ -19,7 +19,7 @@ MARGIN = SECOND // 50
 """Nanoseconds allowed for rounding to milliseconds."""
 LEAP = SECOND // 2
 """Nanoseconds that one jump of the leader's clock may add to cluster time."""
-HONEST = "clocks_honest"
+CLOCKS_HONEST = "clocks_honest"
 """Key in `History.run`; false if clocks exceeded these bounds, which voids lease guarantees."""
 
 
@@ -35,7 +35,7 @@ class Clocks:
         self._leaps = leaps
         self._honest = honest
 
-    def surely_until(self, begin: int, seconds: float) -> int:
+    def earliest_expiry(self, begin: int, seconds: float) -> int:
         """Return the earliest expiry of a lease of `seconds` requested at `begin`."""
         if not self._honest:
             return begin
@@ -50,7 +50,7 @@ class Clocks:
 def clocks_of(history: History) -> Clocks:
     """Derive the clock errors from the faults of a history."""
     leaps = tuple(fault.at for fault in history.faults if is_leap(fault))
-    return Clocks(leaps, history.run.get(HONEST) is not False)
+    return Clocks(leaps, history.run.get(CLOCKS_HONEST) is not False)
 
 
 def is_leap(fault: Fault) -> bool:
@@ -61,5 +61,5 @@ def is_leap(fault: Fault) -> bool:
     return name.startswith("clock") and not any(rate in name for rate in ("fast", "slow", "rate"))
 
 
-TRUE_CLOCKS = Clocks()
+ACCURATE_CLOCKS = Clocks()
 """Clocks unaffected by faults."""

@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 
 from chaos.checkers.facts import may_have_held
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
 KEY = "idempotency_key"
@@ -39,32 +39,32 @@ COUNTERS = {
 """Counter → operation kind that increments it → response field with the number or numbers."""
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     """Check that an unacknowledged request can account for every missing number."""
     if not history.run.get(FRESH):
         return
     for counter, kinds in COUNTERS.items():
-        made: dict[int, Operation] = {}
-        unheard: list[Operation] = []
+        created: dict[int, Operation] = {}
+        unacked: list[Operation] = []
         for item in history.of(*kinds):
-            told = item.answer.get(kinds[item.kind])
-            for number in told.values() if isinstance(told, dict) else (told,):
+            value = item.answer.get(kinds[item.kind])
+            for number in value.values() if isinstance(value, dict) else (value,):
                 if item.ok and isinstance(number, int):
-                    made.setdefault(number, item)
+                    created.setdefault(number, item)
             if not item.ok and may_have_held(item):
-                unheard += [item] * len(item.arguments.get("names", "1"))
-        yield from _missing(counter, made, _once_a_key(made, unheard))
+                unacked += [item] * len(item.arguments.get("names", "1"))
+        yield from _missing(counter, created, _once_per_key(created, unacked))
 
 
-def _once_a_key(made: dict[int, Operation], unheard: list[Operation]) -> list[Operation]:
+def _once_per_key(created: dict[int, Operation], unacked: list[Operation]) -> list[Operation]:
     """Return the unacknowledged requests that may each have consumed a number.
 
     All attempts with one idempotency key consume one number together. Acquires are the exception:
     the node may have released an earlier attempt's grant.
     """
-    settled = {item.arguments.get(KEY) for item in made.values()}
+    settled = {item.arguments.get(KEY) for item in created.values()}
     left = []
-    for item in unheard:
+    for item in unacked:
         key = item.arguments.get(KEY)
         if key is not None and item.kind != "keyed.acquire":
             if key in settled:
@@ -75,10 +75,10 @@ def _once_a_key(made: dict[int, Operation], unheard: list[Operation]) -> list[Op
 
 
 def _missing(
-    counter: str, made: dict[int, Operation], unheard: list[Operation]
+    counter: str, created: dict[int, Operation], unacked: list[Operation]
 ) -> Iterator[Violation]:
-    begins = [item.begin for item in unheard]
-    for answered, (number, item) in enumerate(sorted(made.items()), 1):
+    begins = [item.begin for item in unacked]
+    for answered, (number, item) in enumerate(sorted(created.items()), 1):
         missing = number - answered
         sent = bisect_left(begins, item.end)
         if missing > sent:
@@ -86,5 +86,5 @@ def _missing(
                 f"at {counter} {number} {missing} numbers appear in no response, but only"
                 f" {sent} requests can account for them: a request was executed twice"
             )
-            yield Violation("executed twice", text, shown(item))
+            yield Violation("executed twice", text, evidence(item))
             return

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from chaos.checkers.facts import is_write
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History
 from raftcoord.errors import ERRORS
 
@@ -18,7 +18,7 @@ RIGHTS = "rights."
 """Prefix of the operations that deliberately exceed their permissions."""
 
 
-def judge_answers(history: History) -> Iterator[Violation]:
+def check_responses(history: History) -> Iterator[Violation]:
     """Check that no response reports a malformed request or an internal error."""
     seen: set[tuple[str, str | None]] = set()
     for item in history.operations:
@@ -32,10 +32,10 @@ def judge_answers(history: History) -> Iterator[Violation]:
         if wrong or nameless:
             seen.add((item.kind, item.slug))
             text = f"{item.kind} returned status {item.status}, {item.slug or 'no slug'}"
-            yield Violation("unexpected answer", text, shown(item))
+            yield Violation("unexpected answer", text, evidence(item))
 
 
-def judge_coverage(history: History) -> Iterator[Violation]:
+def check_coverage(history: History) -> Iterator[Violation]:
     """Check that every kind of request was acknowledged at least once."""
     counts = history.counts()
     if not any(counts[kind]["ok"] for kind in counts if is_write(kind)):
@@ -46,4 +46,4 @@ def judge_coverage(history: History) -> Iterator[Violation]:
             tried = sum(outcomes.values())
             examples = list(islice(history.of(kind), 3))
             text = f"{kind} was tried {tried} times and never acknowledged"
-            yield Violation("nothing acknowledged", text, shown(*examples))
+            yield Violation("nothing acknowledged", text, evidence(*examples))

@@ -17,7 +17,7 @@ from typing import Any
 
 from chaos.checkers import late, linear, locks, queues
 from chaos.checkers.facts import may_have_held
-from chaos.checkers.violation import Undecided, Violation, shown
+from chaos.checkers.violation import Undecided, Violation, evidence
 from chaos.history import History, Operation
 
 _AS_LOCKS = {
@@ -29,11 +29,11 @@ _AS_LOCKS = {
 }
 
 
-def judge(history: History) -> Iterator[Violation | Undecided]:
+def check(history: History) -> Iterator[Violation | Undecided]:
     if any(item.kind in _AS_LOCKS for item in history.operations):
-        told = as_locks(history)
-        for ask in (locks.judge, queues.judge, late.judge, linear.judge_locks):
-            yield from ask(told)
+        translated = as_locks(history)
+        for checker in (locks.check, queues.check, late.check, linear.check_locks):
+            yield from checker(translated)
         for values in _values_of(history).values():
             yield from _shown_values(values)
     yield from _slots(history)
@@ -41,15 +41,15 @@ def judge(history: History) -> Iterator[Violation | Undecided]:
 
 def as_locks(history: History) -> History:
     """Translate election operations to lock operations, keeping session operations."""
-    told = []
+    translated = []
     for item in history.operations:
         if item.kind.startswith("session"):
-            told.append(item)
+            translated.append(item)
         elif item.kind in _AS_LOCKS:
-            said = _as_lock(item)
-            if said is not None:
-                told.append(said)
-    return replace(history, operations=tuple(told))
+            lock_operation = _as_lock(item)
+            if lock_operation is not None:
+                translated.append(lock_operation)
+    return replace(history, operations=tuple(translated))
 
 
 def _as_lock(item: Operation) -> Operation | None:
@@ -84,7 +84,7 @@ class _Values:
     """
 
     name: str
-    makers: dict[Any, Operation] = field(default_factory=dict)
+    writers: dict[Any, Operation] = field(default_factory=dict)
     proclaimed: list[Operation] = field(default_factory=list)
     reads: list[tuple[Operation, Any, int | None]] = field(default_factory=list)
 
@@ -100,7 +100,7 @@ def _values_of(history: History) -> dict[str, _Values]:
                 values.reads.append((item, seen, item.answer.get("value_token")))
             continue
         if may_have_held(item) and item.arguments.get("value") is not None:
-            values.makers[item.arguments["value"]] = item
+            values.writers[item.arguments["value"]] = item
         if item.kind == "election.proclaim" and item.ok:
             values.proclaimed.append(item)
     return found
@@ -108,36 +108,36 @@ def _values_of(history: History) -> dict[str, _Values]:
 
 def _shown_values(values: _Values) -> Iterator[Violation]:
     for read, value, token in values.reads:
-        maker = values.makers.get(value)
-        if value is not None and (maker is None or maker.begin > read.end):
+        writer = values.writers.get(value)
+        if value is not None and (writer is None or writer.begin > read.end):
             text = f"election {values.name} shows {value!r}, which was never proclaimed"
-            yield Violation("value never proclaimed", text, shown(maker, read))
+            yield Violation("value never proclaimed", text, evidence(writer, read))
             continue
-        if maker is not None and maker.arguments.get("token", token) != token:
-            text = f"{value!r} was proclaimed in term {maker.arguments['token']}, not in {token}"
-            yield Violation("value of another term", text, shown(maker, read))
-        newer = _newer(values, read, maker, token)
+        if writer is not None and writer.arguments.get("token", token) != token:
+            text = f"{value!r} was proclaimed in term {writer.arguments['token']}, not in {token}"
+            yield Violation("value of another term", text, evidence(writer, read))
+        newer = _newer(values, read, writer, token)
         if newer is not None:
             text = (
                 f"election {values.name} shows {value!r} of term {token}, after"
                 f" {newer.arguments['value']!r} was proclaimed in term {newer.arguments['token']}"
             )
-            yield Violation("value lost", text, shown(maker, newer, read))
+            yield Violation("value lost", text, evidence(writer, newer, read))
 
 
 def _newer(
-    values: _Values, read: Operation, maker: Operation | None, token: int | None
+    values: _Values, read: Operation, writer: Operation | None, token: int | None
 ) -> Operation | None:
     """Return a proclamation acknowledged before the read and newer than the value read."""
     for item in values.proclaimed:
-        if item.end >= read.begin or item is maker:
+        if item.end >= read.begin or item is writer:
             continue
         term = int(item.arguments["token"])
         if token is None or term > token:
             return item
         # The campaign's value is the first of its term.
-        first = maker is not None and maker.kind == "election.campaign"
-        behind = maker is not None and maker.ok and maker.end < item.begin
+        first = writer is not None and writer.kind == "election.campaign"
+        behind = writer is not None and writer.ok and writer.end < item.begin
         if term == token and (first or behind):
             return item
     return None
@@ -159,14 +159,14 @@ def _slots(history: History) -> Iterator[Violation]:
     for (name, slot), owners in claimants.items():
         if len(owners) > 1:
             text = f"slot {slot} of {name} belongs to {' and '.join(owners)}"
-            yield Violation("slot given twice", text, shown(*owners.values()))
+            yield Violation("slot given twice", text, evidence(*owners.values()))
     for item in history.of("once.read"):
         name, slot = str(item.arguments["name"]), str(item.arguments["slot"])
         first = given.get((name, slot))
         free = item.ok and item.answer.get("claimant") is None
         if free and first is not None and first.end < item.begin:
             text = f"slot {slot} of {name} is free, although it was claimed earlier"
-            yield Violation("slot lost", text, shown(first, item))
+            yield Violation("slot lost", text, evidence(first, item))
 
 
 def _claimant(item: Operation) -> str | None:

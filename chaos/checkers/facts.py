@@ -11,11 +11,11 @@ from typing import Any
 
 from chaos.history import SECOND, History, Operation
 
-PEEKS = {"lock.peek": "lock.read", "ring.peek": "ring.read"}
+STALE_READS = {"lock.peek": "lock.read", "ring.peek": "ring.read"}
 """Stale reads and their linearizable counterparts."""
 READS = frozenset(
     (
-        *PEEKS,
+        *STALE_READS,
         "lock.read",
         "lock.check",
         "locks.list",
@@ -46,7 +46,7 @@ FORGETFUL = "forgetful"
 """Key in `History.run`; true if decided transactions have a short retention."""
 
 
-def remembered_for(history: History) -> int:
+def retention(history: History) -> int:
     """Return the minimum retention of a decision in nanoseconds (the default is an hour)."""
     return 0 if history.run.get(FORGETFUL) else 3_000 * SECOND
 
@@ -58,7 +58,7 @@ def may_have_held(operation: Operation) -> bool:
     the request, although the lock was briefly held.
     """
     taken_back = operation.slug == "not-ready" and bool(operation.arguments.get("wait"))
-    return operation.sent or taken_back
+    return operation.may_have_run or taken_back
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +114,7 @@ def lock_states(operation: Operation) -> list[tuple[str, list[Holder]]]:
     return []
 
 
-def check_says(operation: Operation) -> bool | None:
+def check_result(operation: Operation) -> bool | None:
     """Return whether a token check found the token valid, or None if the check failed."""
     holds = operation.answer.get("holds")
     return holds if operation.ok and isinstance(holds, bool) else None
@@ -153,7 +153,7 @@ def transaction_id(operation: Operation) -> int | None:
 
 
 @dataclass(frozen=True, slots=True)
-class TransactionSeen:
+class TransactionView:
     """State of a transaction as reported in one response.
 
     Args:
@@ -172,7 +172,7 @@ class TransactionSeen:
     missing: tuple[str, ...] = ()
 
 
-def transactions_seen(operation: Operation) -> list[TransactionSeen]:
+def transaction_views(operation: Operation) -> list[TransactionView]:
     """Return all transaction states in a response."""
     if not operation.kind.startswith("transaction"):
         return []
@@ -186,15 +186,15 @@ def transactions_seen(operation: Operation) -> list[TransactionSeen]:
     number = transaction_id(operation)
     if operation.slug == "votes-missing" and number is not None:
         missing = tuple(map(str, operation.answer.get("missing") or ()))
-        return [TransactionSeen(operation, number, None, None, "open", missing=missing)]
+        return [TransactionView(operation, number, None, None, "open", missing=missing)]
     if operation.slug == "vote-conflict" and number is not None:
         participant = str(operation.answer.get("participant"))
         votes = {participant: operation.answer.get("vote")}
-        return [TransactionSeen(operation, number, None, None, "?", votes=votes)]
+        return [TransactionView(operation, number, None, None, "?", votes=votes)]
     return []
 
 
-def _seen(operation: Operation, shown: dict[str, Any]) -> TransactionSeen | None:
+def _seen(operation: Operation, shown: dict[str, Any]) -> TransactionView | None:
     number = _number(shown.get("id", operation.arguments.get("id")))
     if number is None or "state" not in shown:
         return None
@@ -203,7 +203,7 @@ def _seen(operation: Operation, shown: dict[str, Any]) -> TransactionSeen | None
     if isinstance(participants, dict):
         votes = {str(name): entry.get("vote") for name, entry in participants.items()}
         acked = frozenset(str(name) for name, entry in participants.items() if entry.get("acked"))
-    return TransactionSeen(
+    return TransactionView(
         operation,
         number,
         shown.get("decision"),

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from chaos.checkers.clocks import Clocks, clocks_of
-from chaos.checkers.facts import TransactionSeen, token_of
-from chaos.checkers.transactions import Asked, transactions_of
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.facts import TransactionView, token_of
+from chaos.checkers.transactions import TransactionOps, transactions_of
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation
 
 Key = tuple[str, int]
@@ -23,7 +23,7 @@ _SHARING = frozenset(("mode", "permits", "limit"))
 """Acquire arguments that allow several holders."""
 
 
-class _Held:
+class _GuardTargets:
     """Index of the grants and sessions that guards can refer to.
 
     Attributes:
@@ -34,7 +34,7 @@ class _Held:
 
     def __init__(self, history: History) -> None:
         self.granted: dict[Key, Operation] = {}
-        self.let_go: dict[Key, list[Operation]] = {}
+        self.releases: dict[Key, list[Operation]] = {}
         self.over: dict[Any, Operation] = {}
         by_lock: dict[str, list[Key]] = {}
         for item in history.of("lock.acquire"):
@@ -46,8 +46,8 @@ class _Held:
                     by_lock.setdefault(key[0], []).append(key)
         for item in history.of("lock.release"):
             key = (str(item.arguments["name"]), int(item.arguments["token"]))
-            if item.sent:
-                self.let_go.setdefault(key, []).append(item)
+            if item.may_have_run:
+                self.releases.setdefault(key, []).append(item)
             if item.ok:
                 self._is_over(key, item)
         for item in history.of("session.close"):
@@ -62,64 +62,68 @@ class _Held:
                 grant = self.granted[key]
                 first = grant if first is None or grant.end < first.end else first
 
-    def _is_over(self, what: Any, shows: Operation) -> None:
+    def _is_over(self, what: Any, proof: Operation) -> None:
         known = self.over.get(what)
-        if known is None or shows.end < known.end:
-            self.over[what] = shows
+        if known is None or proof.end < known.end:
+            self.over[what] = proof
 
 
-def judge(history: History) -> Iterator[Violation]:
-    held, clocks = _Held(history), clocks_of(history)
-    for asked in transactions_of(history).values():
-        begun, decided = asked.begun, asked.decided()
+def check(history: History) -> Iterator[Violation]:
+    targets, clocks = _GuardTargets(history), clocks_of(history)
+    for txn in transactions_of(history).values():
+        begun, decided = txn.begun, txn.decided()
         if begun is None or not decided or not begun.arguments.get("guards"):
             continue
-        first = min(decided, key=lambda sight: sight.operation.end)
+        first = min(decided, key=lambda observation: observation.operation.end)
         if first.decision == "commit":
-            yield from _rightly_committed(asked, begun, first, held)
+            yield from _check_commit(txn, begun, first, targets)
         elif first.reason == "guard":
-            yield from _rightly_aborted(asked, begun, first, held, clocks)
+            yield from _check_abort(txn, begun, first, targets, clocks)
 
 
-def _rightly_committed(
-    asked: Asked, begun: Operation, first: TransactionSeen, held: _Held
+def _check_commit(
+    txn: TransactionOps, begun: Operation, first: TransactionView, targets: _GuardTargets
 ) -> Iterator[Violation]:
-    earliest = _earliest(asked, begun)
+    earliest = _earliest(txn, begun)
     for guard in begun.arguments["guards"]:
-        shows = held.over.get(_guarded(guard))
-        if shows is not None and shows.end < earliest:
-            text = f"transaction {asked.id} was committed, though its guard {guard} was gone"
-            yield Violation("commit past a guard", text, shown(begun, shows, first.operation))
+        proof = targets.over.get(_guarded(guard))
+        if proof is not None and proof.end < earliest:
+            text = f"transaction {txn.id} was committed, though its guard {guard} was gone"
+            yield Violation("commit past a guard", text, evidence(begun, proof, first.operation))
             return
 
 
-def _earliest(asked: Asked, begun: Operation) -> int:
+def _earliest(txn: TransactionOps, begun: Operation) -> int:
     """Return the earliest possible commit time: when all required requests had been sent."""
-    for_it = asked.sent_votes("commit")
+    for_it = txn.sent_votes("commit")
     moments = [
         min((item.begin for item in for_it.get(name, ())), default=begun.begin)
         for name in begun.arguments["participants"]
     ]
     if begun.arguments.get("decide") != "auto":
-        commits = [item.begin for item in asked.commits if item.sent]
+        commits = [item.begin for item in txn.commits if item.may_have_run]
         moments.append(min(commits, default=begun.begin))
     return max(moments)
 
 
-def _rightly_aborted(
-    asked: Asked, begun: Operation, first: TransactionSeen, held: _Held, clocks: Clocks
+def _check_abort(
+    txn: TransactionOps,
+    begun: Operation,
+    first: TransactionView,
+    targets: _GuardTargets,
+    clocks: Clocks,
 ) -> Iterator[Violation]:
     """Check an abort, if the failed guard is on a lock with its own lease."""
     guard = first.operation.answer.get("guard")
     key = _guarded(guard) if isinstance(guard, dict) else None
-    grant = held.granted.get(key) if isinstance(key, tuple) else None
+    grant = targets.granted.get(key) if isinstance(key, tuple) else None
     if grant is None or not isinstance(key, tuple) or grant.arguments.get("session") is not None:
         return
-    until = clocks.surely_until(grant.begin, float(grant.arguments["ttl"]))
-    let_go = min((item.begin for item in held.let_go.get(key, ())), default=FOREVER)
-    if first.operation.end < min(until, let_go):
-        text = f"transaction {asked.id} was aborted by its guard {guard}, which held"
-        yield Violation("abort past a guard", text, shown(begun, grant, first.operation))
+    until = clocks.earliest_expiry(grant.begin, float(grant.arguments["ttl"]))
+    releases = min((item.begin for item in targets.releases.get(key, ())), default=FOREVER)
+    if first.operation.end < min(until, releases):
+        text = f"transaction {txn.id} was aborted by its guard {guard}, which held"
+        yield Violation("abort past a guard", text, evidence(begun, grant, first.operation))
 
 
 def _guarded(guard: dict[str, Any]) -> Any:

@@ -14,68 +14,73 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import SECOND, History, Operation
 
-MADE = {"keyed.open": "id", "keyed.begin": "id", "keyed.acquire": "token", "keyed.release": "token"}
+RESULT_FIELDS = {
+    "keyed.open": "id",
+    "keyed.begin": "id",
+    "keyed.acquire": "token",
+    "keyed.release": "token",
+}
 """Response field that identifies the result of each operation kind."""
-SURELY = 0.5
+SAFE_TTL_FRACTION = 0.5
 """Fraction of its TTL that a grant lasts even with faulty clocks."""
 _REFUSALS = frozenset(("lock-held", "already-held", "not-holder"))
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     keys: dict[str, list[Operation]] = defaultdict(list)
-    for item in history.of(*MADE):
+    for item in history.of(*RESULT_FIELDS):
         keys[str(item.arguments["idempotency_key"])].append(item)
     grants = {item.answer.get("token"): item for item in history.of("keyed.acquire") if item.ok}
-    for name, asked in keys.items():
-        asked.sort(key=lambda item: item.begin)
-        yield from _same(name, asked)
-        yield from _own(name, asked)
-        yield from _given_back(name, asked, grants)
+    for name, attempts in keys.items():
+        attempts.sort(key=lambda item: item.begin)
+        yield from _same_response(name, attempts)
+        yield from _no_self_conflict(name, attempts)
+        yield from _releasable(name, attempts, grants)
 
 
-def _same(name: str, asked: list[Operation]) -> Iterator[Violation]:
+def _same_response(name: str, attempts: list[Operation]) -> Iterator[Violation]:
     first: Operation | None = None
-    for item in asked:
+    for item in attempts:
         if first is None:
             first = item if item.ok else None
             continue
         if item.begin < first.end:
             continue
-        field = MADE[item.kind]
+        field = RESULT_FIELDS[item.kind]
         if item.ok and item.answer.get(field) != first.answer.get(field):
             text = (
                 f"{item.kind} under key {name} returned {field} {first.answer.get(field)}, and"
                 f" then {item.answer.get(field)}"
             )
-            yield Violation("different response for one key", text, shown(first, item))
+            yield Violation("different response for one key", text, evidence(first, item))
         elif item.slug in _REFUSALS:
             text = f"{item.kind} under key {name} succeeded and was then rejected: {item.slug}"
-            yield Violation("different response for one key", text, shown(first, item))
+            yield Violation("different response for one key", text, evidence(first, item))
 
 
-def _own(name: str, asked: list[Operation]) -> Iterator[Violation]:
-    for item in asked:
+def _no_self_conflict(name: str, attempts: list[Operation]) -> Iterator[Violation]:
+    for item in attempts:
         if item.slug == "already-held":
             text = f"an attempt under key {name} conflicts with an earlier attempt's grant"
-            yield Violation("refused by its own attempt", text, shown(*asked[:3], item))
-        elif item.slug == "grant-over" and not any(other.ok for other in asked):
-            lived = float(item.arguments["ttl"]) * SURELY * SECOND
-            if item.end - asked[0].begin < lived:
+            yield Violation("refused by its own attempt", text, evidence(*attempts[:3], item))
+        elif item.slug == "grant-over" and not any(other.ok for other in attempts):
+            lived = float(item.arguments["ttl"]) * SAFE_TTL_FRACTION * SECOND
+            if item.end - attempts[0].begin < lived:
                 text = f"a retry with key {name} was rejected because of an undelivered grant"
-                yield Violation("refused by its own attempt", text, shown(*asked[:3], item))
+                yield Violation("refused by its own attempt", text, evidence(*attempts[:3], item))
 
 
-def _given_back(
-    name: str, asked: list[Operation], grants: dict[object, Operation]
+def _releasable(
+    name: str, attempts: list[Operation], grants: dict[object, Operation]
 ) -> Iterator[Violation]:
-    for item in asked:
+    for item in attempts:
         taken = grants.get(item.arguments.get("token"))
         if item.kind != "keyed.release" or item.slug != "not-holder" or taken is None:
             continue
-        lived = float(taken.arguments["ttl"]) * SURELY * SECOND
+        lived = float(taken.arguments["ttl"]) * SAFE_TTL_FRACTION * SECOND
         if item.end - taken.begin < lived:
             text = f"token {item.arguments['token']} was granted, but its release was rejected"
-            yield Violation("grant lost", text, shown(taken, *asked[:3], item))
+            yield Violation("grant lost", text, evidence(taken, *attempts[:3], item))

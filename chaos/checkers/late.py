@@ -18,12 +18,11 @@ from itertools import chain
 from typing import Any
 
 from chaos.checkers.facts import SIMPLE_OWNER, listed_locks, session_of, token_of
-from chaos.checkers.locks import ROUNDING, Asked, acquires_of
-from chaos.checkers.passing import Passing, cluster_time
-from chaos.checkers.sessions import session_lives
-from chaos.checkers.transactions import Asked as Transaction
-from chaos.checkers.transactions import transactions_of
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.locks import ROUNDING, Acquires, acquires_of
+from chaos.checkers.passing import ElapsedTime, cluster_time
+from chaos.checkers.sessions import session_lifetimes
+from chaos.checkers.transactions import TransactionOps, transactions_of
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation
 
 TOO_LONG = "expired too late"
@@ -32,7 +31,7 @@ TOO_LATE = "committed too late"
 
 
 @dataclass(slots=True)
-class Term:
+class Expiring:
     """An object with a deadline.
 
     Args:
@@ -43,147 +42,151 @@ class Term:
     """
 
     name: str
-    sights: list[tuple[Operation, float | None]] = field(default_factory=list)
+    observations: list[tuple[Operation, float | None]] = field(default_factory=list)
     given: list[tuple[Operation, float | None]] = field(default_factory=list)
     others: list[float] = field(default_factory=list)
 
 
-def judge(history: History) -> Iterator[Violation]:
-    passing = cluster_time(history)
-    terms = chain(_grants(history), _sessions(history), _transactions(history), _deals(history))
-    for term in terms:
-        found = _too_much(term) or _too_long(term, passing)
+def check(history: History) -> Iterator[Violation]:
+    elapsed = cluster_time(history)
+    leases = chain(
+        _grants(history), _sessions(history), _transactions(history), _prepared_values(history)
+    )
+    for lease in leases:
+        found = _too_much(lease) or _too_long(lease, elapsed)
         if found is not None:
             yield found
-    yield from _committed_late(history, passing)
-    yield from _deals_committed_late(history, passing)
+    yield from _committed_late(history, elapsed)
+    yield from _prepares_committed_late(history, elapsed)
 
 
-def _most(term: Term) -> float | None:
+def _longest_ttl(lease: Expiring) -> float | None:
     """Return the longest lease requested for the object, or None if unknown."""
-    known = [seconds for _, seconds in term.given if seconds is not None]
-    return max(chain(known, term.others), default=None)
+    known = [seconds for _, seconds in lease.given if seconds is not None]
+    return max(chain(known, lease.others), default=None)
 
 
-def _too_much(term: Term) -> Violation | None:
-    most = _most(term)
+def _too_much(lease: Expiring) -> Violation | None:
+    most = _longest_ttl(lease)
     if most is None:
         return None
-    for item, left in term.sights:
+    for item, left in lease.observations:
         if left is not None and left > most + ROUNDING:
-            text = f"{term.name} had {left:g} s left, and was given {most:g} s at most"
-            return Violation(TOO_MUCH, text, shown(*_givers(term, item), item))
+            text = f"{lease.name} had {left:g} s left, and was given {most:g} s at most"
+            return Violation(TOO_MUCH, text, evidence(*_givers(lease, item), item))
     return None
 
 
-def _too_long(term: Term, passing: Passing) -> Violation | None:
-    most = _most(term)
-    if most is None or len(term.sights) < 2:
+def _too_long(lease: Expiring, elapsed: ElapsedTime) -> Violation | None:
+    most = _longest_ttl(lease)
+    if most is None or len(lease.observations) < 2:
         return None  # the first observation only proves that the object existed
-    heard = sorted(item.end for item, _ in term.given if item.ok)
-    known = [seconds for item, seconds in term.given if item.ok and seconds is not None]
-    heard_of = max(chain(known, term.others), default=most)
-    givers = {item.id for item, _ in term.given}
-    first = min(item.end for item, _ in term.sights)
-    for item, shows in term.sights:
+    renewed = sorted(item.end for item, _ in lease.given if item.ok)
+    known = [seconds for item, seconds in lease.given if item.ok and seconds is not None]
+    acked_ttl = max(chain(known, lease.others), default=most)
+    givers = {item.id for item, _ in lease.given}
+    first = min(item.end for item, _ in lease.observations)
+    for item, shows in lease.observations:
         # The latest time at which the current lease can have started.
-        at = bisect_left(heard, item.begin)
-        since = max(first, heard[at - 1]) if at else first
+        at = bisect_left(renewed, item.begin)
+        since = max(first, renewed[at - 1]) if at else first
         # A renewal reports the time remaining after it took effect.
         left = 0.0 if shows is None or item.id in givers else shows
-        if not passing.over(since, heard_of, item.begin, left) or _may_be_renewed(term, item):
+        if not elapsed.expired(since, acked_ttl, item.begin, left) or _may_be_renewed(lease, item):
             continue
-        seconds = heard_of + _unheard(term, item, (since, heard_of, most), passing)
-        if passing.over(since, seconds, item.begin, left):
+        seconds = acked_ttl + _unacked(lease, item, (since, acked_ttl, most), elapsed)
+        if elapsed.expired(since, seconds, item.begin, left):
             text = (
-                f"{term.name} still existed {(item.begin - since) / 1e9:.1f} s after it was given"
+                f"{lease.name} still existed {(item.begin - since) / 1e9:.1f} s after it was given"
                 f" {seconds:g} s at most, while writes were accepted"
             )
             if left:
                 text += f"; it had {left:g} s left"
-            return Violation(TOO_LONG, text, shown(*_givers(term, item), item))
+            return Violation(TOO_LONG, text, evidence(*_givers(lease, item), item))
     return None
 
 
-def _may_be_renewed(term: Term, item: Operation) -> bool:
+def _may_be_renewed(lease: Expiring, item: Operation) -> bool:
     """Return whether an acknowledged renewal was concurrent with the operation."""
     return any(
         other is not item and other.ok and other.begin <= item.end and other.end >= item.begin
-        for other, _ in term.given
+        for other, _ in lease.given
     )
 
 
-def _unheard(
-    term: Term, item: Operation, given: tuple[int, float, float], passing: Passing
+def _unacked(
+    lease: Expiring, item: Operation, given: tuple[int, float, float], elapsed: ElapsedTime
 ) -> float:
     """Return the total seconds that unacknowledged renewals may have added.
 
     Args:
         given: time of the last renewal, longest acknowledged lease, longest lease of any request.
     """
-    since, heard_of, most = given
+    since, acked_ttl, most = given
     more = 0.0
-    for other, seconds in sorted(term.given, key=lambda entry: entry[0].begin):
-        alive = other.begin <= item.end and not passing.over(since, heard_of + more, other.begin)
+    for other, seconds in sorted(lease.given, key=lambda entry: entry[0].begin):
+        alive = other.begin <= item.end and not elapsed.expired(
+            since, acked_ttl + more, other.begin
+        )
         if not other.ok and alive:
             more += most if seconds is None else seconds
     return more
 
 
-def _givers(term: Term, item: Operation) -> list[Operation]:
+def _givers(lease: Expiring, item: Operation) -> list[Operation]:
     """Return the first and last request that set the lease before the operation."""
-    before = [other for other, _ in term.given if other.ok and other.end < item.begin]
+    before = [other for other, _ in lease.given if other.ok and other.end < item.begin]
     return before[:1] + before[-1:]
 
 
 # Grants.
 
 
-def _grants(history: History) -> Iterator[Term]:
-    terms: dict[tuple[str, int], Term] = {}
+def _grants(history: History) -> Iterator[Expiring]:
+    leases: dict[tuple[str, int], Expiring] = {}
     holders: dict[tuple[str, int], tuple[str, int | None]] = {}
     for item in history.operations:
         for name, holder in _holders(item):
             token = holder.get("token")
             if isinstance(token, int):
                 key = name, token
-                _term(terms, key).sights.append((item, holder.get("expires_in")))
+                _grant(leases, key).observations.append((item, holder.get("expires_in")))
                 if "owner" in holder:
                     holders[key] = str(holder["owner"]), holder.get("session")
         if item.kind in ("lock.acquire", "simple.lock", "lock.refresh", "lock.release"):
-            _take(terms, holders, item)
-    asked = acquires_of(history)
+            _record(leases, holders, item)
+    requests = acquires_of(history)
     for (name, token), (owner, session) in holders.items():
-        acquires, term = asked.get((name, owner, session)), terms[name, token]
+        acquires, lease = requests.get((name, owner, session)), leases[name, token]
         if acquires is not None and _is_leased(acquires, session):
-            term.others += _may_have_begun(acquires, term)
-            yield term
+            lease.others += _may_have_begun(acquires, lease)
+            yield lease
 
 
-def _term(terms: dict[tuple[str, int], Term], key: tuple[str, int]) -> Term:
-    term = terms.get(key)
-    if term is None:
-        term = terms[key] = Term(f"lock {key[0]}, token {key[1]}")
-    return term
+def _grant(leases: dict[tuple[str, int], Expiring], key: tuple[str, int]) -> Expiring:
+    lease = leases.get(key)
+    if lease is None:
+        lease = leases[key] = Expiring(f"lock {key[0]}, token {key[1]}")
+    return lease
 
 
-def _take(
-    terms: dict[tuple[str, int], Term],
+def _record(
+    leases: dict[tuple[str, int], Expiring],
     holders: dict[tuple[str, int], tuple[str, int | None]],
     item: Operation,
 ) -> None:
     token = token_of(item)
-    if token is None or not item.sent:
+    if token is None or not item.may_have_run:
         return
     simple = item.kind == "simple.lock"
     name = str(item.arguments["key" if simple else "name"])
-    term = _term(terms, (name, token))
+    lease = _grant(leases, (name, token))
     if item.ok:
-        term.sights.append((item, item.answer.get("expires_in")))
+        lease.observations.append((item, item.answer.get("expires_in")))
     if item.kind == "lock.refresh" or (item.ok and item.kind != "lock.release"):
         seconds = item.arguments.get("expire" if simple else "ttl")
         if seconds is not None or item.kind == "lock.refresh":
-            term.given.append((item, seconds))
+            lease.given.append((item, seconds))
     if item.ok:
         owner = SIMPLE_OWNER if simple else str(item.arguments["owner"])
         holders[name, token] = owner, session_of(item)
@@ -210,7 +213,7 @@ def _holders(item: Operation) -> Iterator[tuple[str, dict[str, Any]]]:
         yield str(item.arguments["name"]), answer["grant"]
 
 
-def _is_leased(acquires: Asked, session: int | None) -> bool:
+def _is_leased(acquires: Acquires, session: int | None) -> bool:
     """Return whether the grant certainly has its own lease."""
     return session is None or all(
         item.arguments.get("ttl") is not None
@@ -218,15 +221,15 @@ def _is_leased(acquires: Asked, session: int | None) -> bool:
     )
 
 
-def _may_have_begun(acquires: Asked, term: Term) -> list[float]:
+def _may_have_begun(acquires: Acquires, lease: Expiring) -> list[float]:
     """Return the lease lengths that a grant may have inherited from the same holder's requests.
 
     A waiter can join the queue entry of an unacknowledged request, or of one that is rejected
     later.
     """
-    first = min((item.end for item, _ in term.sights), default=FOREVER)
-    since = min((item.begin for item, _ in term.sights), default=0)
-    found = [seconds for begin, seconds in acquires.unheard_leases if begin <= first]
+    first = min((item.end for item, _ in lease.observations), default=FOREVER)
+    since = min((item.begin for item, _ in lease.observations), default=0)
+    found = [seconds for begin, seconds in acquires.unacked_leases if begin <= first]
     found += [
         float(item.arguments["ttl"])
         for item in acquires.refused_waits
@@ -238,74 +241,76 @@ def _may_have_begun(acquires: Asked, term: Term) -> list[float]:
 # Sessions.
 
 
-def _sessions(history: History) -> Iterator[Term]:
-    terms: dict[int, Term] = {}
-    for number, life in session_lives(history).items():
-        term = terms[number] = Term(f"session {number}", given=list(life.leases))
-        for item in life.alive:
+def _sessions(history: History) -> Iterator[Expiring]:
+    leases: dict[int, Expiring] = {}
+    for number, lifetime in session_lifetimes(history).items():
+        lease = leases[number] = Expiring(f"session {number}", given=list(lifetime.leases))
+        for item in lifetime.alive:
             says = item.kind != "session.open" and "consistency" not in item.arguments
-            term.sights.append((item, item.answer.get("expires_in") if says else None))
+            lease.observations.append((item, item.answer.get("expires_in") if says else None))
     for item in history.operations:
         for _, holder in _holders(item):
-            held = terms.get(holder.get("session", 0))
+            held = leases.get(holder.get("session", 0))
             if held is not None:
-                held.sights.append((item, holder.get("expires_in")))
+                held.observations.append((item, holder.get("expires_in")))
         if item.kind == "sessions.list" and item.ok and "consistency" not in item.arguments:
             for session in item.answer.get("sessions") or ():
-                listed = terms.get(session.get("id", 0))
+                listed = leases.get(session.get("id", 0))
                 if listed is not None:
-                    listed.sights.append((item, session.get("expires_in")))
-    yield from terms.values()
+                    listed.observations.append((item, session.get("expires_in")))
+    yield from leases.values()
 
 
 # Transactions.
 
 
-def _transactions(history: History) -> Iterator[Term]:
-    terms: dict[int, Term] = {}
-    for number, asked in transactions_of(history).items():
-        begun = asked.begun
+def _transactions(history: History) -> Iterator[Expiring]:
+    leases: dict[int, Expiring] = {}
+    for number, requests in transactions_of(history).items():
+        begun = requests.begun
         if begun is None:
             continue
-        term = terms[number] = Term(f"transaction {number}, undecided,")
-        term.given.append((begun, float(begun.arguments["timeout"])))
-        for sight in asked.seen:
-            item = sight.operation
-            if sight.state == "open" and "consistency" not in item.arguments:
+        lease = leases[number] = Expiring(f"transaction {number}, undecided,")
+        lease.given.append((begun, float(begun.arguments["timeout"])))
+        for observation in requests.seen:
+            item = observation.operation
+            if observation.state == "open" and "consistency" not in item.arguments:
                 listed = item.kind == "transactions.list"
                 left = None if listed else item.answer.get("expires_in")
-                term.sights.append((item, left))
+                lease.observations.append((item, left))
     for item in history.of("transactions.list"):
         for view in item.answer.get("transactions") or () if item.ok else ():
-            found = terms.get(view.get("id", 0))
+            found = leases.get(view.get("id", 0))
             if found is not None and view.get("state") == "open":
-                found.sights.append((item, view.get("expires_in")))
-    yield from terms.values()
+                found.observations.append((item, view.get("expires_in")))
+    yield from leases.values()
 
 
-def _committed_late(history: History, passing: Passing) -> Iterator[Violation]:
-    for number, asked in transactions_of(history).items():
-        begun, decided = asked.begun, asked.decided()
-        if begun is None or not any(sight.decision == "commit" for sight in decided):
+def _committed_late(history: History, elapsed: ElapsedTime) -> Iterator[Violation]:
+    for number, requests in transactions_of(history).items():
+        begun, decided = requests.begun, requests.decided()
+        if begun is None or not any(observation.decision == "commit" for observation in decided):
             continue
-        last = _last_needed(asked, begun)
-        if last is not None and passing.over(
+        last = _last_needed(requests, begun)
+        if last is not None and elapsed.expired(
             begun.end, float(begun.arguments["timeout"]), last.begin
         ):
             text = (
                 f"transaction {number} with a timeout of {begun.arguments['timeout']:g} s was"
                 f" committed {(last.begin - begun.end) / 1e9:.1f} s after its begin"
             )
-            sight = next(sight for sight in decided if sight.decision == "commit")
-            yield Violation(TOO_LATE, text, shown(begun, last, sight.operation))
+            observation = next(
+                observation for observation in decided if observation.decision == "commit"
+            )
+            yield Violation(TOO_LATE, text, evidence(begun, last, observation.operation))
 
 
-def _last_needed(asked: Transaction, begun: Operation) -> Operation | None:
+def _last_needed(requests: TransactionOps, begun: Operation) -> Operation | None:
     """Return the last to be sent of the requests that a commit requires."""
-    votes = asked.sent_votes("commit")
+    votes = requests.sent_votes("commit")
     needed = [votes.get(str(name), []) for name in begun.arguments["participants"]]
     if begun.arguments.get("decide") != "auto":
-        needed.append([item for item in asked.commits if item.sent])
+        needed.append([item for item in requests.commits if item.may_have_run])
     firsts = [min(items, key=_begin) for items in needed if items]
     return max(firsts, key=_begin, default=None)
 
@@ -330,21 +335,21 @@ def _prepare_name(prepare: Operation) -> str:
     return f"{prepare.arguments['key']} prepared with value {prepare.arguments['value']}"
 
 
-def _deals(history: History) -> Iterator[Term]:
-    by_number: dict[int, Term] = {}
+def _prepared_values(history: History) -> Iterator[Expiring]:
+    by_number: dict[int, Expiring] = {}
     for item in _prepares(history):
         number, seconds = item.answer.get("transaction"), float(item.arguments["expire"])
         if isinstance(number, int):
-            by_number[number] = Term(_prepare_name(item), [(item, None)], [(item, seconds)])
+            by_number[number] = Expiring(_prepare_name(item), [(item, None)], [(item, seconds)])
     for item in history.of("simple.prepare"):
         if item.slug == "already-prepared":
-            term = by_number.get(item.answer.get("transaction", 0))
-            if term is not None:
-                term.sights.append((item, item.answer.get("expires_in")))
+            lease = by_number.get(item.answer.get("transaction", 0))
+            if lease is not None:
+                lease.observations.append((item, item.answer.get("expires_in")))
     yield from by_number.values()
 
 
-def _deals_committed_late(history: History, passing: Passing) -> Iterator[Violation]:
+def _prepares_committed_late(history: History, elapsed: ElapsedTime) -> Iterator[Violation]:
     # A prepare is decided by key and value, or through /v1 by its transaction id.
     decisions: dict[object, list[Operation]] = defaultdict(list)
     for item in history.of("transaction.commit", "transaction.rollback"):
@@ -355,16 +360,16 @@ def _deals_committed_late(history: History, passing: Passing) -> Iterator[Violat
     for prepare in _prepares(history):
         key, value = prepare.arguments["key"], prepare.arguments["value"]
         requests = decisions[prepare.answer.get("transaction")] + decisions[key, value]
-        commits = [item for item in requests if item.sent and item.kind.endswith(".commit")]
+        commits = [item for item in requests if item.may_have_run and item.kind.endswith(".commit")]
         first = min(commits, key=_begin, default=None)
         proof = next(filter(_proves_commit, requests), None)
         seconds = float(prepare.arguments["expire"])
-        if proof and first and passing.over(prepare.end, seconds, first.begin):
+        if proof and first and elapsed.expired(prepare.end, seconds, first.begin):
             text = (
                 f"{_prepare_name(prepare)} for {seconds:g} s was committed"
                 f" {(first.begin - prepare.end) / 1e9:.1f} s after it was prepared"
             )
-            yield Violation(TOO_LATE, text, shown(prepare, first, proof))
+            yield Violation(TOO_LATE, text, evidence(prepare, first, proof))
 
 
 def _proves_commit(item: Operation) -> bool:

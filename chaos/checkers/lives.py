@@ -14,13 +14,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from chaos.checkers.clocks import TRUE_CLOCKS, Clocks
+from chaos.checkers.clocks import ACCURATE_CLOCKS, Clocks
 from chaos.checkers.violation import first_of
 from chaos.history import FOREVER, Operation
 
 
 @dataclass(slots=True)
-class Life:
+class Lifetime:
     """Evidence about one object's lifetime.
 
     Args:
@@ -38,8 +38,8 @@ class Life:
     gone: list[Operation] = field(default_factory=list)
     enders: list[Operation] = field(default_factory=list)
     leases: list[tuple[Operation, float]] = field(default_factory=list)
-    parent: Life | None = None
-    clocks: Clocks = TRUE_CLOCKS
+    parent: Lifetime | None = None
+    clocks: Clocks = ACCURATE_CLOCKS
 
     def first(self) -> int:
         """Return the time by which the object certainly existed."""
@@ -56,7 +56,7 @@ class Life:
             acknowledged = [request.begin for request, _ in self.leases if request.ok]
             shortest = min(seconds for _, seconds in self.leases)
             since = max(acknowledged, default=None)
-            bounds.append(0 if since is None else self.clocks.surely_until(since, shortest))
+            bounds.append(0 if since is None else self.clocks.earliest_expiry(since, shortest))
         return min(bounds, default=0)
 
     def last(self) -> int:
@@ -73,20 +73,20 @@ class Life:
         return first_of(self.alive), max(behind, key=lambda item: item.begin, default=None)
 
 
-def lost(life: Life) -> Iterator[Operation]:
+def lost(lifetime: Lifetime) -> Iterator[Operation]:
     """Yield the operations that found the object absent while it was certainly alive."""
-    first, last = life.first(), life.last()
-    for item in life.gone:
+    first, last = lifetime.first(), lifetime.last()
+    for item in lifetime.gone:
         if first <= item.begin and item.end <= last:
             yield item
 
 
-def overlaps(lives: list[Life]) -> Iterator[tuple[Life, Life]]:
+def overlaps(lifetimes: list[Lifetime]) -> Iterator[tuple[Lifetime, Lifetime]]:
     """Yield pairs of lifetimes that certainly overlap."""
-    longest: Life | None = None
+    longest: Lifetime | None = None
     until = 0
-    for life in sorted(lives, key=Life.first):
-        if longest is not None and life.first() < min(until, life.last()):
-            yield longest, life
-        if life.alive and life.last() > until:
-            longest, until = life, life.last()
+    for lifetime in sorted(lifetimes, key=Lifetime.first):
+        if longest is not None and lifetime.first() < min(until, lifetime.last()):
+            yield longest, lifetime
+        if lifetime.alive and lifetime.last() > until:
+            longest, until = lifetime, lifetime.last()

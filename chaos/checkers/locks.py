@@ -13,62 +13,66 @@ from dataclasses import dataclass, field
 from chaos.checkers.clocks import Clocks, clocks_of
 from chaos.checkers.facts import (
     SIMPLE_OWNER,
-    check_says,
+    check_result,
     may_have_held,
     session_of,
     token_of,
 )
-from chaos.checkers.lives import Life, overlaps
-from chaos.checkers.once import once
-from chaos.checkers.sessions import session_lives
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.lives import Lifetime, overlaps
+from chaos.checkers.once import per_history
+from chaos.checkers.sessions import session_lifetimes
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, SECOND, History, Operation
 
 ROUNDING = 0.002
 """Tolerance for rounded durations, in seconds."""
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     """Check mutual exclusion, repeated grants and the length of granted leases."""
     for name, grants in _grants(history).items():
         for first, second in overlaps(list(grants.values())):
             text = f"lock {name} had two holders at once: {first.name} and {second.name}"
-            yield Violation("two holders", text, shown(*first.witness(), *second.witness()))
+            yield Violation("two holders", text, evidence(*first.witness(), *second.witness()))
         for grant in grants.values():
             first_grant, *others = (op for op in grant.alive if op.kind == "lock.acquire")
             # Concurrent requests of one holder share a grant; a later request must be rejected.
             for other in others:
                 if first_grant.end < other.begin:
                     text = f"{grant.name} of lock {name} was granted twice"
-                    yield Violation("token repeated", text, shown(first_grant, other))
+                    yield Violation("token repeated", text, evidence(first_grant, other))
     clocks = clocks_of(history)
     for acquires in acquires_of(history).values():
-        yield from _lease_as_asked(acquires, clocks)
+        yield from _lease_as_requested(acquires, clocks)
 
 
-def _grants(history: History) -> dict[str, dict[int, Life]]:
+def _grants(history: History) -> dict[str, dict[int, Lifetime]]:
     """Return the lifetimes of all acknowledged grants, by lock and token."""
-    locks: dict[str, dict[int, Life]] = defaultdict(dict)
-    clocks, sessions, asked = clocks_of(history), session_lives(history), acquires_of(history)
+    locks: dict[str, dict[int, Lifetime]] = defaultdict(dict)
+    clocks, sessions, requested = (
+        clocks_of(history),
+        session_lifetimes(history),
+        acquires_of(history),
+    )
     for item in history.of("lock.acquire"):
         name, token, session = str(item.arguments["name"]), token_of(item), session_of(item)
         if not item.ok or token is None:
             continue
-        life = locks[name].setdefault(token, Life(f"token {token}", clocks=clocks))
-        life.parent = None if session is None else sessions.get(session)
-        life.alive.append(item)
-        _lease(life, item)
+        lifetime = locks[name].setdefault(token, Lifetime(f"token {token}", clocks=clocks))
+        lifetime.parent = None if session is None else sessions.get(session)
+        lifetime.alive.append(item)
+        _lease(lifetime, item)
         left = item.answer.get("expires_in")
         if left is not None and "ttl" not in item.arguments:
             # Even without a TTL, a request inherits the lease of a queue entry that it joins.
-            earlier = asked[name, str(item.arguments["owner"]), session].unheard_leases
+            earlier = requested[name, str(item.arguments["owner"]), session].unacked_leases
             if any(begin <= item.end and left <= ttl for begin, ttl in earlier):
-                life.leases.append((item, float(left)))
+                lifetime.leases.append((item, float(left)))
     for item in history.of("lock.check", "lock.refresh", "lock.release"):
         grant = locks[str(item.arguments["name"])].get(int(item.arguments["token"]))
-        if grant is None or not item.sent:
+        if grant is None or not item.may_have_run:
             continue
-        if check_says(item) if item.kind == "lock.check" else item.ok:
+        if check_result(item) if item.kind == "lock.check" else item.ok:
             grant.alive.append(item)
         if item.kind == "lock.refresh":
             _lease(grant, item)
@@ -77,17 +81,19 @@ def _grants(history: History) -> dict[str, dict[int, Life]]:
     return locks
 
 
-def _lease(life: Life, item: Operation) -> None:
-    asked = item.arguments.get("ttl")
-    if asked is not None:
+def _lease(lifetime: Lifetime, item: Operation) -> None:
+    requested = item.arguments.get("ttl")
+    if requested is not None:
         # A request that joins its holder's queue entry inherits that entry's lease.
-        life.leases.append((item, min(float(asked), float(item.answer.get("expires_in", asked)))))
-    elif item.kind == "lock.refresh" and life.leases:
-        life.leases.append((item, life.leases[0][1]))
+        lifetime.leases.append(
+            (item, min(float(requested), float(item.answer.get("expires_in", requested))))
+        )
+    elif item.kind == "lock.refresh" and lifetime.leases:
+        lifetime.leases.append((item, lifetime.leases[0][1]))
 
 
 @dataclass(slots=True)
-class Asked:
+class Acquires:
     """One holder's acquires of one lock that may have been granted.
 
     Args:
@@ -97,52 +103,52 @@ class Asked:
     """
 
     requests: list[Operation] = field(default_factory=list)
-    unheard: int = FOREVER
-    unheard_leases: list[tuple[int, float]] = field(default_factory=list)
+    unacked: int = FOREVER
+    unacked_leases: list[tuple[int, float]] = field(default_factory=list)
     refused_waits: list[Operation] = field(default_factory=list)
 
-    def take(self, item: Operation) -> None:
+    def record(self, item: Operation) -> None:
         self.requests.append(item)
         if not item.ok:
-            self.unheard = min(self.unheard, item.begin)
+            self.unacked = min(self.unacked, item.begin)
             ttl = item.arguments.get("expire" if item.kind == "simple.lock" else "ttl")
             if ttl is not None:
-                self.unheard_leases.append((item.begin, float(ttl)))
+                self.unacked_leases.append((item.begin, float(ttl)))
 
 
-AskedBy = dict[tuple[str, str, int | None], Asked]
+AcquiresByHolder = dict[tuple[str, str, int | None], Acquires]
 
 
-@once
-def acquires_of(history: History) -> AskedBy:
+@per_history
+def acquires_of(history: History) -> AcquiresByHolder:
     """Group the acquires by lock, owner and session."""
-    asked: AskedBy = defaultdict(Asked)
+    requested: AcquiresByHolder = defaultdict(Acquires)
     for item in history.of("lock.acquire", "simple.lock"):
         waited = item.outcome == "refused" and bool(item.arguments.get("wait"))
         if waited or may_have_held(item):
             name = item.arguments["name" if item.kind == "lock.acquire" else "key"]
             owner = item.arguments["owner"] if item.kind == "lock.acquire" else SIMPLE_OWNER
-            acquires = asked[str(name), str(owner), session_of(item)]
+            acquires = requested[str(name), str(owner), session_of(item)]
             if may_have_held(item):
-                acquires.take(item)
+                acquires.record(item)
             else:
                 acquires.refused_waits.append(item)
-    return asked
+    return requested
 
 
-def _lease_as_asked(acquires: Asked, clocks: Clocks) -> Iterator[Violation]:
+def _lease_as_requested(acquires: Acquires, clocks: Clocks) -> Iterator[Violation]:
     """Check that each lease is as long as requested, unless inherited from an earlier request.
 
     If a waiter's node learns of the grant from a snapshot, it reports only the remaining time. The
     lease must still not end early.
     """
     for item in acquires.requests:
-        asked, got = item.arguments.get("ttl"), item.answer.get("expires_in")
-        if not item.ok or asked is None or got is None or session_of(item) is not None:
+        requested, got = item.arguments.get("ttl"), item.answer.get("expires_in")
+        if not item.ok or requested is None or got is None or session_of(item) is not None:
             continue
-        if got >= asked - ROUNDING or acquires.unheard <= item.end:
+        if got >= requested - ROUNDING or acquires.unacked <= item.end:
             continue
-        kept = got >= 0 and item.end + got * SECOND >= clocks.surely_until(item.begin, asked)
+        kept = got >= 0 and item.end + got * SECOND >= clocks.earliest_expiry(item.begin, requested)
         if not (kept and item.arguments.get("wait")):
-            text = f"a lease of {asked:g} s was requested, but {got:g} s were granted"
-            yield Violation("lease too short", text, shown(item))
+            text = f"a lease of {requested:g} s was requested, but {got:g} s were granted"
+            yield Violation("lease too short", text, evidence(item))

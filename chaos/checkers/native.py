@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checkers.clocks import HONEST, is_leap
+from chaos.checkers.clocks import CLOCKS_HONEST, is_leap
 from chaos.checkers.recovery import windows
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation
 
 CALLER_PAUSED = "pause-client"
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check_client_library(history: History) -> Iterator[Violation]:
     """Check that the client library never reports two holders at once, and that tokens increase.
 
     The library reports a lock as held until its lease may expire by the client's clock. That is
@@ -27,7 +27,7 @@ def judge(history: History) -> Iterator[Violation]:
     held: dict[str, list[Operation]] = defaultdict(list)
     for item in history.of("native.hold"):
         held[str(item.arguments["name"])].append(item)
-    honest = history.run.get(HONEST) is not False
+    honest = history.run.get(CLOCKS_HONEST) is not False
     excused = [fault.at for fault in history.faults if is_leap(fault)]
     paused = [window for window in windows(history) if window.kind == CALLER_PAUSED]
     for name, holds in held.items():
@@ -35,11 +35,11 @@ def judge(history: History) -> Iterator[Violation]:
         for item in holds[1:]:
             if item.arguments["token"] <= last.arguments["token"]:
                 text = f"{name} was held with token {item.arguments['token']} after a greater one"
-                yield Violation("tokens decrease", text, shown(last, item))
+                yield Violation("tokens decrease", text, evidence(last, item))
             stopped = any(
                 window.begin <= last.end and window.end >= last.begin for window in paused
             ) or any(last.begin <= at <= item.begin for at in excused)
             if last.end != FOREVER and item.begin < last.end and honest and not stopped:
                 text = f"two clients considered {name} held at the same time"
-                yield Violation("two holders in the client library", text, shown(last, item))
+                yield Violation("two holders in the client library", text, evidence(last, item))
             last = item

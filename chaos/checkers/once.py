@@ -12,16 +12,16 @@ from chaos.history import History
 T = TypeVar("T")
 
 
-def once(reckon: Callable[[History], T]) -> Callable[[History], T]:
+def per_history(compute: Callable[[History], T]) -> Callable[[History], T]:
     """Cache the result for the most recent history while it lives. Callers must not mutate it."""
-    kept: list[tuple[weakref.ref[History], T]] = []
+    cache: list[tuple[weakref.ref[History], T]] = []
 
-    @wraps(reckon)
-    def look(history: History) -> T:
-        if kept and kept[0][0]() is history:
-            return kept[0][1]
-        result = reckon(history)
-        kept[:] = [(weakref.ref(history, lambda _: kept.clear()), result)]
+    @wraps(compute)
+    def cached(history: History) -> T:
+        if cache and cache[0][0]() is history:
+            return cache[0][1]
+        result = compute(history)
+        cache[:] = [(weakref.ref(history, lambda _: cache.clear()), result)]
         return result
 
-    return look
+    return cached

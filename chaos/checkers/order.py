@@ -13,7 +13,7 @@ from chaos.history import Operation
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Observation:
     """A number observed during an operation.
 
     Args:
@@ -22,17 +22,17 @@ class Seen:
 
     operation: Operation
     number: int
-    made: bool = False
+    created: bool = False
 
 
-def falls(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
+def decreases(seen: Iterable[Observation]) -> Iterator[tuple[Observation, Observation]]:
     """Yield pairs (earlier, later) that violate monotonicity, at most one per later observation.
 
     The later number is either lower, or equal although the later operation created it.
     """
     all_seen = list(seen)
     by_end = sorted(all_seen, key=lambda item: item.operation.end)
-    highest: Seen | None = None
+    highest: Observation | None = None
     position = 0
     for later in sorted(all_seen, key=lambda item: item.operation.begin):
         while by_end[position].operation.end < later.operation.begin:
@@ -41,15 +41,15 @@ def falls(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
             position += 1
         if highest is None:
             continue
-        if later.number < highest.number or (later.made and later.number == highest.number):
+        if later.number < highest.number or (later.created and later.number == highest.number):
             yield highest, later
 
 
-def repeats(seen: Iterable[Seen]) -> Iterator[tuple[Seen, Seen]]:
+def repeats(seen: Iterable[Observation]) -> Iterator[tuple[Observation, Observation]]:
     """Yield pairs of operations that created the same number."""
-    makers: dict[int, Seen] = {}
+    writers: dict[int, Observation] = {}
     for item in seen:
-        if item.made:
-            first = makers.setdefault(item.number, item)
+        if item.created:
+            first = writers.setdefault(item.number, item)
             if first is not item:
                 yield first, item

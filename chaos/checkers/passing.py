@@ -14,17 +14,17 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate, pairwise
 
-from chaos.checkers.clocks import HONEST
-from chaos.checkers.once import once
+from chaos.checkers.clocks import CLOCKS_HONEST
+from chaos.checkers.once import per_history
 from chaos.history import FOREVER, SECOND, History, Operation
 
-NEAR = SECOND // 4
+MAX_GAP = SECOND // 4
 """Maximum nanoseconds between two writes that count as continuous. A write that takes longer is
 ignored, because its time of acceptance is too imprecise.
 """
-SLICE = SECOND // 10
+RESOLUTION = SECOND // 10
 """Resolution of `ElapsedTime.after` in nanoseconds."""
-SHARE = 0.05
+LOST_FRACTION = 0.05
 """Fraction of the time that may be lost outside gaps."""
 SLACK = 5.0
 """Additional seconds that may be lost."""
@@ -55,7 +55,7 @@ WRITES = frozenset(
 """Operations that prove a working leader when acknowledged."""
 
 
-class Passing:
+class ElapsedTime:
     """A clock that stops during gaps between operations.
 
     Args:
@@ -64,16 +64,16 @@ class Passing:
     """
 
     def __init__(self, signs: Iterable[Operation], counts: bool = True) -> None:
-        ends = sorted(item.end for item in signs if item.end - item.begin <= NEAR)
+        ends = sorted(item.end for item in signs if item.end - item.begin <= MAX_GAP)
         self._counts = counts and bool(ends)
         self._first = ends[0] if ends else 0
-        lulls = [(a, b) for a, b in pairwise(ends) if b - a > NEAR]
+        gaps = [(a, b) for a, b in pairwise(ends) if b - a > MAX_GAP]
         if ends:
-            lulls.append((ends[-1], FOREVER))
-        self._begins = [begin for begin, _ in lulls]
-        self._lengths = [end - begin for begin, end in lulls]
+            gaps.append((ends[-1], FOREVER))
+        self._begins = [begin for begin, _ in gaps]
+        self._lengths = [end - begin for begin, end in gaps]
         # A write next to a gap may have been timestamped slightly before its response.
-        self._lost = [0, *accumulate(length + NEAR for length in self._lengths)]
+        self._lost = [0, *accumulate(length + MAX_GAP for length in self._lengths)]
 
     def between(self, since: int, until: int) -> float:
         """Return the elapsed seconds, before subtracting tolerances."""
@@ -88,7 +88,7 @@ class Passing:
         low, high = since, self._begins[-1]
         if self.between(since, high) < seconds:
             return FOREVER
-        while high - low > SLICE:
+        while high - low > RESOLUTION:
             middle = (low + high) // 2
             if self.between(since, middle) < seconds:
                 low = middle
@@ -102,29 +102,29 @@ class Passing:
         if number < 0:
             return moment
         inside = min(moment - self._begins[number], self._lengths[number])
-        return moment - self._lost[number] - inside - NEAR
+        return moment - self._lost[number] - inside - MAX_GAP
 
-    def over(self, since: int, seconds: float, at: int, left: float = 0.0) -> bool:
+    def expired(self, since: int, seconds: float, at: int, left: float = 0.0) -> bool:
         """Return whether a lease of `seconds` at `since` cannot have `left` seconds left at
         `at`."""
         late = seconds + COLLECTED + SLACK - left
         if not self._counts or at - since <= late * SECOND:
             return False
-        return self.between(since, at) * (1 - SHARE) > late
+        return self.between(since, at) * (1 - LOST_FRACTION) > late
 
 
-@once
-def cluster_time(history: History) -> Passing:
+@per_history
+def cluster_time(history: History) -> ElapsedTime:
     """Return the elapsed time proven by accepted writes."""
-    honest = history.run.get(HONEST) is not False
+    honest = history.run.get(CLOCKS_HONEST) is not False
     writes = (item for item in history.operations if item.ok and item.kind in WRITES)
-    return Passing(writes, honest)
+    return ElapsedTime(writes, honest)
 
 
-@once
-def calm_time(history: History) -> Passing:
+@per_history
+def fault_free_time(history: History) -> ElapsedTime:
     """Return the same as `cluster_time`, excluding the time from each fault to its recovery."""
-    troubled = _merged(_troubles(history))
+    troubled = _merged(_fault_periods(history))
     begins = [begin for begin, _ in troubled]
 
     def is_calm(moment: int) -> bool:
@@ -132,10 +132,10 @@ def calm_time(history: History) -> Passing:
         return number < 0 or moment > troubled[number][1]
 
     writes = (item for item in history.operations if item.ok and item.kind in WRITES)
-    return Passing(item for item in writes if is_calm(item.end))
+    return ElapsedTime(item for item in writes if is_calm(item.end))
 
 
-def _troubles(history: History) -> list[tuple[int, int]]:
+def _fault_periods(history: History) -> list[tuple[int, int]]:
     """Return the times of the first and last event of each round of faults."""
     rounds: dict[int, tuple[int, int]] = {}
     for fault in history.faults:

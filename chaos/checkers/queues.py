@@ -19,17 +19,17 @@ from itertools import accumulate
 
 from chaos.checkers.clocks import Clocks, clocks_of
 from chaos.checkers.facts import READS, SIMPLE_OWNER, holders_of, listed_locks, session_of, token_of
-from chaos.checkers.passing import SHARE, WRITES, Passing, cluster_time
+from chaos.checkers.passing import LOST_FRACTION, WRITES, ElapsedTime, cluster_time
 from chaos.checkers.reads import appends
 from chaos.checkers.recovery import windows
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, SECOND, History, Operation
 
-PASSED = "not first come first served"
+OVERTAKEN = "not first come first served"
 TOO_MANY = "queue too long"
 TOO_FEW = "queue too short"
 CUT_SHORT = "wait cut short"
-NOBODY = "refused without a cause"
+NO_CAUSE = "refused without a cause"
 NOT_ANSWERED = "wait not timed out"
 
 Holder = tuple[str, int | None]
@@ -57,19 +57,19 @@ class Queue:
     name: str
     waits: list[Operation] = field(default_factory=list)
     grants: list[Operation] = field(default_factory=list)
-    sights: list[tuple[Operation, int]] = field(default_factory=list)
+    observations: list[tuple[Operation, int]] = field(default_factory=list)
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     clocks, entries = clocks_of(history), Entries(history)
     for queue in _queues(history).values():
-        yield from _as_many_as_can(queue)
-        in_vain = list(_waited_in_vain(queue, clocks))
-        yield from _cut_short(queue, in_vain)
-        yield from _as_many_as_must(queue, in_vain, entries)
-        yield from _in_order(queue, [*_seen_in_queue(queue, clocks), *in_vain])
+        yield from _not_too_long(queue)
+        timed_out = list(_timed_out(queue, clocks))
+        yield from _cut_short(queue, timed_out)
+        yield from _not_too_short(queue, timed_out, entries)
+        yield from _in_order(queue, [*_seen_in_queue(queue, clocks), *timed_out])
     yield from _free_but_refused(history)
-    yield from _answered(history)
+    yield from _waits_end(history)
 
 
 def _queues(history: History) -> dict[str, Queue]:
@@ -93,16 +93,16 @@ def _queues(history: History) -> dict[str, Queue]:
             # The length reported to a waiter excludes that waiter.
             count = item.answer.get("queue") if item.slug == "lock-held" and not waits else None
             if count is not None:
-                queue.sights.append((item, int(count)))
+                queue.observations.append((item, int(count)))
         elif "consistency" in item.arguments or not item.ok:
             continue
         elif item.kind == "lock.read" and "queue" in item.answer:
             queue = of(str(item.arguments["name"]))
-            queue.sights.append((item, int(item.answer["queue"])))
+            queue.observations.append((item, int(item.answer["queue"])))
         elif item.kind == "locks.list":
             for lock in listed_locks(item):
                 if "queue" in lock:
-                    of(str(lock.get("name"))).sights.append((item, int(lock["queue"])))
+                    of(str(lock.get("name"))).observations.append((item, int(lock["queue"])))
     return queues
 
 
@@ -117,12 +117,12 @@ def _leaves(item: Operation) -> int:
     return FOREVER if item.outcome == "unknown" else item.end
 
 
-def _as_many_as_can(queue: Queue) -> Iterator[Violation]:
+def _not_too_long(queue: Queue) -> Iterator[Violation]:
     """Check that the queue is not longer than the number of possible waiters."""
     at = 0
     waiting: list[Operation] = []
     lingering: dict[Holder, int] = {}
-    for item, count in queue.sights:
+    for item, count in queue.observations:
         if not count:
             continue
         while at < len(queue.waits) and queue.waits[at].begin <= item.end:
@@ -139,11 +139,11 @@ def _as_many_as_can(queue: Queue) -> Iterator[Violation]:
                 f"lock {queue.name} reported {count} waiters, but at most"
                 f" {len(holders)} can have waited"
             )
-            yield Violation(TOO_MANY, text, shown(*waiting[:3], item))
+            yield Violation(TOO_MANY, text, evidence(*waiting[:3], item))
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class QueueEntry:
     """A request that was certainly queued.
 
     Args:
@@ -155,26 +155,26 @@ class Place:
     waiter: Operation
     since: int
     until: int
-    sight: Operation | None = None
+    observation: Operation | None = None
 
 
-def _waited_in_vain(queue: Queue, clocks: Clocks) -> Iterator[Place]:
+def _timed_out(queue: Queue, clocks: Clocks) -> Iterator[QueueEntry]:
     """Yield the waits that timed out; each was in the log a full wait before its response."""
     for item in queue.waits:
         if item.slug == "lock-held":
-            until = clocks.surely_until(item.begin, float(item.arguments["wait"]))
-            yield Place(item, item.end - (until - item.begin), until)
+            until = clocks.earliest_expiry(item.begin, float(item.arguments["wait"]))
+            yield QueueEntry(item, item.end - (until - item.begin), until)
 
 
-def _cut_short(queue: Queue, in_vain: list[Place]) -> Iterator[Violation]:
-    for place in in_vain:
-        item = place.waiter
-        if item.end < place.until:
+def _cut_short(queue: Queue, timed_out: list[QueueEntry]) -> Iterator[Violation]:
+    for entry in timed_out:
+        item = entry.waiter
+        if item.end < entry.until:
             text = (
                 f"a wait of {item.arguments['wait']:g} s for lock {queue.name} was refused"
                 f" after {(item.end - item.begin) / 1e9:.2f} s"
             )
-            yield Violation(CUT_SHORT, text, shown(item))
+            yield Violation(CUT_SHORT, text, evidence(item))
 
 
 class Entries:
@@ -195,43 +195,45 @@ class Entries:
         return self._earliest[at] if at < len(self._earliest) else FOREVER
 
 
-def _as_many_as_must(queue: Queue, in_vain: list[Place], entries: Entries) -> Iterator[Violation]:
+def _not_too_short(
+    queue: Queue, timed_out: list[QueueEntry], entries: Entries
+) -> Iterator[Violation]:
     """Check that the reported length includes all known waiters."""
-    begins = [item.begin for item, _ in queue.sights]
+    begins = [item.begin for item, _ in queue.observations]
     there: dict[int, list[Operation]] = defaultdict(list)
-    for place in in_vain:
-        if place.since < place.until and queue.sights:
-            seen = entries.first_after(place.since)
-            for at in range(bisect_right(begins, seen), bisect_right(begins, place.until)):
-                if queue.sights[at][0].end < place.until:
-                    there[at].append(place.waiter)
+    for entry in timed_out:
+        if entry.since < entry.until and queue.observations:
+            seen = entries.first_after(entry.since)
+            for at in range(bisect_right(begins, seen), bisect_right(begins, entry.until)):
+                if queue.observations[at][0].end < entry.until:
+                    there[at].append(entry.waiter)
     for at, waiters in there.items():
-        item, count = queue.sights[at]
+        item, count = queue.observations[at]
         if count < len({_holder(waiter) for waiter in waiters}):
             text = f"lock {queue.name} reported {count} waiters, but more were queued"
-            yield Violation(TOO_FEW, text, shown(*waiters[:3], item))
+            yield Violation(TOO_FEW, text, evidence(*waiters[:3], item))
 
 
-def _in_order(queue: Queue, places: list[Place]) -> Iterator[Violation]:
+def _in_order(queue: Queue, queued: list[QueueEntry]) -> Iterator[Violation]:
     """Check that no later request overtakes a known waiter."""
     begins = [item.begin for item in queue.grants]
-    for place in places:
-        waiter = place.waiter
+    for entry in queued:
+        waiter = entry.waiter
         own = token_of(waiter) if waiter.ok else None
         if own is None and waiter.slug != "lock-held":
             continue
-        for at in range(bisect_right(begins, place.since), bisect_right(begins, waiter.end)):
+        for at in range(bisect_right(begins, entry.since), bisect_right(begins, waiter.end)):
             other = queue.grants[at]
             token = token_of(other)
             if _holder(other) == _holder(waiter) or token is None:
                 continue
-            passed = token < own if own is not None else other.end < place.until
+            passed = token < own if own is not None else other.end < entry.until
             if passed and not _may_have_joined(queue, other):
                 text = (
                     f"{_holder(other)[0]} got lock {queue.name}, though {_holder(waiter)[0]} was"
                     " already waiting for it"
                 )
-                yield Violation(PASSED, text, shown(waiter, place.sight, other))
+                yield Violation(OVERTAKEN, text, evidence(waiter, entry.observation, other))
 
 
 def _may_have_joined(queue: Queue, item: Operation) -> bool:
@@ -245,12 +247,12 @@ def _may_have_joined(queue: Queue, item: Operation) -> bool:
     )
 
 
-def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[Place]:
+def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[QueueEntry]:
     """Yield the waiters that a reported queue length identifies unambiguously."""
     at = 0
     waiting: list[tuple[Operation, int]] = []
-    told: set[str] = set()
-    for item, count in sorted(queue.sights, key=lambda sight: sight[0].end):
+    identified: set[str] = set()
+    for item, count in sorted(queue.observations, key=lambda observation: observation[0].end):
         while at < len(queue.waits) and queue.waits[at].begin <= item.end:
             waiting.append((queue.waits[at], _may_wait_until(queue.waits[at])))
             at += 1
@@ -266,11 +268,11 @@ def _seen_in_queue(queue: Queue, clocks: Clocks) -> Iterator[Place]:
             continue
         for requests in by_holder.values():
             # With several requests of one holder, it is unknown which created the entry.
-            if len(requests) == 1 and requests[0].id not in told:
+            if len(requests) == 1 and requests[0].id not in identified:
                 waiter = requests[0]
-                told.add(waiter.id)
+                identified.add(waiter.id)
                 wait = float(waiter.arguments["wait"])
-                yield Place(waiter, item.end, clocks.surely_until(waiter.begin, wait), item)
+                yield QueueEntry(waiter, item.end, clocks.earliest_expiry(waiter.begin, wait), item)
 
 
 def _may_wait_until(item: Operation) -> int:
@@ -287,10 +289,10 @@ def _free_but_refused(history: History) -> Iterator[Violation]:
         free = not item.arguments.get("wait") and holders_of(item.answer) == []
         if free or item.answer.get("reason") == "queued":
             text = "an acquire was rejected in favour of a waiter, but the queue was empty"
-            yield Violation(NOBODY, text, shown(item))
+            yield Violation(NO_CAUSE, text, evidence(item))
 
 
-def _answered(history: History) -> Iterator[Violation]:
+def _waits_end(history: History) -> Iterator[Violation]:
     """Check that waits time out on time."""
     waits = [
         item
@@ -299,7 +301,7 @@ def _answered(history: History) -> Iterator[Violation]:
     ]
     if not waits:
         return
-    passing = cluster_time(history)
+    elapsed = cluster_time(history)
     nodes = {node: _served(history, node) for node in {item.node for item in waits}}
     paused = [window for window in windows(history) if window.kind == CALLER_PAUSED]
     for item in waits:
@@ -307,15 +309,15 @@ def _answered(history: History) -> Iterator[Violation]:
             continue
         wait = float(item.arguments["wait"])
         passed = min(
-            passing.between(item.begin, item.end), nodes[item.node].between(item.begin, item.end)
+            elapsed.between(item.begin, item.end), nodes[item.node].between(item.begin, item.end)
         )
-        if passed * (1 - SHARE) > wait + LATE:
-            said = item.slug or item.outcome
+        if passed * (1 - LOST_FRACTION) > wait + LATE:
+            outcome = item.slug or item.outcome
             text = (
-                f"a wait of {wait:g} s took {(item.end - item.begin) / 1e9:.1f} s ({said}), while"
+                f"a wait of {wait:g} s took {(item.end - item.begin) / 1e9:.1f} s ({outcome}) while"
                 f" {item.node} served other requests"
             )
-            yield Violation(NOT_ANSWERED, text, shown(item))
+            yield Violation(NOT_ANSWERED, text, evidence(item))
 
 
 def _took_too_long(item: Operation) -> bool:
@@ -324,9 +326,9 @@ def _took_too_long(item: Operation) -> bool:
     return item.end - item.begin > (float(item.arguments["wait"]) + LATE) * SECOND
 
 
-def _served(history: History, node: str) -> Passing:
+def _served(history: History, node: str) -> ElapsedTime:
     """Return the time during which a node's responses prove that it was up to date."""
-    return Passing(
+    return ElapsedTime(
         item
         for item in history.operations
         if item.ok

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from chaos.checkers.facts import PEEKS, READS
-from chaos.checkers.order import Seen, falls, repeats
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.facts import READS, STALE_READS
+from chaos.checkers.order import Observation, decreases, repeats
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 from raftcoord.errors import ERRORS
 
@@ -42,11 +42,11 @@ _WHEN = frozenset(("wait", "min_revision"))
 _to_json = msgspec.json.Encoder(order="deterministic").encode
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     yield from _revisions(history)
     yield from _reached(history)
     yield from _one_content(history)
-    yield from _same_in_the_end(history)
+    yield from _converged(history)
 
 
 def _evaluated(item: Operation) -> bool:
@@ -59,19 +59,19 @@ def _evaluated(item: Operation) -> bool:
 
 def _revisions(history: History) -> Iterator[Violation]:
     seen = [
-        Seen(item, item.revision, made=item.ok and appends(item))
+        Observation(item, item.revision, created=item.ok and appends(item))
         for item in history.operations
-        if item.revision is not None and item.kind not in PEEKS and _evaluated(item)
+        if item.revision is not None and item.kind not in STALE_READS and _evaluated(item)
     ]
-    for earlier, later in falls(seen):
+    for earlier, later in decreases(seen):
         text = (
             f"a response at revision {earlier.number} was followed by one at {later.number}, which"
             " began after it"
         )
-        yield Violation("revisions decrease", text, shown(earlier.operation, later.operation))
+        yield Violation("revisions decrease", text, evidence(earlier.operation, later.operation))
     for first, second in repeats(seen):
         text = f"two writes share revision {first.number}"
-        yield Violation("revision repeated", text, shown(first.operation, second.operation))
+        yield Violation("revision repeated", text, evidence(first.operation, second.operation))
 
 
 def _reached(history: History) -> Iterator[Violation]:
@@ -79,7 +79,7 @@ def _reached(history: History) -> Iterator[Violation]:
         wanted = item.arguments.get("min_revision")
         if wanted and item.ok and item.revision is not None and item.revision < wanted:
             text = f"revision {wanted} was required, but the response has {item.revision}"
-            yield Violation("revision not reached", text, shown(item))
+            yield Violation("revision not reached", text, evidence(item))
 
 
 def appends(item: Operation) -> bool:
@@ -94,27 +94,29 @@ def _one_content(history: History) -> Iterator[Violation]:
     for item in history.operations:
         if item.kind not in READS or not item.ok or item.revision is None:
             continue
-        content = _to_json(_steady(item.answer))
-        first, expected = contents.setdefault((_question(item), item.revision), (item, content))
+        content = _to_json(_without_volatile(item.answer))
+        first, expected = contents.setdefault((_query(item), item.revision), (item, content))
         if content != expected:
             text = f"{item.kind} has two different responses at revision {item.revision}"
-            yield Violation("two contents of a revision", text, shown(first, item))
+            yield Violation("two contents of a revision", text, evidence(first, item))
 
 
-def _question(item: Operation) -> bytes:
+def _query(item: Operation) -> bytes:
     arguments = {key: value for key, value in item.arguments.items() if key not in _WHEN}
-    return _to_json([PEEKS.get(item.kind, item.kind), arguments])
+    return _to_json([STALE_READS.get(item.kind, item.kind), arguments])
 
 
-def _steady(value: Any) -> Any:
+def _without_volatile(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _steady(inner) for key, inner in value.items() if key not in VOLATILE}
+        return {
+            key: _without_volatile(inner) for key, inner in value.items() if key not in VOLATILE
+        }
     if isinstance(value, list):
-        return [_steady(inner) for inner in value]
+        return [_without_volatile(inner) for inner in value]
     return value
 
 
-def _same_in_the_end(history: History) -> Iterator[Violation]:
+def _converged(history: History) -> Iterator[Violation]:
     """Check that all nodes served each final read at a common revision.
 
     `_one_content` checks that these responses are equal.
@@ -123,11 +125,11 @@ def _same_in_the_end(history: History) -> Iterator[Violation]:
     examples: dict[bytes, list[Operation]] = defaultdict(list)
     for item in history.operations:
         if item.client == FINAL and item.kind in READS:
-            question = _question(item)
-            examples[question].append(item)
+            query = _query(item)
+            examples[query].append(item)
             if item.ok and item.revision is not None:
-                answers[question][item.revision].add(item.node)
-    for question, asked in examples.items():
-        if not any(nodes >= set(history.nodes) for nodes in answers[question].values()):
-            text = f"not all nodes answered {asked[-1].kind} at the same revision in the end"
-            yield Violation("no convergence", text, shown(*asked[-3:]))
+                answers[query][item.revision].add(item.node)
+    for query, reads in examples.items():
+        if not any(nodes >= set(history.nodes) for nodes in answers[query].values()):
+            text = f"not all nodes answered {reads[-1].kind} at the same revision in the end"
+            yield Violation("no convergence", text, evidence(*reads[-3:]))

@@ -15,9 +15,9 @@ from chaos.checkers.facts import is_write
 from chaos.checkers.violation import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 
-PATIENCE = "patience"
+TIMEOUT_KEY = "patience"
 """Key in `History.run`: seconds within which the cluster must accept a write again."""
-DEFAULT_PATIENCE = 60.0
+DEFAULT_TIMEOUT = 60.0
 AFTERMATH = 5 * SECOND
 """Nanoseconds after a fault that are attributed to it, because delayed messages arrive then."""
 ENDS = {"begin": "end", "kill": "recovered"}
@@ -90,14 +90,14 @@ def recoveries(history: History) -> list[Recovery]:
 
 def windows(history: History) -> list[Window]:
     """Return the window of each fault, in order."""
-    writes, last, asked = _Writes(history), _last_moment(history), _last_asked(history)
+    writes, last, last_attempt = _Writes(history), _last_moment(history), _last_attempt(history)
     found = []
     begins = sorted(item.at for item in history.faults if item.what in ENDS)
     for begin, end in _pairs(history.faults):
         over = max(begin.at, last) if end is None else end.at
         # Time after the start of the next fault is attributed to that fault.
         following = next((at for at in begins if at > over), over + AFTERMATH)
-        until = min(over + AFTERMATH, following, max(asked, begin.at))
+        until = min(over + AFTERMATH, following, max(last_attempt, begin.at))
         kind = f"kill-{begin.role}" if begin.what == "kill" else begin.role
         window = Window(
             kind,
@@ -118,7 +118,7 @@ def _seconds(begin: int, end: int | None) -> float | None:
     return None if end is None else (end - begin) / SECOND
 
 
-def _last_asked(history: History) -> int:
+def _last_attempt(history: History) -> int:
     """Return the time of the last write attempt; a gap after the workload is no outage."""
     writes = [item for item in history.operations if is_write(item.kind)]
     return max(map(_moment, writes), default=_last_moment(history))
@@ -151,7 +151,7 @@ def _pairs(faults: Iterable[Fault]) -> Iterator[tuple[Fault, Fault | None]]:
         yield begin, ends.get(at)
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     """Check that the cluster accepts writes and its nodes return after every fault.
 
     The recovery timeout runs from the start of a fault that spares a majority, and otherwise from
@@ -167,8 +167,10 @@ def judge(history: History) -> Iterator[Violation]:
 
 def _not_in_time(history: History) -> Iterator[Violation]:
     writes = _Writes(history)
-    asked = max((item.begin for item in history.operations if is_write(item.kind)), default=0)
-    patience = float(history.run.get(PATIENCE, DEFAULT_PATIENCE))
+    last_attempt = max(
+        (item.begin for item in history.operations if is_write(item.kind)), default=0
+    )
+    timeout = float(history.run.get(TIMEOUT_KEY, DEFAULT_TIMEOUT))
     for begin, end in _pairs(history.faults):
         if begin.what != "begin":
             continue
@@ -177,10 +179,10 @@ def _not_in_time(history: History) -> Iterator[Violation]:
             continue
         since = begin if minority or end is None else end
         accepted = writes.next_after(since.at)
-        until = since.at + int(patience * SECOND)
-        if (accepted is None or accepted > until) and asked > until:
+        until = since.at + int(timeout * SECOND)
+        if (accepted is None or accepted > until) and last_attempt > until:
             text = (
-                f"no write was accepted within {patience:g} s of the {since.what} of"
+                f"no write was accepted within {timeout:g} s of the {since.what} of"
                 f" {begin.role}, which hit {', '.join(begin.nodes) or 'the links'}"
             )
             shown = (begin,) if end is None else (begin, end)

@@ -11,30 +11,30 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from chaos.checkers.facts import version_of
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
-_MAKE = frozenset(("ring.put", "ring.join"))
-_LOOK = frozenset(("ring.read", "ring.lookup"))
+_CREATES = frozenset(("ring.put", "ring.join"))
+_READS = frozenset(("ring.read", "ring.lookup"))
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check_recreated(history: History) -> Iterator[Violation]:
     """Check creation, deletion and settings of explicitly managed rings.
 
     A recreated ring continues above all versions of the deleted one, so an older version after a
     deletion is stale data.
     """
     rings: dict[str, list[Operation]] = defaultdict(list)
-    for item in history.of("ring.delete", "ring.leave", *_MAKE, *_LOOK):
+    for item in history.of("ring.delete", "ring.leave", *_CREATES, *_READS):
         rings[str(item.arguments["ring"])].append(item)
     for name, items in rings.items():
         if any(item.kind in ("ring.put", "ring.delete") for item in items):
-            yield from _gone(name, items)
-            yield from _there(name, items)
+            yield from _stays_deleted(name, items)
+            yield from _stays_created(name, items)
             yield from _settings(name, items)
 
 
-def _gone(name: str, items: list[Operation]) -> Iterator[Violation]:
+def _stays_deleted(name: str, items: list[Operation]) -> Iterator[Violation]:
     """Check that operations after a deletion only see higher versions."""
     deletes = [item for item in items if item.kind == "ring.delete" and item.ok]
     for delete in deletes:
@@ -43,28 +43,28 @@ def _gone(name: str, items: list[Operation]) -> Iterator[Violation]:
             version = version_of(item) if item.ok else None
             if item.begin > delete.end and version is not None and version <= last:
                 text = f"ring {name} was deleted at version {last}, and is seen at {version} later"
-                yield Violation("deleted ring seen", text, shown(delete, item))
+                yield Violation("deleted ring seen", text, evidence(delete, item))
                 break
 
 
-def _there(name: str, items: list[Operation]) -> Iterator[Violation]:
+def _stays_created(name: str, items: list[Operation]) -> Iterator[Violation]:
     """Check that a ring exists until it may have been deleted."""
-    deletes = [item for item in items if item.kind == "ring.delete" and item.sent]
+    deletes = [item for item in items if item.kind == "ring.delete" and item.may_have_run]
     missed = [item for item in items if item.slug == "unknown-ring"]
-    for made in items:
-        if made.kind not in _MAKE or not made.ok:
+    for created in items:
+        if created.kind not in _CREATES or not created.ok:
             continue
         for item in missed:
-            if item.begin <= made.end:
+            if item.begin <= created.end:
                 continue
             if not any(
                 delete is not item
                 and delete.begin < item.end
-                and (delete.outcome == "unknown" or delete.end > made.begin)
+                and (delete.outcome == "unknown" or delete.end > created.begin)
                 for delete in deletes
             ):
                 text = f"ring {name} was created and never deleted, but is missing"
-                yield Violation("ring lost", text, shown(made, item))
+                yield Violation("ring lost", text, evidence(created, item))
                 return
 
 
@@ -82,4 +82,4 @@ def _settings(name: str, items: list[Operation]) -> Iterator[Violation]:
         wanted, has = put.arguments.get("virtual_nodes"), item.answer.get("virtual_nodes")
         if wanted is not None and has != wanted:
             text = f"ring {name} has {has} virtual nodes instead of the requested {wanted}"
-            yield Violation("wrong ring settings", text, shown(put, item))
+            yield Violation("wrong ring settings", text, evidence(put, item))

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 
 from chaos.checkers.facts import ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
-from chaos.checkers.lives import Life, lost
-from chaos.checkers.order import Seen, falls, repeats
-from chaos.checkers.sessions import session_lives
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.lives import Lifetime, lost
+from chaos.checkers.order import Observation, decreases, repeats
+from chaos.checkers.sessions import session_lifetimes
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
 VIRTUAL_NODES = 128
@@ -42,7 +42,7 @@ class Changes:
     """
 
     claims: list[tuple[int, float | None, Operation]] = field(default_factory=list)
-    floating: list[tuple[Operation, float | None]] = field(default_factory=list)
+    unacked: list[tuple[Operation, float | None]] = field(default_factory=list)
     sessions: list[int] = field(default_factory=list)
 
 
@@ -53,9 +53,9 @@ class Ring:
     name: str
     changes: dict[str, Changes] = field(default_factory=dict)
     reads: list[tuple[Operation, int, Content]] = field(default_factory=list)
-    versions: list[Seen] = field(default_factory=list)
+    versions: list[Observation] = field(default_factory=list)
     lookups: list[tuple[Operation, int, list[str]]] = field(default_factory=list)
-    remade: bool = False
+    recreated: bool = False
 
 
 def rings_of(history: History) -> dict[str, Ring]:
@@ -65,10 +65,10 @@ def rings_of(history: History) -> dict[str, Ring]:
         ring = rings.setdefault(str(item.arguments["ring"]), Ring(str(item.arguments["ring"])))
         version = version_of(item) if item.ok else None
         if version is not None:
-            made = item.answer.get("changed") is True
-            ring.versions.append(Seen(item, version, made))
+            created = item.answer.get("changed") is True
+            ring.versions.append(Observation(item, version, created))
         if item.kind == "ring.delete":
-            ring.remade |= item.sent
+            ring.recreated |= item.may_have_run
         elif item.kind in ("ring.join", "ring.leave"):
             _changed(ring, item, version)
         elif version is not None and item.kind == "ring.read":
@@ -86,18 +86,18 @@ def _changed(ring: Ring, item: Operation, version: int | None) -> None:
     if version is not None:
         changes.claims.append((version, into, item))
     elif item.outcome == "unknown":
-        changes.floating.append((item, into))
+        changes.unacked.append((item, into))
     session = session_of(item)
-    if item.kind == "ring.join" and item.sent and session is not None:
+    if item.kind == "ring.join" and item.may_have_run and session is not None:
         changes.sessions.append(session)
 
 
-def judge(history: History) -> Iterator[Violation]:
-    sessions = session_lives(history)
+def check(history: History) -> Iterator[Violation]:
+    sessions = session_lifetimes(history)
     for ring in rings_of(history).values():
         yield from _versions(ring)
         yield from _one_content(ring)
-        if ring.remade:
+        if ring.recreated:
             continue
         yield from _changes_stay(ring)
         yield from _changes_once(ring)
@@ -107,11 +107,11 @@ def judge(history: History) -> Iterator[Violation]:
 def _versions(ring: Ring) -> Iterator[Violation]:
     for first, second in repeats(ring.versions):
         text = f"two changes of ring {ring.name} made version {first.number}"
-        yield Violation("version repeated", text, shown(first.operation, second.operation))
-    for earlier, later in falls(ring.versions):
-        if not (earlier.made and later.made and earlier.number == later.number):
+        yield Violation("version repeated", text, evidence(first.operation, second.operation))
+    for earlier, later in decreases(ring.versions):
+        if not (earlier.created and later.created and earlier.number == later.number):
             text = f"ring {ring.name} was at version {later.number} after {earlier.number}"
-            yield Violation("versions decrease", text, shown(earlier.operation, later.operation))
+            yield Violation("versions decrease", text, evidence(earlier.operation, later.operation))
 
 
 def _one_content(ring: Ring) -> Iterator[Violation]:
@@ -123,7 +123,7 @@ def _one_content(ring: Ring) -> Iterator[Violation]:
                 name for name in {*content, *expected} if content.get(name) != expected.get(name)
             )
             text = f"version {version} of ring {ring.name} has two contents: {', '.join(differ)}"
-            yield Violation("two contents of a version", text, shown(first, item))
+            yield Violation("two contents of a version", text, evidence(first, item))
     for item, version, members in ring.lookups:
         if version not in contents:
             continue
@@ -136,7 +136,7 @@ def _one_content(ring: Ring) -> Iterator[Violation]:
                 f"key {key} of ring {ring.name} belongs to {members} in version {version};"
                 f" its members imply {expected_members}"
             )
-            yield Violation("wrong lookup", text, shown(first, item))
+            yield Violation("wrong lookup", text, evidence(first, item))
 
 
 def _changes_stay(ring: Ring) -> Iterator[Violation]:
@@ -151,7 +151,7 @@ def _changes_stay(ring: Ring) -> Iterator[Violation]:
     )
     expected: Content = {}
     last: dict[str, Operation] = {}
-    told: set[str] = set()
+    reported: set[str] = set()
     at = 0
     for item, version, content in sorted(ring.reads, key=lambda read: read[1]):
         while at < len(claims) and claims[at][0] <= version:
@@ -170,8 +170,8 @@ def _changes_stay(ring: Ring) -> Iterator[Violation]:
             if changes is not None and shows is OUT and changes.sessions:
                 # The member left with its session and does not return by itself.
                 del expected[member]
-            elif member not in told and not _explained(changes, shows, item):
-                told.add(member)
+            elif member not in reported and not _explained(changes, shows, item):
+                reported.add(member)
                 yield _lost_change(ring, version, member, shows, should, last.get(member), item)
 
 
@@ -179,7 +179,7 @@ def _explained(changes: Changes | None, shows: float | None, item: Operation) ->
     """Return whether a change with an unknown outcome can explain the weight."""
     if changes is None:
         return False
-    return any(sent.begin <= item.end and shows == into for sent, into in changes.floating)
+    return any(sent.begin <= item.end and shows == into for sent, into in changes.unacked)
 
 
 def _lost_change(
@@ -193,31 +193,31 @@ def _lost_change(
 ) -> Violation:
     if member not in ring.changes:
         text = f"version {version} of ring {ring.name} has {member}, which never joined"
-        return Violation("member from nowhere", text, shown(item))
+        return Violation("member from nowhere", text, evidence(item))
     text = (
-        f"version {version} of ring {ring.name} shows {member} {_said(shows)}, it should be"
-        f" {_said(should)}"
+        f"version {version} of ring {ring.name} shows {member} {_describe(shows)}, it should be"
+        f" {_describe(should)}"
     )
-    return Violation("ring change lost", text, shown(claim, item))
+    return Violation("ring change lost", text, evidence(claim, item))
 
 
 def _changes_once(ring: Ring) -> Iterator[Violation]:
     """Check that a member's first join reports a change; otherwise it ran twice."""
     for member, changes in ring.changes.items():
-        requests = [item for _, _, item in changes.claims] + [item for item, _ in changes.floating]
+        requests = [item for _, _, item in changes.claims] + [item for item, _ in changes.unacked]
         for _, into, item in changes.claims:
             if into is OUT or item.answer.get("changed") is not False:
                 continue
             if not any(other is not item and other.begin <= item.end for other in requests):
                 text = f"{member} joined ring {ring.name} for the first time without changing it"
-                yield Violation("executed twice", text, shown(item))
+                yield Violation("executed twice", text, evidence(item))
 
 
-def _said(weight: float | None) -> str:
+def _describe(weight: float | None) -> str:
     return "outside" if weight is OUT else f"inside with weight {weight:g}"
 
 
-def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Violation]:
+def _with_their_session(ring: Ring, sessions: dict[int, Lifetime]) -> Iterator[Violation]:
     """Check that a member stays exactly as long as its session."""
     showing: dict[str, list[Operation]] = defaultdict(list)
     for item, _, content in ring.reads:
@@ -226,7 +226,7 @@ def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Viola
     begins = [item.begin for item, _, _ in ring.reads]
     for member, changes in ring.changes.items():
         joins = [claim for claim in changes.claims if claim[1] is not OUT]
-        if len(joins) != 1 or len(changes.sessions) != 1 or changes.floating:
+        if len(joins) != 1 or len(changes.sessions) != 1 or changes.unacked:
             continue
         session = sessions.get(changes.sessions[0])
         if session is None:
@@ -234,16 +234,16 @@ def _with_their_session(ring: Ring, sessions: dict[int, Life]) -> Iterator[Viola
         join = joins[0][2]
         leaves = [claim[2] for claim in changes.claims if claim[1] is OUT]
         alive = [join, *showing[member]]
-        life = Life(f"member {member} of ring {ring.name}", alive, leaves[:], leaves[:])
-        life.parent = session
+        lifetime = Lifetime(f"member {member} of ring {ring.name}", alive, leaves[:], leaves[:])
+        lifetime.parent = session
         # Closing removes members at once; after expiry they stay until collected.
-        life.gone += [item for item in session.gone if item.kind == "session.close" and item.ok]
-        first, behind = bisect_left(begins, life.first()), bisect_right(begins, life.last())
-        life.gone += [
+        lifetime.gone += [item for item in session.gone if item.kind == "session.close" and item.ok]
+        first, behind = bisect_left(begins, lifetime.first()), bisect_right(begins, lifetime.last())
+        lifetime.gone += [
             item for item, _, content in ring.reads[first:behind] if member not in content
         ]
-        for item in lost(life):
-            before, last = life.witness()
-            text = f"{life.name} did not last exactly as long as session {changes.sessions[0]}"
-            yield Violation("member not bound to its session", text, shown(before, item, last))
+        for item in lost(lifetime):
+            before, last = lifetime.witness()
+            text = f"{lifetime.name} did not last exactly as long as session {changes.sessions[0]}"
+            yield Violation("member not bound to its session", text, evidence(before, item, last))
             break

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from chaos.checkers.clocks import Clocks, clocks_of
-from chaos.checkers.lives import Life
-from chaos.checkers.order import Seen, falls, repeats
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.lives import Lifetime
+from chaos.checkers.order import Observation, decreases, repeats
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
 ALL = 10**9
@@ -33,19 +33,19 @@ class _Lock:
     name: str
     clocks: Clocks
     limit: int = ALL
-    lives: dict[int, Life] = field(default_factory=dict)
+    lifetimes: dict[int, Lifetime] = field(default_factory=dict)
     permits: dict[int, int] = field(default_factory=dict)
-    tokens: list[Seen] = field(default_factory=list)
+    tokens: list[Observation] = field(default_factory=list)
     reads: list[tuple[Operation, set[int]]] = field(default_factory=list)
 
-    def life(self, token: int) -> Life:
+    def lifetime(self, token: int) -> Lifetime:
         """Return the lifetime of a grant, creating it if needed."""
-        if token not in self.lives:
-            self.lives[token] = Life(f"lock {self.name}, token {token}", clocks=self.clocks)
-        return self.lives[token]
+        if token not in self.lifetimes:
+            self.lifetimes[token] = Lifetime(f"lock {self.name}, token {token}", clocks=self.clocks)
+        return self.lifetimes[token]
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     locks: dict[str, _Lock] = {}
     clocks = clocks_of(history)
 
@@ -71,24 +71,24 @@ def judge(history: History) -> Iterator[Violation]:
 
 
 def _acquire(lock: _Lock, item: Operation) -> None:
-    asked, answer = item.arguments, item.answer
-    lock.limit = int(asked.get("limit", ALL))
+    arguments, answer = item.arguments, item.answer
+    lock.limit = int(arguments.get("limit", ALL))
     if item.ok:
         token = int(answer["tokens"][lock.name] if "tokens" in answer else answer["token"])
-        alone = "limit" not in asked and asked.get("mode") != "shared"
-        lock.permits[token] = ALL if alone else int(asked.get("permits", 1))
-        lock.life(token).alive.append(item)
-        lock.life(token).leases.append((item, float(answer["expires_in"])))
+        exclusive = "limit" not in arguments and arguments.get("mode") != "shared"
+        lock.permits[token] = ALL if exclusive else int(arguments.get("permits", 1))
+        lock.lifetime(token).alive.append(item)
+        lock.lifetime(token).leases.append((item, float(answer["expires_in"])))
         if "count" not in answer:  # a reentrant acquire returns the same token
-            lock.tokens.append(Seen(item, token, made=True))
+            lock.tokens.append(Observation(item, token, created=True))
 
 
 def _release(lock: _Lock, item: Operation, token: int) -> None:
-    life = lock.life(token)
-    if item.sent and "count" not in item.answer:
-        life.enders.append(item)
+    lifetime = lock.lifetime(token)
+    if item.may_have_run and "count" not in item.answer:
+        lifetime.enders.append(item)
     if item.ok:
-        life.alive.append(item)
+        lifetime.alive.append(item)
 
 
 def _read(lock: _Lock, item: Operation) -> None:
@@ -96,25 +96,25 @@ def _read(lock: _Lock, item: Operation) -> None:
         tokens = {int(holder["token"]) for holder in item.answer["holders"]}
         lock.reads.append((item, tokens))
         for token in tokens:
-            lock.life(token).alive.append(item)
+            lock.lifetime(token).alive.append(item)
 
 
 def _force(lock: _Lock, item: Operation) -> None:
     """Record a forced release; if acknowledged, it ended only the tokens in its response."""
-    for token, life in lock.lives.items():
+    for token, lifetime in lock.lifetimes.items():
         if item.ok:
             ended = token in item.answer["tokens"]
         else:  # with an unknown outcome it may take effect at any time
-            ended = item.sent
+            ended = item.may_have_run
         if ended:
-            life.enders.append(item)
+            lifetime.enders.append(item)
 
 
 def _fits(lock: _Lock) -> Iterator[Violation]:
     """Check that the grants certainly held at any one time fit the capacity."""
     moments = []
     for token, permits in lock.permits.items():
-        first, last = lock.lives[token].first(), lock.lives[token].last()
+        first, last = lock.lifetimes[token].first(), lock.lifetimes[token].last()
         if first < last:
             moments += [(first, 1, token, permits), (last, 0, token, -permits)]
     taken, held = 0, dict[int, None]()
@@ -127,23 +127,27 @@ def _fits(lock: _Lock) -> Iterator[Violation]:
         if taken > lock.limit:
             names = ", ".join(map(str, held))
             text = f"lock {lock.name} was held beyond its capacity: tokens {names}"
-            seen = [lock.lives[one].witness()[0] for one in held]
-            yield Violation("capacity exceeded", text, shown(*seen))
+            seen = [lock.lifetimes[one].witness()[0] for one in held]
+            yield Violation("capacity exceeded", text, evidence(*seen))
 
 
 def _tokens(lock: _Lock) -> Iterator[Violation]:
     for first, second in repeats(lock.tokens):
         text = f"token {first.number} of lock {lock.name} was granted twice"
-        yield Violation("tokens", text, shown(first.operation, second.operation))
-    for earlier, later in falls(lock.tokens):
+        yield Violation("tokens", text, evidence(first.operation, second.operation))
+    for earlier, later in decreases(lock.tokens):
         text = f"lock {lock.name} granted token {later.number} after {earlier.number}"
-        yield Violation("tokens", text, shown(earlier.operation, later.operation))
+        yield Violation("tokens", text, evidence(earlier.operation, later.operation))
 
 
 def _not_lost(lock: _Lock) -> Iterator[Violation]:
     for item, tokens in lock.reads:
         for token in lock.permits:
-            life = lock.lives[token]
-            if token not in tokens and life.first() <= item.begin and item.end <= life.last():
-                text = f"{life.name} is missing from a read while it must have been held"
-                yield Violation("grant lost", text, shown(life.witness()[0], item))
+            lifetime = lock.lifetimes[token]
+            if (
+                token not in tokens
+                and lifetime.first() <= item.begin
+                and item.end <= lifetime.last()
+            ):
+                text = f"{lifetime.name} is missing from a read while it must have been held"
+                yield Violation("grant lost", text, evidence(lifetime.witness()[0], item))

@@ -10,18 +10,18 @@ from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
 
 from chaos.checkers.facts import (
-    TransactionSeen,
+    TransactionView,
     transaction_id,
-    transactions_seen,
+    transaction_views,
 )
-from chaos.checkers.once import once
-from chaos.checkers.order import Seen, falls, repeats
-from chaos.checkers.violation import Violation, first_of, shown
+from chaos.checkers.once import per_history
+from chaos.checkers.order import Observation, decreases, repeats
+from chaos.checkers.violation import Violation, evidence, first_of
 from chaos.history import History, Operation
 
 
 @dataclass(slots=True)
-class Asked:
+class TransactionOps:
     """Operations on one transaction.
 
     Args:
@@ -34,130 +34,136 @@ class Asked:
     votes: dict[str, list[tuple[Operation, str]]] = field(default_factory=dict)
     commits: list[Operation] = field(default_factory=list)
     acks: list[Operation] = field(default_factory=list)
-    seen: list[TransactionSeen] = field(default_factory=list)
+    seen: list[TransactionView] = field(default_factory=list)
 
-    def decided(self) -> list[TransactionSeen]:
+    def decided(self) -> list[TransactionView]:
         """Return the observations that include a decision."""
-        return [sight for sight in self.seen if sight.decision is not None]
+        return [observation for observation in self.seen if observation.decision is not None]
 
     def sent_votes(self, vote: str) -> dict[str, list[Operation]]:
         """Return each participant's requests with this vote that may have been executed."""
         found: dict[str, list[Operation]] = {}
         for name, requests in self.votes.items():
-            sent = [item for item, what in requests if what == vote and item.sent]
+            sent = [item for item, sent_vote in requests if sent_vote == vote and item.may_have_run]
             if sent:
                 found[name] = sent
         return found
 
 
-@once
-def transactions_of(history: History) -> dict[int, Asked]:
+@per_history
+def transactions_of(history: History) -> dict[int, TransactionOps]:
     """Group the transaction operations by id."""
-    found: dict[int, Asked] = {}
+    found: dict[int, TransactionOps] = {}
     for item in history.operations:
-        for sight in transactions_seen(item):
-            found.setdefault(sight.id, Asked(sight.id)).seen.append(sight)
+        for observation in transaction_views(item):
+            found.setdefault(observation.id, TransactionOps(observation.id)).seen.append(
+                observation
+            )
         number = transaction_id(item) if item.kind.startswith("transaction.") else None
         if number is None:
             continue
-        asked = found.setdefault(number, Asked(number))
+        txn = found.setdefault(number, TransactionOps(number))
         match item.kind:
             case "transaction.begin" if item.ok:
-                asked.begun = asked.begun or item
+                txn.begun = txn.begun or item
                 for name, vote in (item.arguments.get("votes") or {}).items():
-                    asked.votes.setdefault(str(name), []).append((item, str(vote)))
+                    txn.votes.setdefault(str(name), []).append((item, str(vote)))
             case "transaction.vote":
                 name, vote = str(item.arguments["participant"]), str(item.arguments["vote"])
-                asked.votes.setdefault(name, []).append((item, vote))
+                txn.votes.setdefault(name, []).append((item, vote))
             case "transaction.commit":
-                asked.commits.append(item)
+                txn.commits.append(item)
             case "transaction.ack":
-                asked.acks.append(item)
+                txn.acks.append(item)
     return found
 
 
-def judge(history: History) -> Iterator[Violation]:
+def check(history: History) -> Iterator[Violation]:
     begun = [
-        Seen(item, number, made=True)
+        Observation(item, number, created=True)
         for item in history.of("transaction.begin")
         if item.ok and (number := transaction_id(item)) is not None
     ]
     for first, second in repeats(begun):
         text = f"transaction id {first.number} was assigned twice"
-        yield Violation("transaction id repeated", text, shown(first.operation, second.operation))
-    for earlier, later in falls(begun):
+        yield Violation(
+            "transaction id repeated", text, evidence(first.operation, second.operation)
+        )
+    for earlier, later in decreases(begun):
         text = f"transaction id {later.number} was assigned after {earlier.number}"
-        yield Violation("transaction ids decrease", text, shown(earlier.operation, later.operation))
-    unheard = {
+        yield Violation(
+            "transaction ids decrease", text, evidence(earlier.operation, later.operation)
+        )
+    unacked = {
         (str(name), str(vote))
         for item in history.of("transaction.begin")
-        if item.sent and not item.ok
+        if item.may_have_run and not item.ok
         for name, vote in (item.arguments.get("votes") or {}).items()
     }
-    for asked in transactions_of(history).values():
-        yield from _one_decision(asked)
-        yield from _votes_kept(asked, frozenset() if asked.begun else unheard)
-        yield from _acks_kept(asked)
+    for txn in transactions_of(history).values():
+        yield from _one_decision(txn)
+        yield from _votes_kept(txn, frozenset() if txn.begun else unacked)
+        yield from _acks_kept(txn)
 
 
-def _one_decision(asked: Asked) -> Iterator[Violation]:
-    decided = sorted(asked.decided(), key=lambda sight: sight.operation.end)
+def _one_decision(txn: TransactionOps) -> Iterator[Violation]:
+    decided = sorted(txn.decided(), key=lambda observation: observation.operation.end)
     if not decided:
         return
     first = decided[0]
-    for sight in decided:
-        if sight.decision != first.decision:
-            text = f"transaction {asked.id} was decided {first.decision} and {sight.decision}"
-            yield Violation("two decisions", text, shown(first.operation, sight.operation))
+    for observation in decided:
+        if observation.decision != first.decision:
+            text = f"transaction {txn.id} was decided {first.decision} and {observation.decision}"
+            yield Violation("two decisions", text, evidence(first.operation, observation.operation))
             return
-    for sight in asked.seen:
-        if sight.state == "open" and first.operation.end < sight.operation.begin:
-            text = f"transaction {asked.id} was open again after its decision ({first.decision})"
-            yield Violation("decision lost", text, shown(first.operation, sight.operation))
+    for observation in txn.seen:
+        if observation.state == "open" and first.operation.end < observation.operation.begin:
+            text = f"transaction {txn.id} was open again after its decision ({first.decision})"
+            yield Violation("decision lost", text, evidence(first.operation, observation.operation))
             return
 
 
-def _votes_kept(asked: Asked, unheard: Set[tuple[str, str]]) -> Iterator[Violation]:
+def _votes_kept(txn: TransactionOps, unacked: Set[tuple[str, str]]) -> Iterator[Violation]:
     """Check votes. `unacked` holds those sent with a begin that never returned an id."""
-    for name, requests in asked.votes.items():
+    for name, requests in txn.votes.items():
         kept = [(item, vote) for item, vote in requests if item.ok]
         first = first_of(item for item, _ in kept)
         if len({vote for _, vote in kept}) > 1:
-            text = f"{name} voted commit and abort in transaction {asked.id}, both acknowledged"
-            yield Violation("vote changed", text, shown(*(item for item, _ in kept[:4])))
+            text = f"{name} voted commit and abort in transaction {txn.id}, both acknowledged"
+            yield Violation("vote changed", text, evidence(*(item for item, _ in kept[:4])))
         elif first is not None:
-            yield from _vote_seen(asked, name, kept[0][1], first)
-    for sight in asked.seen:
-        for name, vote in (sight.votes or {}).items():
-            requests = asked.votes.get(name, [])
+            yield from _vote_seen(txn, name, kept[0][1], first)
+    for observation in txn.seen:
+        for name, vote in (observation.votes or {}).items():
+            requests = txn.votes.get(name, [])
             given = any(
-                what == vote and item.sent and item.begin <= sight.operation.end
-                for item, what in requests
+                sent_vote == vote and item.may_have_run and item.begin <= observation.operation.end
+                for item, sent_vote in requests
             )
-            if vote is not None and not given and (name, vote) not in unheard:
-                text = f"{name} never voted {vote} in transaction {asked.id}, but is shown to have"
-                yield Violation("vote from nowhere", text, shown(sight.operation))
+            if vote is not None and not given and (name, vote) not in unacked:
+                text = f"{name} never voted {vote} in transaction {txn.id}, but is shown to have"
+                yield Violation("vote from nowhere", text, evidence(observation.operation))
 
 
-def _vote_seen(asked: Asked, name: str, vote: str, first: Operation) -> Iterator[Violation]:
-    for sight in asked.seen:
-        if sight.operation.begin <= first.end:
+def _vote_seen(txn: TransactionOps, name: str, vote: str, first: Operation) -> Iterator[Violation]:
+    for observation in txn.seen:
+        if observation.operation.begin <= first.end:
             continue
-        shows = (sight.votes or {}).get(name, vote)
-        if name in sight.missing or shows != vote:
-            text = f"transaction {asked.id} shows {name}'s vote as {shows}, {vote} was acknowledged"
-            if name in sight.missing:
-                text = f"transaction {asked.id} misses {name}'s vote, {vote} was acknowledged"
-            yield Violation("vote lost", text, shown(first, sight.operation))
+        shows = (observation.votes or {}).get(name, vote)
+        if name in observation.missing or shows != vote:
+            text = f"transaction {txn.id} shows {name}'s vote as {shows}, {vote} was acknowledged"
+            if name in observation.missing:
+                text = f"transaction {txn.id} misses {name}'s vote, {vote} was acknowledged"
+            yield Violation("vote lost", text, evidence(first, observation.operation))
             return
 
 
-def _acks_kept(asked: Asked) -> Iterator[Violation]:
-    for item in asked.acks:
+def _acks_kept(txn: TransactionOps) -> Iterator[Violation]:
+    for item in txn.acks:
         name = str(item.arguments["participant"])
-        for sight in asked.seen:
-            shows = sight.votes is not None and name not in sight.acked
-            if item.ok and shows and item.end < sight.operation.begin:
-                text = f"transaction {asked.id} lost the acknowledgement of {name}"
-                yield Violation("acknowledgement lost", text, shown(item, sight.operation))
+        for observation in txn.seen:
+            shows = observation.votes is not None and name not in observation.acked
+            if item.ok and shows and item.end < observation.operation.begin:
+                text = f"transaction {txn.id} lost the acknowledgement of {name}"
+                yield Violation("acknowledgement lost", text, evidence(item, observation.operation))
                 break

@@ -38,7 +38,7 @@ class Undecided:
     text: str
 
 
-def shown(*operations: Operation | None) -> tuple[Operation, ...]:
+def evidence(*operations: Operation | None) -> tuple[Operation, ...]:
     """Return the distinct operations in invocation order, skipping None."""
     there: dict[str, Operation] = {item.id: item for item in operations if item is not None}
     return tuple(sorted(there.values(), key=lambda item: item.begin))

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
 Change = tuple[str, str, str]
@@ -25,7 +25,7 @@ Change = tuple[str, str, str]
 
 
 @dataclass(frozen=True)
-class Heard:
+class WatchInterval:
     """Events that one watch received for the revisions after `since` up to `seen`."""
 
     operation: Operation
@@ -36,66 +36,66 @@ class Heard:
     changes: dict[int, tuple[Change, ...]]
 
 
-def judge(history: History) -> Iterator[Violation]:
-    heard = [_heard(item) for item in history.of("watch.listen") if "told" in item.answer]
-    for one in heard:
-        yield from _in_order(one)
-    yield from _all_the_same(heard)
-    yield from _grants(history, heard)
+def check(history: History) -> Iterator[Violation]:
+    intervals = [_interval(item) for item in history.of("watch.listen") if "told" in item.answer]
+    for interval in intervals:
+        yield from _in_order(interval)
+    yield from _all_the_same(intervals)
+    yield from _grants(history, intervals)
 
 
-def _heard(operation: Operation) -> Heard:
+def _interval(operation: Operation) -> WatchInterval:
     answer = operation.answer
-    told = [(item["revision"], item["events"]) for item in answer["told"]]
-    changes = {revision: tuple(map(_change, events)) for revision, events in told}
+    delivered = [(item["revision"], item["events"]) for item in answer["told"]]
+    changes = {revision: tuple(map(_change, events)) for revision, events in delivered}
     prefix = operation.arguments.get("prefix", "")
-    revisions = [revision for revision, _ in told]
-    return Heard(operation, prefix, answer["since"], answer["seen"], revisions, changes)
+    revisions = [revision for revision, _ in delivered]
+    return WatchInterval(operation, prefix, answer["since"], answer["seen"], revisions, changes)
 
 
 def _change(event: dict[str, Any]) -> Change:
     return event["kind"], event["path"], str(sorted(event["data"].items()))
 
 
-def _in_order(one: Heard) -> Iterator[Violation]:
-    asked = one.operation.arguments.get("since", 0)
-    steps = [one.since, *one.revisions]
+def _in_order(interval: WatchInterval) -> Iterator[Violation]:
+    requested = interval.operation.arguments.get("since", 0)
+    steps = [interval.since, *interval.revisions]
     grow = all(before < after for before, after in pairwise(steps))
     # A watch may report a later start than requested if it received the full state again.
-    if not grow or steps[-1] > one.seen or one.since < asked:
+    if not grow or steps[-1] > interval.seen or interval.since < requested:
         yield Violation(
             "watch events repeated or out of order",
-            f"a watch since {asked} delivered {steps} and ended at {one.seen}",
-            shown(one.operation),
+            f"a watch since {requested} delivered {steps} and ended at {interval.seen}",
+            evidence(interval.operation),
         )
 
 
-def _all_the_same(heard: list[Heard]) -> Iterator[Violation]:
+def _all_the_same(intervals: list[WatchInterval]) -> Iterator[Violation]:
     known: dict[int, dict[str, tuple[Change, ...]]] = defaultdict(dict)
     first: dict[tuple[int, str], Operation] = {}
-    for one in heard:
-        for revision, changes in one.changes.items():
+    for interval in intervals:
+        for revision, changes in interval.changes.items():
             for path in {change[1] for change in changes}:
                 of_path = tuple(change for change in changes if change[1] == path)
                 known[revision].setdefault(path, of_path)
-                first.setdefault((revision, path), one.operation)
+                first.setdefault((revision, path), interval.operation)
     revisions = sorted(known)
-    for one in heard:
-        start, end = bisect_right(revisions, one.since), bisect_right(revisions, one.seen)
+    for interval in intervals:
+        start, end = bisect_right(revisions, interval.since), bisect_right(revisions, interval.seen)
         for revision in revisions[start:end]:
             for path, changes in known[revision].items():
-                mine = one.changes.get(revision, ())
-                if path.startswith(one.prefix) and changes != tuple(
+                mine = interval.changes.get(revision, ())
+                if path.startswith(interval.prefix) and changes != tuple(
                     change for change in mine if change[1] == path
                 ):
                     yield Violation(
                         "watchers disagree",
                         f"{path} at revision {revision} differs between watchers",
-                        shown(first[revision, path], one.operation),
+                        evidence(first[revision, path], interval.operation),
                     )
 
 
-def _grants(history: History, heard: list[Heard]) -> Iterator[Violation]:
+def _grants(history: History, intervals: list[WatchInterval]) -> Iterator[Violation]:
     ended = sorted(
         (item.end, item.revision)
         for item in history.operations
@@ -110,17 +110,21 @@ def _grants(history: History, heard: list[Heard]) -> Iterator[Violation]:
             continue
         before = highest[bisect_left(times, item.begin)]
         path, token = f"locks/{item.arguments['name']}", f"('token', {item.answer['token']})"
-        for one in heard:
-            if not path.startswith(one.prefix) or one.since > before or one.seen < item.revision:
+        for interval in intervals:
+            if (
+                not path.startswith(interval.prefix)
+                or interval.since > before
+                or interval.seen < item.revision
+            ):
                 continue
-            told = sum(
+            delivered = sum(
                 change[:2] == ("lock.granted", path) and token in change[2]
-                for changes in one.changes.values()
+                for changes in interval.changes.values()
                 for change in changes
             )
-            if told != 1:
+            if delivered != 1:
                 yield Violation(
                     "grant not delivered exactly once",
-                    f"{path}, token {item.answer['token']}: delivered {told} times",
-                    shown(item, one.operation),
+                    f"{path}, token {item.answer['token']}: delivered {delivered} times",
+                    evidence(item, interval.operation),
                 )

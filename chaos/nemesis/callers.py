@@ -9,14 +9,14 @@ class KillClient(Fault):
     """Crash of a client with requests in flight; a new client replaces it."""
 
     name = "kill-client"
-    about = "SIGKILL to a client with requests in flight; its leases expire"
-    spans = ((0.0, 0.2),)
-    foreign = True
+    description = "SIGKILL to a client with requests in flight; its leases expire"
+    durations = ((0.0, 0.2),)
+    external = True
 
     def start(self) -> None:
-        client = self.random.choice(self.site.clients.working)
+        client = self.random.choice(self.context.clients.working)
         self.detail = client
-        self.site.clients.kill(client)
+        self.context.clients.kill(client)
 
     def stop(self) -> None:
         """Do nothing: the replacement is already running."""
@@ -26,13 +26,13 @@ class PauseClient(Fault):
     """Pause of a client, which may resume believing that it holds expired leases."""
 
     name = "pause-client"
-    about = "SIGSTOP to a client, for less or more than its leases last"
-    spans = ((0.5, 2.0), (4.0, 7.0))
-    foreign = True
+    description = "SIGSTOP to a client, for less or more than its leases last"
+    durations = ((0.5, 2.0), (4.0, 7.0))
+    external = True
 
     def start(self) -> None:
-        self.detail = self.random.choice(self.site.clients.working)
-        self.site.clients.pause(self.detail)
+        self.detail = self.random.choice(self.context.clients.working)
+        self.context.clients.pause(self.detail)
 
     def stop(self) -> None:
-        self.site.clients.resume(self.detail)
+        self.context.clients.resume(self.detail)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 
-from chaos.nemesis.faulty_nodes import FaultyFault, control_of
+from chaos.nemesis.faulty_nodes import WrappedNodeFault, control_of
 
 RATE = (0.004, 0.008)
 """Range of the drift; below the checkers' limit to leave a margin for rounding."""
@@ -19,12 +19,12 @@ WALL = 7 * 86_400.0
 """Maximum offset of a wall clock in seconds."""
 
 
-class FastClock(FaultyFault):
+class FastClock(WrappedNodeFault):
     """A monotonic clock that runs fast and keeps the gained offset afterwards."""
 
     name = "clock-fast"
-    about = "the clock of one node runs 0.4 to 0.8 % fast"
-    spans = ((0.5, 2.0), (2.0, 15.0))
+    description = "the clock of one node runs 0.4 to 0.8 % fast"
+    durations = ((0.5, 2.0), (2.0, 15.0))
     sign = 1
 
     def start(self) -> None:
@@ -42,11 +42,11 @@ class SlowClock(FastClock):
     """A monotonic clock that runs slow."""
 
     name = "clock-slow"
-    about = "the clock of one node runs 0.4 to 0.8 % slow"
+    description = "the clock of one node runs 0.4 to 0.8 % slow"
     sign = -1
 
 
-class ClockJump(FaultyFault):
+class ClockJump(WrappedNodeFault):
     """A forward jump of one node's monotonic clock.
 
     A follower must not start an election. On a leader, cluster time gains at most half a second
@@ -54,8 +54,8 @@ class ClockJump(FaultyFault):
     """
 
     name = "clock-jump"
-    about = "the clock of one node jumps ahead by up to 20 s"
-    spans = ((0.2, 1.0),)
+    description = "the clock of one node jumps ahead by up to 20 s"
+    durations = ((0.2, 1.0),)
 
     def start(self) -> None:
         self.choose(leader=0.5)
@@ -69,26 +69,26 @@ class ClockJump(FaultyFault):
         """Keep the offset: a monotonic clock has no defined zero."""
 
 
-class WallClock(FaultyFault):
+class WallClock(WrappedNodeFault):
     """A different wall clock offset of up to a week on each node."""
 
     name = "wall-clock"
-    about = "each node's wall clock is offset by up to a week"
-    spans = ((0.5, 2.0), (2.0, 10.0))
+    description = "each node's wall clock is offset by up to a week"
+    durations = ((0.5, 2.0), (2.0, 10.0))
 
     def start(self) -> None:
-        self.nodes = self.site.nodes.ids
-        said = []
+        self.nodes = self.context.nodes.ids
+        offsets = []
         for node in self.nodes:
             seconds = self.random.uniform(-WALL, WALL)
-            control_of(self.site, node).set_wall(seconds)
-            said.append(f"{seconds / 3600:+.0f} h")
-        self.detail = ", ".join(said)
+            control_of(self.context, node).set_wall(seconds)
+            offsets.append(f"{seconds / 3600:+.0f} h")
+        self.detail = ", ".join(offsets)
 
     def stop(self) -> None:
         """Reset the wall clocks, which is another jump."""
         for node in self.nodes:
-            control_of(self.site, node).set_wall(0.0)
+            control_of(self.context, node).set_wall(0.0)
 
 
 CLOCKS = (FastClock, SlowClock, ClockJump, WallClock)

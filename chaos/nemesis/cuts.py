@@ -12,21 +12,21 @@ CUT: tuple[Span, ...] = ((1.2, 2.5), (0.1, 0.8), (4.0, 7.0))
 
 
 class _Link(Fault):
-    linked = True
-    spans = CUT
+    uses_links = True
+    durations = CUT
 
     def start(self) -> None:
-        self.links.disturb(self, self.rules())
+        self.links.apply_rules(self, self.rules())
         self.at = time.monotonic_ns()
 
     def stop(self) -> None:
         """Remove the rules, which delivers any held data."""
-        self.links.calm(self)
+        self.links.heal(self)
 
     @property
     def links(self) -> Network:
-        assert self.site.links is not None, "the run does not control the network"
-        return self.site.links
+        assert self.context.links is not None, "the run does not control the network"
+        return self.context.links
 
     def rules(self) -> list[Rule]:
         """Return the rules to apply, and set `nodes`."""
@@ -41,8 +41,8 @@ class IsolateLeader(_Link):
     """Partition between the leader and all other nodes."""
 
     name = "isolate-leader"
-    about = "no link between the leader and the others"
-    takes = True
+    description = "no link between the leader and the others"
+    disables_node = True
 
     def rules(self) -> list[Rule]:
         self.nodes = (self.leader(),)
@@ -53,8 +53,8 @@ class IsolateFollower(_Link):
     """Partition of one follower, which cannot win an election and requests one on its return."""
 
     name = "isolate-follower"
-    about = "no link between a follower and the others"
-    takes = True
+    description = "no link between a follower and the others"
+    disables_node = True
 
     def rules(self) -> list[Rule]:
         self.nodes = (self.follower(),)
@@ -65,11 +65,11 @@ class Halves(_Link):
     """Partition into two random groups of nearly equal size."""
 
     name = "halves"
-    about = "partition into two random groups"
-    takes = True
+    description = "partition into two random groups"
+    disables_node = True
 
     def rules(self) -> list[Rule]:
-        nodes = list(self.site.nodes.ids)
+        nodes = list(self.context.nodes.ids)
         self.random.shuffle(nodes)
         one = set(nodes[: len(nodes) // 2])
         self.nodes = tuple(sorted(one))
@@ -81,7 +81,7 @@ class CutPair(_Link):
     """Cut between the leader and one follower; the other nodes reach both."""
 
     name = "cut-pair"
-    about = "no link between the leader and one follower; the others reach both"
+    description = "no link between the leader and one follower; the others reach both"
 
     def rules(self) -> list[Rule]:
         leader, follower = self.leader(), self.follower()
@@ -93,8 +93,8 @@ class MuteLeader(_Link):
     """One-way partition that blocks the leader's outgoing messages."""
 
     name = "mute-leader"
-    about = "one-way cut: nothing that the leader sends arrives"
-    takes = True
+    description = "one-way cut: nothing that the leader sends arrives"
+    disables_node = True
 
     def rules(self) -> list[Rule]:
         leader = self.leader()
@@ -106,8 +106,8 @@ class DeafLeader(_Link):
     """One-way partition that blocks the leader's incoming messages."""
 
     name = "deaf-leader"
-    about = "one-way cut: nothing arrives at the leader"
-    takes = True
+    description = "one-way cut: nothing arrives at the leader"
+    disables_node = True
 
     def rules(self) -> list[Rule]:
         leader = self.leader()
@@ -119,13 +119,13 @@ class SlowLinks(_Link):
     """Added latency on all links or on those of one node."""
 
     name = "slow-links"
-    about = "5 to 150 ms more on all links or one node's, with jitter"
-    proxied = True
-    spans = ((1.0, 2.0), (3.0, 8.0))
+    description = "5 to 150 ms more on all links or one node's, with jitter"
+    needs_proxy = True
+    durations = ((1.0, 2.0), (3.0, 8.0))
 
     def rules(self) -> list[Rule]:
         delay = self.random.uniform(0.005, 0.15)
-        hit = [self.anyone()] if self.random.random() < 0.5 else []
+        hit = [self.random_node()] if self.random.random() < 0.5 else []
         self.nodes = tuple(hit or self.links.nodes)
         self.detail = f"{delay * 1000:.0f} ms"
         return [Rule(*pair, delay=delay, jitter=delay) for pair in self.links.pairs(*hit)]
@@ -135,9 +135,9 @@ class LossyLinks(_Link):
     """Loss with retransmission and occasional resets, at a different rate on each link."""
 
     name = "lossy-links"
-    about = "data lost and retransmitted after 0.2 s or more; occasional resets"
-    proxied = True
-    spans = ((1.0, 2.0), (3.0, 8.0))
+    description = "data lost and retransmitted after 0.2 s or more; occasional resets"
+    needs_proxy = True
+    durations = ((1.0, 2.0), (3.0, 8.0))
 
     def rules(self) -> list[Rule]:
         self.nodes = self.links.nodes
@@ -152,9 +152,9 @@ class ReconnectStorm(_Link):
     """Repeated resets of all peer connections."""
 
     name = "reconnect-storm"
-    about = "all connections between the nodes reset every 30 to 300 ms"
-    proxied = True
-    spans = ((1.0, 2.0), (2.0, 5.0))
+    description = "all connections between the nodes reset every 30 to 300 ms"
+    needs_proxy = True
+    durations = ((1.0, 2.0), (2.0, 5.0))
 
     def rules(self) -> list[Rule]:
         """Return one rule per pair, since a reset affects both directions."""

@@ -1,7 +1,7 @@
 """The base class of faults and the interfaces that they act on.
 
-`start` injects a fault and `stop` heals it. Both may wait only through `testbed.wait` and
-`testbed.sleep`, so that the runner keeps monitoring clients and nodes. All randomness derives from
+`start` injects a fault and `stop` heals it. Both may wait only through `context.wait` and
+`context.sleep`, so that the runner keeps monitoring clients and nodes. All randomness derives from
 `pick`, a number in the schedule step.
 
 `chaos.nemesis.table` lists all faults.
@@ -41,7 +41,7 @@ class Waiting(Protocol):
     def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
         """Wait until `reached()`. Raises NotReached with the message `what` on timeout."""
 
-    def rest(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         """Sleep while monitoring the nodes."""
 
 
@@ -50,17 +50,17 @@ class Network(Protocol):
 
     nodes: tuple[str, ...]
 
-    def disturb(self, who: object, rules: Iterable[Rule]) -> object:
+    def apply_rules(self, owner: object, rules: Iterable[Rule]) -> object:
         """Apply rules until `heal(owner)` is called. Raises CannotInject."""
 
-    def calm(self, who: object) -> object:
+    def heal(self, owner: object) -> object:
         """Remove the owner's rules. Raises CannotInject."""
 
     def pairs(self, *nodes: str) -> list[tuple[str, str]]:
         """Return the directed links that touch these nodes, or all links if none are given."""
 
 
-class Crowd(Protocol):
+class ClientControl(Protocol):
     """Control over the run's client processes, by name."""
 
     @property
@@ -78,7 +78,7 @@ class Crowd(Protocol):
 
 
 @dataclass
-class Site:
+class FaultContext:
     """Everything that faults act on.
 
     Args:
@@ -90,7 +90,7 @@ class Site:
 
     folder: Path
     members: Members
-    clients: Crowd
+    clients: ClientControl
     waiting: Waiting
     own: Nodes | None = None
     links: Network | None = None
@@ -105,9 +105,9 @@ class Site:
         """See `Waiting.wait`."""
         self.waiting.wait(reached, what, seconds)
 
-    def rest(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         """See `Waiting.sleep`."""
-        self.waiting.rest(seconds)
+        self.waiting.sleep(seconds)
 
     def leader(self) -> str:
         """Wait for a leader and return it. Raises NotReached."""
@@ -123,8 +123,8 @@ class Site:
 
     def until_ready(self, *nodes: str) -> None:
         """Wait until these nodes (by default all) are ready. Raises NotReached."""
-        asked = nodes or self.members.ids
-        self.wait(lambda: self.members.ready(*asked), f"{', '.join(asked)}: not ready")
+        selected = nodes or self.members.ids
+        self.wait(lambda: self.members.ready(*selected), f"{', '.join(selected)}: not ready")
 
 
 class Fault(ABC):
@@ -138,7 +138,7 @@ class Fault(ABC):
         disables_node: it makes a node unavailable; two such faults never overlap.
         exclusive: it waits for the cluster itself, so no other fault may overlap it.
         durations: ranges of its duration in seconds; its first occurrence uses the first.
-        uses_links: it acts on `testbed.links`.
+        uses_links: it acts on `context.links`.
         needs_proxy: it needs the link proxy; dropping packets is not enough.
         external: it can be used with an external cluster.
         events: names of its start and end events in the history.
@@ -152,20 +152,20 @@ class Fault(ABC):
     """
 
     name: ClassVar[str]
-    about: ClassVar[str]
+    description: ClassVar[str]
     needs: ClassVar[Needs] = "nothing"
     default: ClassVar[bool] = True
-    takes: ClassVar[bool] = False
-    alone: ClassVar[bool] = False
-    spans: ClassVar[tuple[Span, ...]] = ((0.3, 1.5),)
-    linked: ClassVar[bool] = False
-    proxied: ClassVar[bool] = False
-    foreign: ClassVar[bool] = False
-    words: ClassVar[tuple[str, str]] = ("begin", "end")
+    disables_node: ClassVar[bool] = False
+    exclusive: ClassVar[bool] = False
+    durations: ClassVar[tuple[Span, ...]] = ((0.3, 1.5),)
+    uses_links: ClassVar[bool] = False
+    needs_proxy: ClassVar[bool] = False
+    external: ClassVar[bool] = False
+    events: ClassVar[tuple[str, str]] = ("begin", "end")
     role: ClassVar[str] = ""
 
-    def __init__(self, site: Site, pick: float) -> None:
-        self.site = site
+    def __init__(self, context: FaultContext, pick: float) -> None:
+        self.context = context
         self.pick = pick
         self.random = Random(f"{self.name}/{pick}")
         self.nodes: tuple[str, ...] = ()
@@ -173,19 +173,19 @@ class Fault(ABC):
         self.at: int | None = None
 
     @classmethod
-    def missing(cls) -> str | None:
+    def unsupported_reason(cls) -> str | None:
         """Return why this machine cannot inject the fault, or None if it can."""
         if cls.needs != "nothing" and os.geteuid() != 0:
             return "it needs root"
         return None
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
+    def prepare(cls, context: FaultContext) -> None:
         """Set up once before the nodes first start, if the run includes this fault."""
         return
 
     @classmethod
-    def clear(cls, site: Site) -> None:
+    def clear(cls, context: FaultContext) -> None:
         """Undo `prepare` after all nodes have stopped, however the run ended."""
         return
 
@@ -197,7 +197,7 @@ class Fault(ABC):
     def stop(self) -> None:
         """Heal the fault so that the cluster can recover. Raises NotReached or CannotInject."""
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Clean up instead of `stop` if the run ends during the fault.
 
         Most faults need nothing here, because they end with the run's processes and files.
@@ -206,14 +206,14 @@ class Fault(ABC):
 
     def leader(self) -> str:
         """Wait for a leader and return it."""
-        return self.site.leader()
+        return self.context.leader()
 
     def follower(self) -> str:
         """Return the follower selected by `pick`."""
         leader = self.leader()
-        others = [node for node in self.site.members.ids if node != leader]
+        others = [node for node in self.context.members.ids if node != leader]
         return others[min(int(self.pick * len(others)), len(others) - 1)]
 
-    def anyone(self) -> str:
+    def random_node(self) -> str:
         """Return a random node."""
-        return self.random.choice(self.site.members.ids)
+        return self.random.choice(self.context.members.ids)

@@ -19,11 +19,11 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
-from chaos.nemesis.faulty_control import Control, place_of
+from chaos.nemesis.faulty_control import Control, file_kind
 from chaos.nemesis.unsynced import UnsyncedChanges
 from raftcoord.consensus.environment import RealDisk, RealEnvironment, RealFile
 
-LOOK = 0.005
+POLL_INTERVAL = 0.005
 """Seconds between polls of the control during a delayed sync."""
 
 
@@ -40,7 +40,7 @@ class FaultyFile(RealFile):
         super().__init__(path, create)
         self._control = control
         self._unsynced = unsynced
-        self._place = place_of(path)
+        self._kind = file_kind(path)
         self._at = 0
 
     def write(self, data: bytes) -> None:
@@ -69,10 +69,10 @@ class FaultyFile(RealFile):
         data = super().read(offset, size)
         if not self._control.armed:
             return data
-        number = self._control.read_error(self._place)
+        number = self._control.read_error(self._kind)
         if number:
             raise _error(number, "reads fail")
-        return self._control.flipped(self._place, data)
+        return self._control.flipped(self._kind, data)
 
     def allocate(self, size: int) -> None:
         if self._control.armed:
@@ -86,7 +86,7 @@ class FaultyFile(RealFile):
 
     def sync(self) -> None:
         if self._control.armed:
-            hold_up(self._control, self._place)
+            inject_sync_fault(self._control, self._kind)
         super().sync()
         if self._unsynced is not None:
             self._unsynced.file_synced(self._fd)
@@ -97,17 +97,17 @@ class FaultyFile(RealFile):
         return self._unsynced.writing(self._fd, begin, end, durable=durable)
 
     def _grow(self, size: int) -> None:
-        if not self._control.take_room(size - self.size()):
+        if not self._control.take_space(size - self.size()):
             raise _error(errno.ENOSPC, "the disk is full")
 
 
-def hold_up(control: Control, place: int) -> None:
+def inject_sync_fault(control: Control, kind: int) -> None:
     """Delay a sync or raise OSError, as set in the control."""
     begun = time.monotonic()
-    delay = control.sync_delay(place)
+    delay = control.sync_delay(kind)
     while control.armed and time.monotonic() - begun < delay:
-        time.sleep(min(LOOK, delay))
-    number = control.sync_error(place)
+        time.sleep(min(POLL_INTERVAL, delay))
+    number = control.sync_error(kind)
     if number:
         raise _error(number, "syncs fail")
 
@@ -134,7 +134,7 @@ class FaultyDisk(RealDisk):
 
     def sync_dir(self, path: str) -> None:
         if self._control.armed:
-            hold_up(self._control, place_of(path))
+            inject_sync_fault(self._control, file_kind(path))
         super().sync_dir(path)
         if log := self._undo_log(path):
             log.folder_synced(path)
@@ -147,7 +147,7 @@ class FaultyDisk(RealDisk):
         return log.changing_name(path) if log else nullcontext()
 
 
-class FaultyEdges(RealEnvironment):
+class FaultyEnvironment(RealEnvironment):
     """The real environment with a faulty disk and clock."""
 
     def __init__(self, control: Control, unsynced: UnsyncedChanges | None = None) -> None:
@@ -162,10 +162,10 @@ class FaultyEdges(RealEnvironment):
     def monotonic(self) -> float:
         now = time.monotonic()
         if self._fields.clock != self._known:
-            self._turn(now)
+            self._apply_settings(now)
         return self._shown + (now - self._true) * self._rate
 
-    def _turn(self, now: float) -> None:
+    def _apply_settings(self, now: float) -> None:
         """Apply new clock settings from the current reading on, keeping the clock monotonic."""
         fields = self._fields
         self._shown += (now - self._true) * self._rate
@@ -176,7 +176,7 @@ class FaultyEdges(RealEnvironment):
             self._shown += fields.jump
 
 
-def bend_wall_clock(control: Control) -> None:
+def skew_wall_clock(control: Control) -> None:
     """Offset this interpreter's wall clock as set in the control.
 
     This affects `time.time`, `time.time_ns`, `time.gmtime` and `time.localtime`. `datetime.now` and
@@ -216,7 +216,7 @@ def main(argv: Sequence[str]) -> int:
         control = Control(options.control)
     except (OSError, ValueError) as error:
         parser.error(str(error))
-    bend_wall_clock(control)
+    skew_wall_clock(control)
 
     # Import after patching, so that `from time import time` gets the skewed clock.
     from raftcoord import cli
@@ -225,7 +225,7 @@ def main(argv: Sequence[str]) -> int:
     unsynced = UnsyncedChanges(options.track_unsynced) if options.track_unsynced else None
     names = vars(process)
     assert names["RealEnvironment"] is RealEnvironment, "cannot replace the node's environment"
-    names["RealEnvironment"] = lambda: FaultyEdges(control, unsynced)
+    names["RealEnvironment"] = lambda: FaultyEnvironment(control, unsynced)
     cli.main(list(argv[border + 1 :]), prog_name="raftcoord")
     return 0
 

@@ -35,7 +35,7 @@ class _Fields(ctypes.Structure):
         ("read_errno", ctypes.c_int32),
         ("flip_times", ctypes.c_int32),
         ("flip_seed", ctypes.c_uint32),
-        ("room", ctypes.c_int64),
+        ("space", ctypes.c_int64),
         ("clock", ctypes.c_uint32),
         ("jumps", ctypes.c_uint32),
         ("rate", ctypes.c_double),
@@ -44,7 +44,7 @@ class _Fields(ctypes.Structure):
     )
 
 
-def place_of(path: str) -> int:
+def file_kind(path: str) -> int:
     """Classify a path as JOURNAL, SNAPSHOTS or OTHER."""
     name = os.path.basename(path)
     if name.startswith("journal"):
@@ -111,9 +111,9 @@ class Control:
         self.fields.flip_times = times
         self.fields.armed = 1
 
-    def limit_room(self, room: int) -> None:
+    def limit_space(self, space: int) -> None:
         """Fail with ENOSPC once files have grown by `space` bytes in total."""
-        self.fields.room = room
+        self.fields.space = space
         self.fields.armed = 1
 
     def clear(self) -> None:
@@ -125,7 +125,7 @@ class Control:
         fields.sync_errno = fields.sync_times = fields.stalled = fields.read_errno = 0
         fields.flip_times = 0
         fields.sync_delay = 0.0
-        fields.room = UNLIMITED
+        fields.space = UNLIMITED
 
     def set_rate(self, rate: float) -> None:
         """Set the speed of the monotonic clock; 1 is normal."""
@@ -154,38 +154,38 @@ class Control:
         """Number of operations affected since the last `clear`."""
         return int(self.fields.hits)
 
-    def sync_error(self, place: int) -> int:
+    def sync_error(self, kind: int) -> int:
         """Return the errno with which a sync fails now, or 0."""
         fields = self.fields
-        if not fields.sync_errno or not fields.where & place or not fields.sync_times:
+        if not fields.sync_errno or not fields.where & kind or not fields.sync_times:
             return 0
         if fields.sync_times > 0:
             fields.sync_times -= 1
         fields.hits += 1
         return int(fields.sync_errno)
 
-    def sync_delay(self, place: int) -> float:
+    def sync_delay(self, kind: int) -> float:
         """Return the delay of a sync in seconds; infinite if stalled."""
         fields = self.fields
-        if not fields.where & place:
+        if not fields.where & kind:
             return 0.0
         delay = float("inf") if fields.stalled else float(fields.sync_delay)
         fields.hits += delay > 0
         return delay
 
-    def read_error(self, place: int) -> int:
+    def read_error(self, kind: int) -> int:
         """Return the errno with which a read fails, or 0."""
         fields = self.fields
-        if not fields.read_errno or not fields.where & place:
+        if not fields.read_errno or not fields.where & kind:
             return 0
         fields.hits += 1
         return int(fields.read_errno)
 
-    def flipped(self, place: int, data: bytes) -> bytes:
+    def flipped(self, kind: int, data: bytes) -> bytes:
         """Return `data`, with one bit flipped if that fault is set."""
         fields = self.fields
         written = len(data.rstrip(b"\0"))
-        if not fields.flip_times or not fields.where & place or not written:
+        if not fields.flip_times or not fields.where & kind or not written:
             return data
         if fields.flip_times > 0:
             fields.flip_times -= 1
@@ -195,13 +195,13 @@ class Control:
         changed[bit // 8] ^= 1 << bit % 8
         return bytes(changed)
 
-    def take_room(self, count: int) -> bool:
+    def take_space(self, count: int) -> bool:
         """Consume `count` bytes of free space; return False if there is not enough."""
         fields = self.fields
-        if fields.room == UNLIMITED or count <= 0:
+        if fields.space == UNLIMITED or count <= 0:
             return True
-        if fields.room < count:
+        if fields.space < count:
             fields.hits += 1
             return False
-        fields.room -= count
+        fields.space -= count
         return True

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import ClassVar
 
-from chaos.nemesis.fault import CannotInject, Fault, NotReached, Site
+from chaos.nemesis.fault import CannotInject, Fault, FaultContext, NotReached
 from chaos.nemesis.faulty_control import Control
 from cluster.member import last_line
 from cluster.up import PROGRAM
@@ -18,13 +18,13 @@ PRODUCT = ["-m", "raftcoord"]
 """Last arguments of a command that runs raftcoord itself."""
 
 
-def wrap(site: Site) -> None:
+def wrap(context: FaultContext) -> None:
     """Make all nodes start under the wrapper, each with its own control file.
 
     Raises CannotInject if the nodes run a program other than raftcoord.
     """
-    for node, launch in site.nodes.launch.items():
-        file = _file(site, node)
+    for node, launch in context.nodes.launch.items():
+        file = _file(context, node)
         if file.exists():
             continue
         if launch.program[-2:] != PRODUCT:
@@ -36,13 +36,13 @@ def wrap(site: Site) -> None:
         launch.program = [*launch.program[:-2], *words]
 
 
-def control_of(site: Site, node: str) -> Control:
+def control_of(context: FaultContext, node: str) -> Control:
     """Return the control of a wrapped node."""
-    return _opened(_file(site, node))
+    return _opened(_file(context, node))
 
 
-def _file(site: Site, node: str) -> Path:
-    return site.folder / "faulty" / node
+def _file(context: FaultContext, node: str) -> Path:
+    return context.folder / "faulty" / node
 
 
 @cache
@@ -50,9 +50,9 @@ def _opened(file: Path) -> Control:
     return Control(file)
 
 
-def add_flags(site: Site, **flags: int) -> None:
+def add_flags(context: FaultContext, **flags: int) -> None:
     """Add `serve` flags to all nodes, unless already present."""
-    for launch in site.nodes.launch.values():
+    for launch in context.nodes.launch.values():
         for name, value in flags.items():
             flag = f"--{name.replace('_', '-')}"
             if flag not in launch.flags:
@@ -67,18 +67,18 @@ def other_program() -> str | None:
     return f"{PROGRAM} names a program other than raftcoord"
 
 
-class FaultyFault(Fault):
+class WrappedNodeFault(Fault):
     """A disk or clock fault of a wrapped node. `fatal` is true if it makes the node exit."""
 
-    ends: ClassVar[bool] = False
+    fatal: ClassVar[bool] = False
 
     @classmethod
-    def missing(cls) -> str | None:
+    def unsupported_reason(cls) -> str | None:
         return other_program()
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
-        wrap(site)
+    def prepare(cls, context: FaultContext) -> None:
+        wrap(context)
 
     @property
     def node(self) -> str:
@@ -88,20 +88,20 @@ class FaultyFault(Fault):
     @property
     def control(self) -> Control:
         """The affected node's control."""
-        return control_of(self.site, self.node)
+        return control_of(self.context, self.node)
 
     def stop(self) -> None:
         """Clear the fault and restart the node if the fault made it exit."""
         if not self.nodes:
             return  # never started
         self.control.clear()
-        if self.ends and not self.site.nodes.running(self.node):
-            self.site.nodes.start(self.node)
+        if self.fatal and not self.context.nodes.running(self.node):
+            self.context.nodes.start(self.node)
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Clear the fault, because a node with a stalled disk cannot shut down."""
         for node in self.nodes:
-            control_of(self.site, node).clear()
+            control_of(self.context, node).clear()
 
     def choose(self, *, leader: float) -> str:
         """Select the target: the leader with probability `leader`, otherwise a follower."""
@@ -110,13 +110,13 @@ class FaultyFault(Fault):
         self.at = time.monotonic_ns()
         return node
 
-    def until_ended(self, *reasons: str) -> None:
+    def wait_for_exit(self, *reasons: str) -> None:
         """Wait for the node to exit with one of `reasons` in its last log line.
 
         Raises NotReached otherwise.
         """
         node = self.node
-        self.site.wait(lambda: not self.site.nodes.running(node), f"{node} did not exit")
-        said = last_line(self.site.nodes.place(node).log)
-        if not any(reason in said for reason in reasons):
-            raise NotReached(f"{node} exited for an unexpected reason: {said}")
+        self.context.wait(lambda: not self.context.nodes.running(node), f"{node} did not exit")
+        message = last_line(self.context.nodes.place(node).log)
+        if not any(reason in message for reason in reasons):
+            raise NotReached(f"{node} exited for an unexpected reason: {message}")

@@ -8,16 +8,16 @@ from chaos.nemesis.fault import Fault
 class _Kill(Fault):
     """SIGKILL, followed by a restart from the data on disk."""
 
-    takes = True
-    spans = ((0.05, 1.0),)
-    words = ("kill", "start")
+    disables_node = True
+    durations = ((0.05, 1.0),)
+    events = ("kill", "start")
 
     def start(self) -> None:
         self.nodes = self.victims()
-        self.at = self.site.nodes.kill(*self.nodes)
+        self.at = self.context.nodes.kill(*self.nodes)
 
     def stop(self) -> None:
-        self.site.nodes.start(*self.nodes)
+        self.context.nodes.start(*self.nodes)
 
     def victims(self) -> tuple[str, ...]:
         """Return the nodes to kill."""
@@ -27,7 +27,7 @@ class _Kill(Fault):
 class KillLeader(_Kill):
     name = "kill-leader"
     role = "leader"
-    about = "SIGKILL to the leader, then restart"
+    description = "SIGKILL to the leader, then restart"
 
     def victims(self) -> tuple[str, ...]:
         return (self.leader(),)
@@ -36,7 +36,7 @@ class KillLeader(_Kill):
 class KillFollower(_Kill):
     name = "kill-follower"
     role = "follower"
-    about = "SIGKILL to a follower, then restart"
+    description = "SIGKILL to a follower, then restart"
 
     def victims(self) -> tuple[str, ...]:
         return (self.follower(),)
@@ -45,32 +45,32 @@ class KillFollower(_Kill):
 class KillAll(_Kill):
     name = "kill-all"
     role = "all"
-    about = "SIGKILL to all nodes at once, then restart"
+    description = "SIGKILL to all nodes at once, then restart"
 
     def victims(self) -> tuple[str, ...]:
         """Return all nodes, once there is a leader."""
         self.leader()
-        return self.site.nodes.ids
+        return self.context.nodes.ids
 
 
 class RollingRestart(Fault):
     """Clean restart of each node in turn, waiting for the previous one to be ready."""
 
     name = "rolling-restart"
-    about = "every node stopped cleanly and started, one by one"
-    takes = alone = True
-    spans = ((0.0, 0.3),)
+    description = "every node stopped cleanly and started, one by one"
+    disables_node = exclusive = True
+    durations = ((0.0, 0.3),)
 
     def start(self) -> None:
         """Restart the followers first, as an operator would; the timeout applies per node."""
         leader = self.leader()
-        others = [node for node in self.site.nodes.ids if node != leader]
+        others = [node for node in self.context.nodes.ids if node != leader]
         self.random.shuffle(others)
         self.nodes = (*others, leader)
         for node in self.nodes:
-            self.site.nodes.stop(node)
-            self.site.nodes.start(node)
-            self.site.until_ready(node)
+            self.context.nodes.stop(node)
+            self.context.nodes.start(node)
+            self.context.until_ready(node)
 
     def stop(self) -> None:
         """Do nothing: all nodes are running again."""
@@ -80,21 +80,21 @@ class WipedNode(Fault):
     """Loss of a node's data. The node rejoins as documented: empty, as a learner."""
 
     name = "wiped-node"
-    about = "a node killed and its data removed; it rejoins empty, and votes again"
-    takes = alone = True
-    spans = ((0.1, 1.0),)
+    description = "a node killed and its data removed; it rejoins empty, and votes again"
+    disables_node = exclusive = True
+    durations = ((0.1, 1.0),)
 
     def start(self) -> None:
         node = self.leader() if self.random.random() < 0.3 else self.follower()
         self.nodes = (node,)
-        self.at = self.site.nodes.kill(node)
-        self.site.nodes.set_aside(node)
+        self.at = self.context.nodes.kill(node)
+        self.context.nodes.wipe(node)
 
     def stop(self) -> None:
         """Start the node with --join and wait until it is a voter."""
         (node,) = self.nodes
-        self.site.leader()
-        self.site.nodes.start(node)
-        self.site.wait(
-            lambda: self.site.nodes.note_joined(node), f"{node} did not become a voter again"
+        self.context.leader()
+        self.context.nodes.start(node)
+        self.context.wait(
+            lambda: self.context.nodes.note_joined(node), f"{node} did not become a voter again"
         )

@@ -12,12 +12,12 @@ from pathlib import Path
 import msgspec
 
 from chaos.nemesis import proxy
-from chaos.nemesis.proxy import Change, Table
+from chaos.nemesis.proxy import Change, ProxyConfig
 from chaos.nemesis.relay import Counters, Rule
 from cluster.environment import ROOT
 from cluster.member import last_line
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """Response timeout of the proxy in seconds."""
 Pair = tuple[str, str]
 
@@ -26,7 +26,7 @@ class LinksFailed(Exception):
     """Raised when the proxy has exited or does not respond; this is not a violation."""
 
 
-class Links:
+class ProxiedLinks:
     """The proxy process and the rules of all active faults.
 
     Args:
@@ -40,13 +40,13 @@ class Links:
         ports: Mapping[str, tuple[int, int]],
         log: Path,
         seed: str = "",
-        words: Mapping[str, str] = {},
+        markers: Mapping[str, str] = {},
     ) -> None:
         self.nodes = tuple(ports)
-        self._table = Table(dict(ports), seed, dict(words))
+        self._config = ProxyConfig(dict(ports), seed, dict(markers))
         self._log = log
         self._process: subprocess.Popen[bytes] | None = None
-        self._asked: dict[object, tuple[Rule, ...]] = {}
+        self._rules_by_owner: dict[object, tuple[Rule, ...]] = {}
 
     def start(self) -> None:
         """Start the proxy and wait until it listens. Raises OSError or LinksFailed."""
@@ -59,7 +59,7 @@ class Links:
                 stderr=out,
                 start_new_session=True,
             )
-        self._say(self._table)
+        self._send(self._config)
 
     def stop(self) -> None:
         process, self._process = self._process, None
@@ -70,7 +70,7 @@ class Links:
             with contextlib.suppress(OSError):
                 stream.close()
         try:
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -80,47 +80,47 @@ class Links:
         if self._process is not None and self._process.returncode is None:
             self._process.kill()
 
-    def disturb(self, who: object, rules: Iterable[Rule]) -> Counters:
+    def apply_rules(self, owner: object, rules: Iterable[Rule]) -> Counters:
         """Apply rules until `heal(owner)` is called. Rules of different owners add up."""
-        self._asked[who] = tuple(rules)
-        return self._put()
+        self._rules_by_owner[owner] = tuple(rules)
+        return self._update()
 
-    def calm(self, who: object) -> Counters:
+    def heal(self, owner: object) -> Counters:
         """Remove the owner's rules."""
-        self._asked.pop(who, None)
-        return self._put()
+        self._rules_by_owner.pop(owner, None)
+        return self._update()
 
     def reset(self, pairs: Iterable[Pair]) -> Counters:
         """Reset all connections between these pairs, once."""
-        return self._put(tuple(pairs))
+        return self._update(tuple(pairs))
 
     def counters(self) -> Counters:
         """Return the traffic counters."""
-        return self._put()
+        return self._update()
 
     def pairs(self, *nodes: str) -> list[Pair]:
         """Return the directed links that touch these nodes, or all links if none are given."""
         both = itertools.permutations(self.nodes, 2)
         return [pair for pair in both if not nodes or set(pair) & set(nodes)]
 
-    def _put(self, broken: tuple[Pair, ...] = ()) -> Counters:
+    def _update(self, broken: tuple[Pair, ...] = ()) -> Counters:
         together: dict[Pair, Rule] = {}
-        for rule in itertools.chain.from_iterable(self._asked.values()):
+        for rule in itertools.chain.from_iterable(self._rules_by_owner.values()):
             pair = (rule.source, rule.target)
-            together[pair] = _both(together[pair], rule) if pair in together else rule
-        return self._say(Change(tuple(together.values()), broken))
+            together[pair] = _combine(together[pair], rule) if pair in together else rule
+        return self._send(Change(tuple(together.values()), broken))
 
-    def _say(self, said: Table | Change) -> Counters:
+    def _send(self, message: ProxyConfig | Change) -> Counters:
         process = self._process
         if process is None:
             raise LinksFailed("the link proxy is not running")
         assert process.stdin is not None
         assert process.stdout is not None
         try:
-            process.stdin.write(msgspec.json.encode(said) + b"\n")
+            process.stdin.write(msgspec.json.encode(message) + b"\n")
             process.stdin.flush()
-            heard = bool(select.select([process.stdout], [], [], PATIENCE)[0])
-            answer = process.stdout.readline() if heard else b""
+            readable = bool(select.select([process.stdout], [], [], TIMEOUT)[0])
+            answer = process.stdout.readline() if readable else b""
         except OSError:
             answer = b""
         if not answer:
@@ -128,7 +128,7 @@ class Links:
         return msgspec.json.decode(answer, type=Counters)
 
 
-def _both(one: Rule, other: Rule) -> Rule:
+def _combine(one: Rule, other: Rule) -> Rule:
     storms = [rule.storm for rule in (one, other) if rule.storm]
     return Rule(
         one.source,

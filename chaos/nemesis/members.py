@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 
 
 @dataclass(frozen=True)
-class Said:
+class MemberStatus:
     """Selected fields of /v1/status."""
 
     role: str
@@ -29,8 +29,8 @@ class Members:
         connect: connection options.
     """
 
-    def __init__(self, addresses: Mapping[str, str], door: Door = OPEN) -> None:
-        self.door = door
+    def __init__(self, addresses: Mapping[str, str], connect: ConnectOptions = PLAINTEXT) -> None:
+        self.connect = connect
         self.addresses = dict(addresses)
 
     @property
@@ -38,11 +38,11 @@ class Members:
         """The node ids, in order."""
         return tuple(self.addresses)
 
-    def said(self, node: str, timeout: float = 1.0) -> Said | None:
+    def status(self, node: str, timeout: float = 1.0) -> MemberStatus | None:
         """Return the node's status, or None if it does not respond."""
-        status = status_of(self.addresses[node], timeout, self.door)
+        status = status_of(self.addresses[node], timeout, self.connect)
         try:
-            return Said(
+            return MemberStatus(
                 str(status["role"]),
                 int(status["term"]),
                 int(status["revision"]),
@@ -53,23 +53,23 @@ class Members:
 
     def ready(self, *nodes: str) -> bool:
         """Return whether these nodes (by default all) are ready."""
-        said = (self.said(node) for node in nodes or self.ids)
-        return all(what is not None and what.ready for what in said)
+        status = (self.status(node) for node in nodes or self.ids)
+        return all(each is not None and each.ready for each in status)
 
     def leader(self) -> str | None:
         """Return the ready leader with the highest term, if any."""
-        said = {node: self.said(node) for node in self.ids}
+        status = {node: self.status(node) for node in self.ids}
         leading = [
-            (what.term, node)
-            for node, what in said.items()
-            if what is not None and what.role == "leader" and what.ready
+            (each.term, node)
+            for node, each in status.items()
+            if each is not None and each.role == "leader" and each.ready
         ]
         return max(leading)[1] if leading else None
 
 
-def status_of(address: str, timeout: float, door: Door = OPEN) -> dict[str, Any]:
+def status_of(address: str, timeout: float, connect: ConnectOptions = PLAINTEXT) -> dict[str, Any]:
     """Return the body of /v1/status at "host:port", or an empty dict on failure."""
-    connection = door.connection(address, timeout)
+    connection = connect.connection(address, timeout)
     try:
         connection.request("GET", "/v1/status")
         answer = json.loads(connection.getresponse().read())

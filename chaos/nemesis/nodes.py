@@ -14,14 +14,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 from chaos.nemesis.members import Members
 from cluster.environment import ROOT
 from cluster.folder import DataFolder
 from cluster.places import NodePlace
 from cluster.processes import spawn
 
-STOP_PATIENCE = 10.0
+STOP_TIMEOUT = 10.0
 
 
 @dataclass
@@ -78,12 +78,12 @@ class Nodes(Members):
         folder: DataFolder,
         program: list[str],
         addresses: Mapping[str, str] | None = None,
-        door: Door = OPEN,
+        connect: ConnectOptions = PLAINTEXT,
     ) -> None:
         self._folder = folder
         self._places = {place.id: place for place in folder.nodes()}
         own = {node: place.http for node, place in self._places.items()}
-        super().__init__(addresses or own, door)
+        super().__init__(addresses or own, connect)
         self.launch = {node: Launch(list(program)) for node in self._places}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._may_end: set[str] = set()
@@ -140,7 +140,7 @@ class Nodes(Members):
             if node in self._processes and self._processes[node].poll() is None:
                 self._processes[node].send_signal(signal.SIGCONT)
 
-    def expect_end(self, *nodes: str) -> None:
+    def expect_exit(self, *nodes: str) -> None:
         """Allow these nodes to exit until their next start."""
         self._may_end.update(nodes)
 
@@ -157,25 +157,25 @@ class Nodes(Members):
             if code is not None and node not in self._may_end
         }
 
-    def stop(self, *nodes: str, patience: float = STOP_PATIENCE) -> None:
+    def stop(self, *nodes: str, timeout: float = STOP_TIMEOUT) -> None:
         """Stop these nodes (by default all), killing any left after `timeout` seconds."""
-        asked = nodes or tuple(self._processes)
+        selected = nodes or tuple(self._processes)
         processes = {
             node: process
             for node, process in self._processes.items()
-            if node in asked and process.poll() is None
+            if node in selected and process.poll() is None
         }
         for process in processes.values():
             process.send_signal(signal.SIGTERM)
             # A paused process handles SIGTERM only after it resumes.
             process.send_signal(signal.SIGCONT)
-        until = time.monotonic() + patience
+        until = time.monotonic() + timeout
         for process in processes.values():
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(max(0.01, until - time.monotonic()))
-        self.kill(*asked)
+        self.kill(*selected)
 
-    def set_aside(self, node: str) -> None:
+    def wipe(self, node: str) -> None:
         """Delete a stopped node's data, so that it next starts with `serve --join`."""
         aside = self._folder.begin_rejoin(self.place(node))
         if aside is not None:
@@ -183,8 +183,8 @@ class Nodes(Members):
 
     def note_joined(self, node: str) -> bool:
         """Return whether a wiped node is a voter again; if so, later starts omit --join."""
-        said = self.said(node)
-        if said is None or not said.ready or said.role not in ("leader", "follower"):
+        status = self.status(node)
+        if status is None or not status.ready or status.role not in ("leader", "follower"):
             return False
         self._folder.note_joined(self.place(node))
         return True

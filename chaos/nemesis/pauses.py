@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from chaos.nemesis.fault import Fault, Span
 
-BLINK: Span = (0.05, 0.4)
+BRIEF: Span = (0.05, 0.4)
 """Shorter than an election timeout (0.5 to 1 s)."""
 ELECTION: Span = (1.2, 2.5)
 """Longer than an election timeout, so another node becomes leader."""
@@ -16,16 +16,16 @@ LEASES: Span = (5.0, 7.0)
 
 
 class _Pause(Fault):
-    takes = True
-    spans: ClassVar[tuple[Span, ...]] = (ELECTION, BLINK, LEASES)
+    disables_node = True
+    durations: ClassVar[tuple[Span, ...]] = (ELECTION, BRIEF, LEASES)
 
     def start(self) -> None:
         self.nodes = self.victims()
-        self.site.nodes.pause(*self.nodes)
+        self.context.nodes.pause(*self.nodes)
         self.at = time.monotonic_ns()
 
     def stop(self) -> None:
-        self.site.nodes.resume(*self.nodes)
+        self.context.nodes.resume(*self.nodes)
 
     def victims(self) -> tuple[str, ...]:
         """Return the nodes to pause."""
@@ -36,7 +36,7 @@ class PauseLeader(_Pause):
     """Pause of the leader, which resumes believing that it still leads."""
 
     name = "pause-leader"
-    about = "SIGSTOP to the leader, for less or more than an election timeout, or than leases"
+    description = "SIGSTOP to the leader, for less or more than an election timeout, or than leases"
 
     def victims(self) -> tuple[str, ...]:
         return (self.leader(),)
@@ -44,7 +44,7 @@ class PauseLeader(_Pause):
 
 class PauseFollower(_Pause):
     name = "pause-follower"
-    about = "SIGSTOP to a follower, for the same durations as pause-leader"
+    description = "SIGSTOP to a follower, for the same durations as pause-leader"
 
     def victims(self) -> tuple[str, ...]:
         return (self.follower(),)
@@ -54,10 +54,10 @@ class PauseAll(_Pause):
     """Pause of all nodes, which also stops cluster time."""
 
     name = "pause-all"
-    about = "SIGSTOP to all nodes"
-    spans = (BLINK, ELECTION)
+    description = "SIGSTOP to all nodes"
+    durations = (BRIEF, ELECTION)
 
     def victims(self) -> tuple[str, ...]:
         """Return all nodes, once there is a leader."""
         self.leader()
-        return self.site.nodes.ids
+        return self.context.nodes.ids

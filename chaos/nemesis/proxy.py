@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from chaos.nemesis.relay import Counters, Link, Rule, Rules
-from chaos.nemesis.sockets import who_calls
+from chaos.nemesis.sockets import identify_peer
 from raftcoord.consensus.transport.handshake import Hello, Refused
 
 HOST = "127.0.0.1"
@@ -32,7 +32,7 @@ TLS = b"\x16"
 """First byte of a TLS connection: a handshake record (RFC 8446, §5.1)."""
 
 
-class Table(Struct, frozen=True):
+class ProxyConfig(Struct, frozen=True):
     """Configuration of the proxy.
 
     Args:
@@ -42,7 +42,7 @@ class Table(Struct, frozen=True):
 
     nodes: dict[str, tuple[int, int]]
     seed: str = ""
-    words: dict[str, str] = {}
+    markers: dict[str, str] = {}
 
 
 class Change(Struct, frozen=True):
@@ -57,13 +57,13 @@ class Change(Struct, frozen=True):
     broken: tuple[tuple[str, str], ...] = ()
 
 
-class Caller(asyncio.Protocol):
+class Incoming(asyncio.Protocol):
     """A connection from a node not yet identified; a `Link` then takes over."""
 
     def __init__(self, proxy: Proxy, target: str) -> None:
         self._proxy = proxy
         self._target = target
-        self._said = b""
+        self._received = b""
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -71,14 +71,14 @@ class Caller(asyncio.Protocol):
         self._transport = transport
 
     def data_received(self, data: bytes) -> None:
-        self._said += data
+        self._received += data
         transport = self._transport
         assert transport is not None
-        if self._said[:1] == TLS:
-            source = self._proxy.who_calls(transport)
-        elif len(self._said) >= HELLO:
+        if self._received[:1] == TLS:
+            source = self._proxy.identify_peer(transport)
+        elif len(self._received) >= HELLO:
             try:
-                source = Hello.unpack(self._said[:HELLO]).node
+                source = Hello.unpack(self._received[:HELLO]).node
             except Refused:
                 source = None
         else:
@@ -86,35 +86,35 @@ class Caller(asyncio.Protocol):
         if source is None:
             transport.abort()
         else:
-            self._proxy.link(transport, source, self._target, self._said)
+            self._proxy.link(transport, source, self._target, self._received)
 
 
 class Proxy:
     """All links of a cluster."""
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
-        self._rules = Rules(table.seed)
+    def __init__(self, config: ProxyConfig) -> None:
+        self._config = config
+        self._rules = Rules(config.seed)
         self._links: set[Link] = set()
         self._storms: dict[Rule, asyncio.TimerHandle] = {}
 
     async def listen(self) -> None:
         """Listen on the peer ports of all nodes. Raises OSError."""
         loop = asyncio.get_running_loop()
-        for node, (port, _) in self._table.nodes.items():
-            await loop.create_server(lambda node=node: Caller(self, node), HOST, port)  # type: ignore[misc]
+        for node, (port, _) in self._config.nodes.items():
+            await loop.create_server(lambda node=node: Incoming(self, node), HOST, port)  # type: ignore[misc]
 
-    def who_calls(self, transport: asyncio.Transport) -> str | None:
+    def identify_peer(self, transport: asyncio.Transport) -> str | None:
         """Return the node at the other end, or None if its process has exited."""
         port = transport.get_extra_info("peername")[1]
-        return who_calls(port, transport.get_extra_info("sockname")[1], self._table.words)
+        return identify_peer(port, transport.get_extra_info("sockname")[1], self._config.markers)
 
-    def link(self, transport: asyncio.Transport, source: str, target: str, said: bytes) -> None:
+    def link(self, transport: asyncio.Transport, source: str, target: str, received: bytes) -> None:
         """Start relaying an identified connection."""
-        port = self._table.nodes[target][1]
+        port = self._config.nodes[target][1]
         link = Link(self._rules, source, target, (HOST, port), self._links.discard)
         self._links.add(link)
-        link.begin(transport, said)
+        link.begin(transport, received)
 
     def change(self, change: Change) -> Counters:
         """Replace the rules."""
@@ -147,15 +147,15 @@ async def serve() -> None:
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    proxy = Proxy(msgspec.json.decode(await reader.readline(), type=Table))
+    proxy = Proxy(msgspec.json.decode(await reader.readline(), type=ProxyConfig))
     await proxy.listen()
-    _answer(Counters())
+    _respond(Counters())
     decoder = msgspec.json.Decoder(Change)
     while line := await reader.readline():
-        _answer(proxy.change(decoder.decode(line)))
+        _respond(proxy.change(decoder.decode(line)))
 
 
-def _answer(counters: Counters) -> None:
+def _respond(counters: Counters) -> None:
     sys.stdout.buffer.write(msgspec.json.encode(counters) + b"\n")
     sys.stdout.buffer.flush()
 

@@ -15,7 +15,7 @@ LIMIT = 1 << 20
 """Bytes buffered per direction before the proxy stops reading."""
 RETRANSMISSION = 0.2
 """Initial retransmission timeout in seconds (the minimum of Linux TCP); doubles on each loss."""
-GIVEN_UP = 2.0
+MAX_RETRANSMISSION = 2.0
 """Retransmission timeout at which losses stop; more would amount to a partition."""
 _RESET = struct.pack("ii", 1, 0)
 
@@ -47,9 +47,9 @@ class Counters(Struct):
 
     connections: int = 0
     resets: int = 0
-    pieces: int = 0
+    chunks: int = 0
     bytes: int = 0
-    hurt: int = 0
+    affected: int = 0
 
 
 class Rules:
@@ -110,11 +110,11 @@ class Side(asyncio.Protocol):
         self.transport.abort()
 
 
-class Way:
+class Direction:
     """Queued data of one direction of a link."""
 
     def __init__(self, rules: Rules, source: str, target: str) -> None:
-        self.pieces: deque[tuple[float, bytes]] = deque()
+        self.chunks: deque[tuple[float, bytes]] = deque()
         self.timer: asyncio.TimerHandle | None = None
         self.waiting = 0
         self.source, self.target = source, target
@@ -129,23 +129,23 @@ class Way:
         rule, due = self.rule(), now
         if rule is not None:
             random = self._rules.random
-            self._rules.counters.hurt += 1
+            self._rules.counters.affected += 1
             if rule.reset and random.random() < rule.reset:
                 return False
             due += rule.delay + random.random() * rule.jitter
             pause = RETRANSMISSION
-            while pause < GIVEN_UP and random.random() < rule.loss:
+            while pause < MAX_RETRANSMISSION and random.random() < rule.loss:
                 due, pause = due + pause, 2 * pause
         self._last = max(self._last, due)
-        self.pieces.append((self._last, data))
+        self.chunks.append((self._last, data))
         self.waiting += len(data)
         return True
 
     def take(self, now: float) -> bytes:
         """Remove and return the data due for delivery."""
         due = []
-        while self.pieces and self.pieces[0][0] <= now:
-            due.append(self.pieces.popleft()[1])
+        while self.chunks and self.chunks[0][0] <= now:
+            due.append(self.chunks.popleft()[1])
         data = due[0] if len(due) == 1 else b"".join(due)
         self.waiting -= len(data)
         return data
@@ -175,37 +175,37 @@ class Link:
         self._address = address
         self._ended = ended
         self._caller, self._called = Side(self), Side(self)
-        self._there = Way(rules, source, target)
-        self._back = Way(rules, target, source)
+        self._there = Direction(rules, source, target)
+        self._back = Direction(rules, target, source)
         self._calling: asyncio.Task[None] | None = None
 
-    def begin(self, transport: asyncio.Transport, said: bytes) -> None:
+    def begin(self, transport: asyncio.Transport, received: bytes) -> None:
         """Take over the incoming connection and the data received so far."""
         self._rules.counters.connections += 1
         self._caller.transport = transport
         transport.set_protocol(self._caller)
-        self.feed(self._caller, said)
+        self.feed(self._caller, received)
 
     def feed(self, side: Side, data: bytes) -> None:
         """Handle data received from one side."""
         counters = self._rules.counters
-        counters.pieces += 1
+        counters.chunks += 1
         counters.bytes += len(data)
-        way, other = self._way(side)
-        if not way.pieces and way.rule() is None and other.transport is not None:
+        direction, other = self._direction(side)
+        if not direction.chunks and direction.rule() is None and other.transport is not None:
             if not other.gone:
                 other.transport.write(data)
             return
-        if not way.add(data, asyncio.get_running_loop().time()):
+        if not direction.add(data, asyncio.get_running_loop().time()):
             self.reset()
             return
-        self._flow(side, way, other)
+        self._flow(side, direction, other)
 
     def pump(self) -> None:
         """Deliver all data that the rules allow."""
         if not self.over:
             for side in (self._caller, self._called):
-                self._flow(side, *self._way(side))
+                self._flow(side, *self._direction(side))
 
     def reset(self) -> None:
         """Reset both connections."""
@@ -213,33 +213,35 @@ class Link:
             self._rules.counters.resets += 1
             self._finish()
 
-    def _way(self, side: Side) -> tuple[Way, Side]:
+    def _direction(self, side: Side) -> tuple[Direction, Side]:
         if side is self._caller:
             return self._there, self._called
         return self._back, self._caller
 
-    def _flow(self, side: Side, way: Way, other: Side) -> None:
+    def _flow(self, side: Side, direction: Direction, other: Side) -> None:
         if self.over:
             return
-        rule = way.rule()
-        if way.timer is not None:
-            way.timer.cancel()
-            way.timer = None
+        rule = direction.rule()
+        if direction.timer is not None:
+            direction.timer.cancel()
+            direction.timer = None
         if other.gone:
-            way.pieces.clear()
-            way.waiting = 0
+            direction.chunks.clear()
+            direction.waiting = 0
         held = rule is not None and rule.hold
-        if not held and way.pieces and other.transport is None:
+        if not held and direction.chunks and other.transport is None:
             self._call()
-        elif not held and way.pieces:
+        elif not held and direction.chunks:
             loop = asyncio.get_running_loop()
             assert other.transport is not None
-            other.transport.write(way.take(loop.time()))
-            if way.pieces:
-                way.timer = loop.call_at(way.pieces[0][0], self._flow, side, way, other)
-        _hold_back(side, way, other)
+            other.transport.write(direction.take(loop.time()))
+            if direction.chunks:
+                direction.timer = loop.call_at(
+                    direction.chunks[0][0], self._flow, side, direction, other
+                )
+        _hold_back(side, direction, other)
         # A close is subject to the same rule as data and arrives after it.
-        if side.gone and not held and not way.pieces:
+        if side.gone and not held and not direction.chunks:
             self._finish(gently=True)
 
     def _call(self) -> None:
@@ -257,9 +259,9 @@ class Link:
         if self.over:
             return
         self.over = True
-        for way in (self._there, self._back):
-            if way.timer is not None:
-                way.timer.cancel()
+        for direction in (self._there, self._back):
+            if direction.timer is not None:
+                direction.timer.cancel()
         for side in (self._caller, self._called):
             if side.transport is None:
                 continue
@@ -270,11 +272,11 @@ class Link:
         self._ended(self)
 
 
-def _hold_back(side: Side, way: Way, other: Side) -> None:
+def _hold_back(side: Side, direction: Direction, other: Side) -> None:
     """Stop reading from one side while too much is queued for the other."""
     if side.transport is None or side.gone:
         return
-    if way.waiting >= LIMIT or other.congested:
+    if direction.waiting >= LIMIT or other.congested:
         side.transport.pause_reading()
-    elif way.waiting < LIMIT // 2:
+    elif direction.waiting < LIMIT // 2:
         side.transport.resume_reading()

@@ -55,13 +55,18 @@ def draw(seed: int, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
     first = list(kinds)
     random.shuffle(first)
     for name in first:
-        yield _step(random, name, kinds[name].spans[0])
+        yield _step(random, name, kinds[name].durations[0])
     before, overlapped = kinds[first[-1]], False
     while True:
         name = random.choice(list(kinds))
         kind = kinds[name]
-        step = _step(random, name, random.choice(kind.spans))
-        apart = overlapped or kind.alone or before.alone or (kind.takes and before.takes)
+        step = _step(random, name, random.choice(kind.durations))
+        apart = (
+            overlapped
+            or kind.exclusive
+            or before.exclusive
+            or (kind.disables_node and before.disables_node)
+        )
         overlapped = random.random() < OVERLAPS and not apart
         yield msgspec.structs.replace(step, overlaps=overlapped)
         before = kind
@@ -73,7 +78,7 @@ def _kills(random: Random, kinds: Mapping[str, type[Fault]]) -> Iterator[Step]:
     while True:
         number += 1
         name = "kill-all" if number % ALL_EVERY == 0 else random.choice(others)
-        yield _step(random, name, kinds[name].spans[0])
+        yield _step(random, name, kinds[name].durations[0])
 
 
 def _step(random: Random, name: str, span: Span) -> Step:
@@ -99,7 +104,7 @@ def _problem(step: Step, before: list[Step], known: Mapping[str, type[Fault]]) -
     kind = known.get(step.fault)
     if kind is None:
         return f"unknown fault `{step.fault}`; choose from {', '.join(known)}"
-    if (reason := kind.missing()) is not None:
+    if (reason := kind.unsupported_reason()) is not None:
         return f"`{step.fault}` is not supported here: {reason}"
     for field in ("before", "lasts"):
         if not 0 <= getattr(step, field) <= LONGEST:

@@ -14,7 +14,7 @@ _LOCAL, _REMOTE, _INODE = 1, 2, 9
 """Columns of /proc/net/tcp."""
 
 
-def who_calls(port: int, called: int, words: Mapping[str, str]) -> str | None:
+def identify_peer(port: int, called: int, markers: Mapping[str, str]) -> str | None:
     """Return the node that connected from local port `port` to `called`, or None. Linux only.
 
     Args:
@@ -25,7 +25,7 @@ def who_calls(port: int, called: int, words: Mapping[str, str]) -> str | None:
         return None
     wanted = f"socket:[{inode}]"
     for process in PROC.iterdir():
-        name = _named(process, words) if process.name.isdigit() else None
+        name = _named(process, markers) if process.name.isdigit() else None
         if name is not None and _has(process, wanted):
             return name
     return None
@@ -40,12 +40,12 @@ def _inode(port: int, called: int) -> str | None:
     return None
 
 
-def _named(process: Path, words: Mapping[str, str]) -> str | None:
+def _named(process: Path, markers: Mapping[str, str]) -> str | None:
     try:
         arguments = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
     except OSError:  # the process has exited
         return None
-    return next((name for name, word in words.items() if word in arguments), None)
+    return next((name for name, word in markers.items() if word in arguments), None)
 
 
 def _has(process: Path, wanted: str) -> bool:

@@ -51,28 +51,28 @@ FAULTS: dict[str, type[Fault]] = {
 ALL = "all"
 
 
-def usual() -> dict[str, type[Fault]]:
+def default_faults() -> dict[str, type[Fault]]:
     """Return the faults for a run without `--kinds`."""
     return {
         name: kind
         for name, kind in FAULTS.items()
-        if kind.default and kind.needs == "nothing" and kind.missing() is None
+        if kind.default and kind.needs == "nothing" and kind.unsupported_reason() is None
     }
 
 
-def chosen(text: str, known: Mapping[str, type[Fault]]) -> dict[str, type[Fault]]:
+def parse_kinds(text: str, known: Mapping[str, type[Fault]]) -> dict[str, type[Fault]]:
     """Parse a comma-separated list of faults; "all" selects every supported one.
 
     Raises ValueError for an unknown or unsupported fault.
     """
     if text == ALL:
-        return {name: kind for name, kind in known.items() if kind.missing() is None}
+        return {name: kind for name, kind in known.items() if kind.unsupported_reason() is None}
     names = list(filter(None, text.split(",")))
     if not names:
         raise ValueError(f"no kind of fault is named; choose from {', '.join(known)}")
     for name in names:
         if name not in known:
             raise ValueError(f"unknown fault {name}; choose from {', '.join(known)}")
-        if (reason := known[name].missing()) is not None:
+        if (reason := known[name].unsupported_reason()) is not None:
             raise ValueError(f"{name} is not supported here: {reason}")
     return {name: known[name] for name in names}

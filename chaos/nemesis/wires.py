@@ -28,7 +28,7 @@ from chaos.nemesis.fault import CannotInject
 from chaos.nemesis.relay import Rule
 from cluster.processes import spawn
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 LOCAL = 10
 """Preference of the rule for local addresses; the blackhole rules use DROP."""
 DROP = 1
@@ -36,7 +36,7 @@ TOOLS = ("ip", "nsenter", "unshare")
 Pair = tuple[str, str]
 
 
-def missing() -> str | None:
+def unsupported_reason() -> str | None:
     """Return why this machine cannot create namespaces, or None if it can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
@@ -46,7 +46,7 @@ def missing() -> str | None:
     return None
 
 
-class Wires:
+class Namespaces:
     """The network namespaces of a run.
 
     Args:
@@ -67,7 +67,7 @@ class Wires:
             node: f"{self._net}.{number}" for number, node in enumerate(self.nodes, 1)
         }
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
-        self._asked: dict[object, tuple[Rule, ...]] = {}
+        self._rules_by_owner: dict[object, tuple[Rule, ...]] = {}
         self._dropped: set[Pair] = set()
 
     def start(self) -> None:
@@ -114,23 +114,23 @@ class Wires:
                 with contextlib.suppress(ProcessLookupError):
                     holder.kill()
 
-    def disturb(self, who: object, rules: Iterable[Rule]) -> None:
+    def apply_rules(self, owner: object, rules: Iterable[Rule]) -> None:
         """Drop packets on the held links until `heal(owner)`. Raises CannotInject."""
-        self._asked[who] = tuple(rules)
-        self._put()
+        self._rules_by_owner[owner] = tuple(rules)
+        self._update()
 
-    def calm(self, who: object) -> None:
+    def heal(self, owner: object) -> None:
         """Remove the owner's rules. Raises CannotInject."""
-        self._asked.pop(who, None)
-        self._put()
+        self._rules_by_owner.pop(owner, None)
+        self._update()
 
     def pairs(self, *nodes: str) -> list[Pair]:
         """Return the directed links that touch these nodes, or all links if none are given."""
         both = itertools.permutations(self.nodes, 2)
         return [pair for pair in both if not nodes or set(pair) & set(nodes)]
 
-    def _put(self) -> None:
-        rules = itertools.chain.from_iterable(self._asked.values())
+    def _update(self) -> None:
+        rules = itertools.chain.from_iterable(self._rules_by_owner.values())
         wanted = {(rule.source, rule.target) for rule in rules if rule.hold}
         for word, pairs in (("add", wanted - self._dropped), ("del", self._dropped - wanted)):
             for source, target in sorted(pairs):
@@ -141,7 +141,7 @@ class Wires:
     def _until_apart(self, name: str) -> None:
         """Wait until the holder process has entered its namespace."""
         ours = os.readlink("/proc/self/ns/net")
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT
         holder = self._holders[name]
         while os.readlink(f"/proc/{holder.pid}/ns/net") == ours:
             if holder.poll() is not None or time.monotonic() > until:
@@ -157,8 +157,8 @@ class Wires:
             capture_output=True,
             text=True,
             check=False,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         if ended.returncode != 0:
-            said = " ".join(ended.stderr.split())
-            raise CannotInject(f"`ip {'; '.join(commands)}` failed: {said}")
+            message = " ".join(ended.stderr.split())
+            raise CannotInject(f"`ip {'; '.join(commands)}` failed: {message}")

@@ -55,8 +55,8 @@ class Live:
         if now - self._written < (REWRITE if self._terminal else PLAIN):
             return
         self._written = now
-        said = {name: value for name, value in fields.items() if value not in (None, "")}
-        parts = [f"{name} {_plain(value)}" for name, value in said.items()]
+        present = {name: value for name, value in fields.items() if value not in (None, "")}
+        parts = [f"{name} {_plain(value)}" for name, value in present.items()]
         text = "  ".join([self._time(now), *parts])
         if not self._terminal:
             self._out.write(text + "\n")
@@ -76,12 +76,14 @@ class Live:
     def _time(self, now: float) -> str:
         over = now - self._began
         if self._total is None:
-            return clock_face(over)
+            return format_minutes(over)
         left = max(0.0, self._total - over)
-        return f"{clock_face(over)} of {clock_face(self._total)}, {clock_face(left)} left"
+        return (
+            f"{format_minutes(over)} of {format_minutes(self._total)}, {format_minutes(left)} left"
+        )
 
 
-def clock_face(value: float) -> str:
+def format_minutes(value: float) -> str:
     """Format seconds as M:SS."""
     minutes, rest = divmod(round(value), 60)
     return f"{minutes}:{rest:02}"

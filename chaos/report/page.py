@@ -8,15 +8,15 @@ from pathlib import Path
 from chaos.checkers import Verdict
 from chaos.checkers.recovery import Window, windows
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import document, number, resource, say, seconds, tag
+from chaos.report.paper import document, escaped, number, resource, seconds, tag
 from chaos.report.series import Series, measure
 from chaos.report.spans import Span, spans
-from chaos.report.tables import counts_table, table, windows_table, words_list
+from chaos.report.tables import counts_table, parameter_list, table, windows_table
 from chaos.report.timeline import picture
 from chaos.report.violations import violations
 from chaos.report.windows import Summary, summaries
 
-SORT_WORDS = {
+CATEGORY_LABELS = {
     "kill": "process killed",
     "start": "restarting",
     "pause": "process paused",
@@ -28,21 +28,21 @@ SORT_WORDS = {
 }
 
 
-def write(file: Path, history: History, verdict: Verdict, words: Mapping[str, object]) -> None:
+def write(file: Path, history: History, verdict: Verdict, parameters: Mapping[str, object]) -> None:
     """Write the page, listing the run's `parameters`. Raises OSError."""
-    file.write_text(page(history, verdict, words), encoding="utf-8")
+    file.write_text(page(history, verdict, parameters), encoding="utf-8")
 
 
-def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str:
+def page(history: History, verdict: Verdict, parameters: Mapping[str, object]) -> str:
     """Render the page."""
     series = measure(history)
     found = spans(history)
     done = windows(history)
-    fallen = summaries(done)
+    by_kind = summaries(done)
     cards = list(violations(history, verdict))
     sections = [
         _head(history, verdict, series, done),
-        _tiles(series, len(done), fallen),
+        _tiles(series, len(done), by_kind),
         _section("Violations", *cards, class_="bad") if cards else "",
         _section("Undecided", *_undecided(verdict)) if verdict.undecided else "",
         _section("Timeline", _above(found), _figure(history, series, found)),
@@ -51,10 +51,10 @@ def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str
             tag("p", "Time from the start of each fault until a write sent after it "
                 "was accepted. The longest gap is the time without any accepted write during or "
                 "just after the fault.", class_="note"),
-            windows_table(fallen),
-        ) if fallen else "",
+            windows_table(by_kind),
+        ) if by_kind else "",
         _section("Operations", counts_table(verdict.counts)),
-        _section("Run parameters", words_list({**words, **_run(history, words)})),
+        _section("Run parameters", parameter_list({**parameters, **_run(history, parameters)})),
     ]  # fmt: skip
     title = f"{verdict.summary.capitalize()}: a run of {seconds(series.seconds)}"
     return document(title, tag("main", *sections), resource("page.css"), resource("page.js"))
@@ -66,7 +66,9 @@ def _section(title: str, *parts: str, class_: str | None = None) -> str:
 
 def _head(history: History, verdict: Verdict, series: Series, done: list[Window]) -> str:
     class_ = "good" if verdict.good and not verdict.undecided else "bad"
-    judges = [_judge(name, len(broken), verdict) for name, broken in verdict.violations.items()]
+    checkers = [
+        _checker_badge(name, len(broken), verdict) for name, broken in verdict.violations.items()
+    ]
     kinds = len({window.kind for window in done})
     nodes = f"{len(history.nodes)} nodes, " if history.nodes else ""
     sentence = (
@@ -75,31 +77,31 @@ def _head(history: History, verdict: Verdict, series: Series, done: list[Window]
     )
     return tag(
         "header",
-        tag("h1", say(verdict.summary.capitalize()), class_=class_),
-        tag("p", say(sentence)),
-        tag("ul", *judges, class_="judges"),
+        tag("h1", escaped(verdict.summary.capitalize()), class_=class_),
+        tag("p", escaped(sentence)),
+        tag("ul", *checkers, class_="judges"),
     )
 
 
-def _judge(name: str, broken: int, verdict: Verdict) -> str:
+def _checker_badge(name: str, broken: int, verdict: Verdict) -> str:
     count = broken or len(verdict.undecided.get(name, ()))
     class_ = "bad" if broken else "open" if count else "good"
-    return tag("li", say(name), tag("b", str(count)) if count else "", class_=class_)
+    return tag("li", escaped(name), tag("b", str(count)) if count else "", class_=class_)
 
 
 def _undecided(verdict: Verdict) -> list[str]:
     words = "The search reached its limit, so the validity of these objects is unknown."
     rows = [
-        (tag("th", say(name), scope="row"), say(said.of), say(said.text))
+        (tag("th", escaped(name), scope="row"), escaped(reason.of), escaped(reason.text))
         for name, found in verdict.undecided.items()
-        for said in found
+        for reason in found
     ]
     return [tag("p", words, class_="note"), table(("checker", "object", "reason"), rows)]
 
 
-def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
+def _tiles(series: Series, faults: int, by_kind: list[Summary]) -> str:
     total: dict[Outcome, int] = {name: sum(row) for name, row in series.counts.items()}
-    longest = max((item.longest or 0 for item in fallen), default=0.0)
+    longest = max((item.longest or 0 for item in by_kind), default=0.0)
     rate = total["ok"] / series.seconds
     accepted = [value for value in series.median if value is not None]
     middle = sorted(accepted)[len(accepted) // 2] if accepted else None
@@ -107,7 +109,7 @@ def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
         ("accepted", number(total["ok"]), f"{rate:,.0f} per second"),
         ("refused", number(total["refused"]), "not executed"),
         ("unknown", number(total["unknown"]), f"and {number(total['never-sent'])} never sent"),
-        ("faults", number(faults), f"of {len(fallen)} kinds"),
+        ("faults", number(faults), f"of {len(by_kind)} kinds"),
         ("latency", "–" if middle is None else seconds(middle), "median of the medians"),
         ("longest wait", seconds(longest) if longest else "–", "for a write after a fault"),
     ]
@@ -115,12 +117,14 @@ def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
 
 
 def _tile(name: str, value: str, below: str) -> str:
-    return tag("div", tag("span", name), tag("b", say(value)), tag("small", say(below)))
+    return tag("div", tag("span", name), tag("b", escaped(value)), tag("small", escaped(below)))
 
 
 def _legend(found: list[Span]) -> str:
-    used = {span.sort for span in found}
-    sorts = [(sort, SORT_WORDS[sort]) for sort in SORT_WORDS if sort in used]
+    used = {span.category for span in found}
+    categories = [
+        (category, CATEGORY_LABELS[category]) for category in CATEGORY_LABELS if category in used
+    ]
     lines = [
         ("ok", "accepted"),
         ("refused", "refused"),
@@ -130,7 +134,9 @@ def _legend(found: list[Span]) -> str:
         ("high", "99th percentile"),
         ("longest", "longest"),
     ]
-    marks = [tag("li", tag("i", class_=f"mark {name}"), text) for name, text in [*sorts, *lines]]
+    marks = [
+        tag("li", tag("i", class_=f"mark {name}"), text) for name, text in [*categories, *lines]
+    ]
     return tag("ul", *marks, class_="legend")
 
 
@@ -160,6 +166,6 @@ def _figure(history: History, series: Series, found: list[Span]) -> str:
     )
 
 
-def _run(history: History, words: Mapping[str, object]) -> dict[str, object]:
+def _run(history: History, parameters: Mapping[str, object]) -> dict[str, object]:
     """Return the history's run parameters that are not in `parameters`."""
-    return {key: value for key, value in history.run.items() if key not in words}
+    return {key: value for key, value in history.run.items() if key not in parameters}

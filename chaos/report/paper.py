@@ -39,7 +39,7 @@ def short(value: float) -> str:
     return f"{value:.2f}".rstrip("0").rstrip(".") or "0"
 
 
-def say(value: object) -> str:
+def escaped(value: object) -> str:
     """Escape a value for HTML."""
     return escape(str(value))
 
@@ -78,7 +78,7 @@ def document(title: str, body: str, style: str, script: str) -> str:
             f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}"/>',
             '<meta name="viewport" content="width=device-width, initial-scale=1"/>',
             '<meta name="color-scheme" content="light dark"/>',
-            f"<title>{say(title)}</title>",
+            f"<title>{escaped(title)}</title>",
             f"<style>{style}</style></head><body>",
             body,
             f"<script>{script}</script></body></html>\n",

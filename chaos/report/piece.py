@@ -9,7 +9,7 @@ FAULTS = 12
 """Maximum number of faults in an excerpt."""
 
 
-def piece(history: History, violation: Violation) -> list[Operation | Fault]:
+def excerpt(history: History, violation: Violation) -> list[Operation | Fault]:
     """Return a violation's evidence and the surrounding faults, in time order.
 
     Faults are included from one second before the first operation to the end of the last.

@@ -10,7 +10,7 @@ LINKS = "links"
 CLIENTS = "clients"
 CLUSTER = "cluster"
 
-_SORTS = {
+_CATEGORIES = {
     "kill": ("kill", "crash", "power"),
     "disk": ("disk", "sync", "read", "flip", "full", "space", "torn", "write"),
     "care": (
@@ -41,17 +41,18 @@ class Span:
 
     lane: str
     name: str
-    sort: str
+    category: str
     begin: int
     end: int | None
     detail: str = ""
 
 
-def sort_of(name: str) -> str:
+def category_of(name: str) -> str:
     """Return the category of a fault name."""
     lowered = name.lower()
     return next(
-        (sort for sort, words in _SORTS.items() if any(w in lowered for w in words)), "other"
+        (category for category, words in _CATEGORIES.items() if any(w in lowered for w in words)),
+        "other",
     )
 
 
@@ -121,12 +122,12 @@ class _Spans:
             case _:
                 for lane in self._lanes(fault):
                     name = fault.what if not fault.role else f"{fault.what} ({fault.role})"
-                    self._add(lane, name, sort_of(fault.what), fault, fault.at)
+                    self._add(lane, name, category_of(fault.what), fault, fault.at)
 
     def close(self) -> list[Span]:
         for fault, lanes_ in self._open.values():
             for lane in lanes_:
-                self._add(lane, fault.role, sort_of(fault.role), fault, None)
+                self._add(lane, fault.role, category_of(fault.role), fault, None)
         for node in [*self._down, *self._back]:
             self._end_life(node, None)
         return sorted(self._found, key=lambda span: (span.begin, span.lane))
@@ -135,7 +136,7 @@ class _Spans:
         key = (fault.role, fault.round)
         begun, lanes_ = self._open.pop(key, (fault, self._lanes(fault)))
         for lane in lanes_:
-            self._add(lane, fault.role, sort_of(fault.role), begun, fault.at)
+            self._add(lane, fault.role, category_of(fault.role), begun, fault.at)
 
     def _end_life(self, node: str, at: int | None) -> None:
         killed, started = self._down.pop(node, None), self._back.pop(node, None)
@@ -149,14 +150,14 @@ class _Spans:
         name = fault.role or fault.what
         if "client" in name:
             return [CLIENTS]
-        if sort_of(name) == "link":
+        if category_of(name) == "link":
             return [LINKS]
         return list(fault.nodes) or [CLUSTER]
 
-    def _add(self, lane: str, name: str, sort: str, fault: Fault, end: int | None) -> None:
+    def _add(self, lane: str, name: str, category: str, fault: Fault, end: int | None) -> None:
         detail = f"round {fault.round}" if fault.round else ""
         if lane == LINKS and fault.nodes:
             name = f"{name} {', '.join(fault.nodes)}"
         if fault.detail:
             detail = f"{detail}: {fault.detail}" if detail else fault.detail
-        self._found.append(Span(lane, name, sort, fault.at, end, detail))
+        self._found.append(Span(lane, name, category, fault.at, end, detail))

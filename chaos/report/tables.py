@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from chaos.history import OUTCOMES, Outcome
-from chaos.report.paper import number, say, seconds, tag
-from chaos.report.spans import sort_of
+from chaos.report.paper import escaped, number, seconds, tag
+from chaos.report.spans import category_of
 from chaos.report.windows import Summary
 
 STRIP = (0.001, 100.0)
@@ -27,13 +27,13 @@ def table(heads: Iterable[str], rows: Iterable[Iterable[str]], class_: str = "")
     return tag("div", whole, class_="wide")
 
 
-def words_list(words: Mapping[str, object]) -> str:
+def parameter_list(parameters: Mapping[str, object]) -> str:
     """Render the run's parameters, with `command` as code."""
     parts = []
-    for key, value in words.items():
+    for key, value in parameters.items():
         shown = ", ".join(map(str, value)) if isinstance(value, (list, tuple)) else str(value)
-        text = tag("code", say(shown)) if key == "command" else say(shown)
-        parts += [tag("dt", say(key)), tag("dd", text)]
+        text = tag("code", escaped(shown)) if key == "command" else escaped(shown)
+        parts += [tag("dt", escaped(key)), tag("dd", text)]
     return tag("dl", *parts)
 
 
@@ -47,9 +47,9 @@ def windows_table(found: list[Summary]) -> str:
 
 
 def _window_row(item: Summary) -> list[str]:
-    mark = tag("i", class_=f"mark {sort_of(item.kind)}")
+    mark = tag("i", class_=f"mark {category_of(item.kind)}")
     return [
-        tag("th", mark, say(item.kind), scope="row"),
+        tag("th", mark, escaped(item.kind), scope="row"),
         _right(number(item.count)),
         _right(_time(item.median)),
         _right(_time(item.longest)),
@@ -76,7 +76,7 @@ def _place(value: float) -> float:
 def _strip(item: Summary) -> str:
     marks = [_decade(power) for power in range(-3, 3)]
     marks += [
-        tag("circle", class_=f"dot {sort_of(item.kind)}", cx=_place(value), cy=11, r=4)
+        tag("circle", class_=f"dot {category_of(item.kind)}", cx=_place(value), cy=11, r=4)
         for value in item.times
     ]
     if item.median is not None:
@@ -125,7 +125,7 @@ def counts_table(counts: dict[str, Counter[Outcome]]) -> str:
     for outcomes in counts.values():
         whole += outcomes
     most = max((outcomes.total() for outcomes in counts.values()), default=1)
-    rows = [_count_row(say(kind), outcomes, most) for kind, outcomes in counts.items()]
+    rows = [_count_row(escaped(kind), outcomes, most) for kind, outcomes in counts.items()]
     rows.append(_count_row("all", whole, 0))
     return table(("operation", "accepted", *OUTCOMES[1:], "all", ""), rows, "counts")
 

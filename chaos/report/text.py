@@ -10,7 +10,7 @@ from typing import Any
 from chaos.checkers import Verdict, Violation
 from chaos.checkers.recovery import windows
 from chaos.history import FOREVER, OUTCOMES, SECOND, Fault, History, Operation, Outcome
-from chaos.report.piece import piece
+from chaos.report.piece import excerpt
 from chaos.report.windows import Summary, summaries
 
 LONGEST = 200
@@ -28,11 +28,11 @@ def report(history: History, verdict: Verdict) -> Iterator[str]:
         for violation in violations:
             yield ""
             yield f"VIOLATION ({name}) {violation.rule}: {violation.text}"
-            yield from _piece(history, violation)
+            yield from _excerpt(history, violation)
     for name, unknown in verdict.undecided.items():
         yield ""
-        for said in unknown:
-            yield f"UNDECIDED ({name}) {said.of}: {said.text}"
+        for reason in unknown:
+            yield f"UNDECIDED ({name}) {reason.of}: {reason.text}"
     yield ""
     yield f"{verdict.summary} (checkers: {', '.join(verdict.violations)})"
 
@@ -75,8 +75,8 @@ def _seconds(value: float | None) -> str:
     return "-" if value is None else f"{value:.3f}"
 
 
-def _piece(history: History, violation: Violation) -> Iterator[str]:
-    for item in piece(history, violation):
+def _excerpt(history: History, violation: Violation) -> Iterator[str]:
+    for item in excerpt(history, violation):
         begin = history.begin
         yield "  " + (
             operation_line(item, begin) if isinstance(item, Operation) else fault_line(item, begin)
@@ -86,13 +86,13 @@ def _piece(history: History, violation: Violation) -> Iterator[str]:
 def operation_line(item: Operation, begin: int) -> str:
     """Format an operation, with times in seconds since `begin`."""
     end = "…" if item.end == FOREVER else f"{(item.end - begin) / SECOND:.6f}"
-    said = item.slug or ""
+    reason = item.slug or ""
     if item.why:
-        said = item.why
+        reason = item.why
     revision = f" revision {item.revision}" if item.revision is not None else ""
     return (
         f"{(item.begin - begin) / SECOND:.6f}–{end} s  {item.id} at {item.node}:"
-        f" {item.kind}({brief(item.arguments)}) → {item.outcome} {said}{revision}"
+        f" {item.kind}({brief(item.arguments)}) → {item.outcome} {reason}{revision}"
         f" {brief(item.answer)}".rstrip()
     )
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import data, say, seconds, short, tag
+from chaos.report.paper import data, escaped, seconds, short, tag
 from chaos.report.series import Series
 from chaos.report.spans import Span, lanes, levels
 
@@ -23,7 +23,7 @@ LANE = 24.0
 GAP = 34.0
 CHARACTER = 6.4
 """Approximate width of a label character in SVG units."""
-RATES, NOTHING, LATENCIES = 150.0, 56.0, 150.0
+RATES, FAILURES, LATENCIES = 150.0, 56.0, 150.0
 """Heights of the plots."""
 
 
@@ -69,7 +69,7 @@ def picture(history: History, series: Series, found: list[Span]) -> str:
     parts += _rates(axis, series, y)
     y += RATES + GAP
     parts += _without_answer(axis, series, y)
-    y += NOTHING + GAP
+    y += FAILURES + GAP
     parts += _latencies(axis, series, y)
     y += LATENCIES
     parts.append(_ticks(axis, y))
@@ -80,7 +80,7 @@ def picture(history: History, series: Series, found: list[Span]) -> str:
     svg = tag(
         "svg",
         tag("title", "Faults, throughput and latency over time"),
-        tag("desc", say(_described(series, found))),
+        tag("desc", escaped(_described(series, found))),
         tag("defs", tag("clipPath", clip, id="plot")),
         *parts,
         id="timeline",
@@ -130,7 +130,7 @@ def _faults(axis: Axis, names: list[str], found: list[Span], top: float) -> Iter
     for row, lane in enumerate(names):
         y = top + row * LANE
         yield tag("rect", class_="lane", x=LEFT, y=y, width=RIGHT - LEFT, height=LANE - 3)
-        yield tag("text", say(lane), class_="name", x=LEFT - 10, y=y + LANE / 2 + 2.5)
+        yield tag("text", escaped(lane), class_="name", x=LEFT - 10, y=y + LANE / 2 + 2.5)
         following = RIGHT
         for number, span in reversed([*enumerate(found)]):
             if span.lane != lane:
@@ -138,7 +138,7 @@ def _faults(axis: Axis, names: list[str], found: list[Span], top: float) -> Iter
             level, of = placed[number]
             height = (LANE - 3) / of
             bars.append(_bar(axis, span, number, y + level * height, height))
-            if of == 1 and span.sort != "start":
+            if of == 1 and span.category != "start":
                 labels.append(_label(axis, span, following, y))
             following = axis.x(span.begin)
     yield _on_time(*reversed(bars))
@@ -154,7 +154,7 @@ def _bar(axis: Axis, span: Span, number: int, y: float, height: float) -> str:
     end = RIGHT if span.end is None else axis.x(span.end)
     return tag(
         "rect",
-        class_=f"span {span.sort}" + (" open" if span.end is None else ""),
+        class_=f"span {span.category}" + (" open" if span.end is None else ""),
         x=x,
         y=y,
         width=max(end - x, 1.0),
@@ -172,7 +172,7 @@ def _label(axis: Axis, span: Span, following: float, y: float) -> str:
     place = "label" if inside else "label behind" if behind else "label hidden"
     return tag(
         "text",
-        say(span.name),
+        escaped(span.name),
         class_=place,
         x=(end if behind and not inside else x) + 5,
         y=y + LANE / 2 + 2.5,
@@ -204,10 +204,10 @@ def _without_answer(axis: Axis, series: Series, top: float) -> Iterator[str]:
     both = [unknown[bucket] + series.rate("never-sent", bucket) for bucket in size]
     highest = _round_up(max(both, default=0))
     yield _title("unknown or never sent, per second", top)
-    yield from _scale(top, NOTHING, [0, highest], lambda v: v / highest, _count)
+    yield from _scale(top, FAILURES, [0, highest], lambda v: v / highest, _count)
     yield _on_time(
-        _area(axis, series, both, highest, top, NOTHING, "never-sent"),
-        _area(axis, series, unknown, highest, top, NOTHING, "unknown"),
+        _area(axis, series, both, highest, top, FAILURES, "never-sent"),
+        _area(axis, series, unknown, highest, top, FAILURES, "unknown"),
     )
 
 
@@ -282,7 +282,7 @@ def _line(
 
 
 def _title(words: str, top: float) -> str:
-    return tag("text", say(words), class_="plot", x=LEFT, y=top - 9)
+    return tag("text", escaped(words), class_="plot", x=LEFT, y=top - 9)
 
 
 def _scale(
@@ -295,7 +295,7 @@ def _scale(
     for value in values:
         y = top + height * (1 - share(value))
         yield tag("line", class_="grid", x1=LEFT, x2=RIGHT, y1=y, y2=y)
-        yield tag("text", say(words(value)), class_="scale", x=LEFT - 10, y=y + 3.5)
+        yield tag("text", escaped(words(value)), class_="scale", x=LEFT - 10, y=y + 3.5)
 
 
 def _count(value: float) -> str:

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from chaos.checkers import Verdict, Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
-from chaos.report.paper import say, tag
-from chaos.report.piece import piece, time_of
-from chaos.report.spans import sort_of
+from chaos.report.paper import escaped, tag
+from chaos.report.piece import excerpt, time_of
+from chaos.report.spans import category_of
 from chaos.report.tables import table
 from chaos.report.text import brief
 
@@ -20,19 +20,19 @@ BAR = 220.0
 def violations(history: History, verdict: Verdict) -> Iterator[str]:
     """Yield one card per violation."""
     number = 0
-    for judge, found in verdict.violations.items():
+    for checker, found in verdict.violations.items():
         for violation in found:
             number += 1
-            shown = piece_table(history, violation) if number <= SHOWN else ""
-            head = tag("h3", say(violation.rule), tag("small", f"checker: {say(judge)}"))
+            shown = excerpt_table(history, violation) if number <= SHOWN else ""
+            head = tag("h3", escaped(violation.rule), tag("small", f"checker: {escaped(checker)}"))
             yield tag(
-                "article", head, tag("p", say(violation.text)), shown, id=f"violation-{number}"
+                "article", head, tag("p", escaped(violation.text)), shown, id=f"violation-{number}"
             )
 
 
-def piece_table(history: History, violation: Violation) -> str:
+def excerpt_table(history: History, violation: Violation) -> str:
     """Render a violation's excerpt, or "" if it has none."""
-    items = piece(history, violation)
+    items = excerpt(history, violation)
     if not items:
         return ""
     begin = time_of(items[0])
@@ -52,23 +52,30 @@ def _row(history: History, item: Operation | Fault, begin: int, length: int) -> 
     at = f"{(time_of(item) - history.begin) / SECOND:.6f}"
     first = (time_of(item) - begin) / length * BAR
     if isinstance(item, Fault):
-        who = ", ".join(item.nodes) or "–"
+        actor = ", ".join(item.nodes) or "–"
         name = " ".join(filter(None, (item.what, item.role)))
-        mark = tag("rect", class_=f"span {sort_of(item.role or item.what)}", x=first, y=0.0,
+        mark = tag("rect", class_=f"span {category_of(item.role or item.what)}", x=first, y=0.0,
                    width=2.0, height=16.0)  # fmt: skip
         detail = f"{item.seconds:.3f} s {item.detail}" if item.seconds is not None else item.detail
-        return [_right(at), "", say(who), tag("b", say(name)), say(detail), _svg(mark)]
+        return [
+            _right(at),
+            "",
+            escaped(actor),
+            tag("b", escaped(name)),
+            escaped(detail),
+            _svg(mark),
+        ]
     ends = "…" if item.end == FOREVER else f"{(item.end - history.begin) / SECOND:.6f}"
     last = BAR if item.end == FOREVER else (item.end - begin) / length * BAR
     mark = tag("rect", class_=f"op {item.outcome}", x=first, y=3.0, width=max(last - first, 2.0),
                height=10.0, rx=2)  # fmt: skip
-    what = tag("b", say(item.kind)) + f" {say(brief(item.arguments))}"
-    said = item.why or item.slug or ""
+    what = tag("b", escaped(item.kind)) + f" {escaped(brief(item.arguments))}"
+    reason = item.why or item.slug or ""
     revision = f" revision {item.revision}" if item.revision is not None else ""
-    outcome = tag("b", say(item.outcome), class_=item.outcome)
-    outcome += say(f" {said}{revision} {brief(item.answer)}".rstrip())
-    who = f"{item.id} at {item.node}"
-    return [_right(at), _right(ends), say(who), what, outcome, _svg(mark)]
+    outcome = tag("b", escaped(item.outcome), class_=item.outcome)
+    outcome += escaped(f" {reason}{revision} {brief(item.answer)}".rstrip())
+    actor = f"{item.id} at {item.node}"
+    return [_right(at), _right(ends), escaped(actor), what, outcome, _svg(mark)]
 
 
 def _right(text: str) -> str:

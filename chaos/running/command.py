@@ -16,20 +16,20 @@ from pathlib import Path
 from typing import Any
 
 from chaos import history
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 from chaos.inputs import reading
 from chaos.judging import exit_code, verdict
 from chaos.nemesis import schedule, wires
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
-from chaos.nemesis.table import FAULTS, chosen, usual
+from chaos.nemesis.table import FAULTS, default_faults, parse_kinds
 from chaos.report import page
 from chaos.report.live import Live
-from chaos.running.foreign import Foreign, address_of, injected
-from chaos.running.own import Own
+from chaos.running.foreign import ExternalCluster, address_of, injected
+from chaos.running.own import LocalCluster
 from chaos.running.run import Run
 from chaos.running.settings import CannotRun, Settings
-from chaos.workloads import EVERYWHERE, workload
+from chaos.workloads import DEFAULT_WORKLOADS, workload
 from cluster.folder import held
 from cluster.places import LAST_PORT, Places
 from cluster.problem import Problem
@@ -41,9 +41,9 @@ INTERRUPTED = 130
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 REPORT, HISTORY, SCHEDULE = "report.html", "history.jsonl", "schedule.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))
-STEP = 3.5
+SECONDS_PER_FAULT = 3.5
 """Average seconds per fault, including recovery."""
-AROUND = 15.0
+OVERHEAD_SECONDS = 15.0
 """Seconds that a cluster needs to start, become idle and stop."""
 LIST = "list"
 CONSENT = "--yes-break-this-cluster"
@@ -81,7 +81,7 @@ def register(commands: Any) -> None:
     run.add_argument("--clients", type=_from(1), default=6, help="client processes (default 6)")
     run.add_argument(
         "--workloads",
-        default=",".join(EVERYWHERE),
+        default=",".join(DEFAULT_WORKLOADS),
         help="workloads of each client, by name or as package.module:Class (default %(default)s)",
     )
     run.add_argument(
@@ -127,16 +127,16 @@ def go(options: argparse.Namespace) -> int:
     if options.kinds == LIST:
         for name, kind in FAULTS.items():
             needs = "" if kind.needs == "nothing" else f" (needs {kind.needs})"
-            _say(f"{name:<18}{kind.about}{needs}")
+            _log(f"{name:<18}{kind.description}{needs}")
         return 0
     try:
         settings = _settings(options)
     except ValueError as error:
         return _failed(str(error), USAGE)
-    return _Once(options, settings).go()
+    return _RunCommand(options, settings).go()
 
 
-class _Once:
+class _RunCommand:
     """One run with its folder, its verdict and its report."""
 
     def __init__(self, options: argparse.Namespace, settings: Settings) -> None:
@@ -146,64 +146,64 @@ class _Once:
 
     def go(self) -> int:
         settings = self._settings
-        _say(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
+        _log(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
         try:
             with self._cluster() as cluster:
                 live = Live(sys.stdout, _total(settings))
                 ended = Run(settings, cluster, live).go()
             if ended.loaded:
                 if ended.interrupted:
-                    _say("all processes stopped; checking the history")
-                self._judge()
+                    _log("all processes stopped; checking the history")
+                self._check()
         except (CannotRun, Problem) as error:
             return _failed(str(error), UNAVAILABLE)
         finally:
             self._tidy()
         if not ended.loaded:
             return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
-        _say(f"seed {settings.seed}, {len(ended.steps)} faults")
+        _log(f"seed {settings.seed}, {len(ended.steps)} faults")
         return INTERRUPTED if ended.interrupted and self._code == 0 else self._code
 
     @contextlib.contextmanager
-    def _cluster(self) -> Iterator[Own | Foreign]:
+    def _cluster(self) -> Iterator[LocalCluster | ExternalCluster]:
         if self._settings.addresses:
-            yield Foreign(self._settings.addresses, self._settings.door)
+            yield ExternalCluster(self._settings.addresses, self._settings.connect)
             return
         with held(Places(self._settings.folder), make=True) as data:
-            yield Own(self._settings, data)
+            yield LocalCluster(self._settings, data)
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         settings = self._settings
         found = history.load(settings.history)
-        said = verdict(found, [settings.history])
+        result = verdict(found, [settings.history])
         file = self._options.report or settings.folder / REPORT
-        page.write(file, found, said, {"command": shlex.join(sys.argv[1:]), **found.run})
-        _say(f"report: {file}")
-        self._code = exit_code(said)
+        page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
+        _log(f"report: {file}")
+        self._code = exit_code(result)
 
     def _tidy(self) -> None:
         folder = self._settings.folder
         if self._code != 0 or self._options.keep or self._options.data is not None:
-            _say(f"logs, history and schedule are in {folder}")
+            _log(f"logs, history and schedule are in {folder}")
             return
         for entry in folder.iterdir():
             if entry.is_dir():
                 shutil.rmtree(entry)
             elif entry.name not in KEPT:
                 entry.unlink()
-        _say(f"history and schedule are in {folder}")
+        _log(f"history and schedule are in {folder}")
 
 
 def _total(settings: Settings) -> float | None:
     """Return the expected duration in seconds, if known."""
     if settings.minutes is not None:
-        return max(settings.minutes * 60, settings.turn * STEP) + AROUND
+        return max(settings.minutes * 60, settings.min_steps * SECONDS_PER_FAULT) + OVERHEAD_SECONDS
     return settings.seconds
 
 
 def _settings(options: argparse.Namespace) -> Settings:
     """Validate the options. Raises ValueError, Unreadable, CannotRead or OSError."""
-    addresses, door = _foreign(options)
+    addresses, connect = _external(options)
     if options.secure and (addresses or options.namespaces):
         raise ValueError("--secure cannot be combined with --cluster or --namespaces")
     seed = secrets.randbelow(1 << 31) if options.seed is None else options.seed
@@ -215,10 +215,10 @@ def _settings(options: argparse.Namespace) -> Settings:
         with reading(options.schedule):
             steps: Iterable[Step] = schedule.read(options.schedule, kinds)
         kinds = {step.fault: kinds[step.fault] for step in steps}
-        turn = len(list(steps))
+        min_steps = len(list(steps))
     else:
-        turn = len(kinds)
-        rounds = options.rounds or (turn if options.minutes is None else None)
+        min_steps = len(kinds)
+        rounds = options.rounds or (min_steps if options.minutes is None else None)
         steps = islice(schedule.draw(seed, kinds), rounds)
     for file in filter(None, (options.report, options.history)):
         # Fail now rather than after the run.
@@ -234,7 +234,7 @@ def _settings(options: argparse.Namespace) -> Settings:
         seed=seed,
         folder=folder.resolve(),
         history=options.history or folder.resolve() / HISTORY,
-        turn=turn,
+        min_steps=min_steps,
         clients=options.clients,
         workloads=workloads,
         rate=options.rate,
@@ -245,13 +245,13 @@ def _settings(options: argparse.Namespace) -> Settings:
         patience=options.patience,
         secure=options.secure,
         namespaces=options.namespaces,
-        realm=f"chaos-{secrets.token_hex(4)}/" if addresses else "",
+        name_prefix=f"chaos-{secrets.token_hex(4)}/" if addresses else "",
         addresses=addresses,
-        door=door,
+        connect=connect,
     )
 
 
-def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
+def _external(options: argparse.Namespace) -> tuple[tuple[str, ...], ConnectOptions]:
     """Return the addresses of the external cluster, if any, and its connection options.
 
     The CA and credential come from the same environment variables as in the client library.
@@ -259,7 +259,7 @@ def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
     if options.cluster is None:
         if options.consent or options.inject is not None:
             raise ValueError(f"{CONSENT} and --inject require --cluster")
-        return (), OPEN
+        return (), PLAINTEXT
     addresses, secure = zip(*map(address_of, options.cluster.split(",")), strict=True)
     if len(set(secure)) > 1:
         raise ValueError(f"{options.cluster}: cannot mix http and https")
@@ -268,20 +268,22 @@ def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
             f"{options.cluster} is an external cluster: the run takes locks, joins rings"
             f" and opens transactions there, and injects faults; pass {CONSENT} to confirm"
         )
-    return addresses, Door(secure[0], os.environ.get(CA, ""), os.environ.get(CREDENTIAL, ""))
+    return addresses, ConnectOptions(
+        secure[0], os.environ.get(CA, ""), os.environ.get(CREDENTIAL, "")
+    )
 
 
-def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]:
+def _kinds(options: argparse.Namespace, external: bool) -> dict[str, type[Fault]]:
     """Return the faults to inject, or those that a schedule file may name."""
     known: Mapping[str, type[Fault]] = FAULTS
     if options.namespaces:
-        if foreign:
+        if external:
             raise ValueError("--namespaces cannot be combined with --cluster")
-        if (reason := wires.missing()) is not None:
+        if (reason := wires.unsupported_reason()) is not None:
             raise ValueError(f"--namespaces: {reason}")
-        known = {name: kind for name, kind in FAULTS.items() if not kind.proxied}
-    if foreign:
-        known = {name: kind for name, kind in FAULTS.items() if kind.foreign}
+        known = {name: kind for name, kind in FAULTS.items() if not kind.needs_proxy}
+    if external:
+        known = {name: kind for name, kind in FAULTS.items() if kind.external}
         if options.inject is not None:
             command = shlex.split(options.inject)
             own = set((options.kinds or "injected").split(",")) - set(FAULTS) - {"all"}
@@ -293,8 +295,10 @@ def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]
                 raise ValueError(f"--{name} and --schedule exclude each other")
         return dict(known)
     if options.kinds is not None:
-        return chosen(options.kinds, known)
-    return dict(known) if foreign else {n: kind for n, kind in usual().items() if n in known}
+        return parse_kinds(options.kinds, known)
+    return (
+        dict(known) if external else {n: kind for n, kind in default_faults().items() if n in known}
+    )
 
 
 def _from(lowest: int, highest: int | None = None) -> Callable[[str], int]:
@@ -325,7 +329,7 @@ def _above(lowest: float) -> Callable[[str], float]:
     return convert
 
 
-def _say(line: str) -> None:
+def _log(line: str) -> None:
     print(line, flush=True)
 
 

@@ -11,16 +11,16 @@ from collections.abc import Iterable
 from typing import ClassVar
 from urllib.parse import urlsplit
 
-from chaos.doors import Door
+from chaos.doors import ConnectOptions
 from chaos.nemesis.fault import CannotInject, Fault
 from chaos.nemesis.members import Members, status_of
 from chaos.running.settings import CannotRun
 
-COMMAND_PATIENCE = 120.0
+COMMAND_TIMEOUT = 120.0
 """Seconds that the user's command may take."""
 
 
-class Foreign:
+class ExternalCluster:
     """An already running cluster. Raises CannotRun if a node does not respond.
 
     Args:
@@ -32,32 +32,32 @@ class Foreign:
     nodes = None
     links = None
 
-    def __init__(self, addresses: Iterable[str], door: Door) -> None:
+    def __init__(self, addresses: Iterable[str], connect: ConnectOptions) -> None:
         found: dict[str, str] = {}
         for address in addresses:
-            status = status_of(address, 5.0, door)
+            status = status_of(address, 5.0, connect)
             node = status.get("node")
             if not isinstance(node, str):
                 raise CannotRun(f"{address} does not respond as a raftcoord node")
             if node in found:
                 raise CannotRun(f"{address} and {found[node]} are the same node, {node}")
             found[node] = address
-        self.door = door
-        self.members = Members(found, door)
+        self.connect = connect
+        self.members = Members(found, connect)
         self.ports: dict[str, int | str] = dict(found)
         self.shown = ", ".join(f"{node} at {address}" for node, address in found.items())
 
     def start(self) -> None:
         """Do nothing: the cluster is already running."""
 
-    def lock_up(self) -> None:
+    def require_credentials(self) -> None:
         """Do nothing: the operator controls authentication."""
 
     def ended(self) -> str | None:
         """Return None: the processes are not monitored."""
         return None
 
-    def stop(self, patience: float = 0.0) -> None:
+    def stop(self, timeout: float = 0.0) -> None:
         """Leave the cluster running."""
 
     def kill_now(self) -> None:
@@ -67,9 +67,9 @@ class Foreign:
 class Injected(Fault):
     """A user-defined fault: runs `COMMAND start NAME` and later `COMMAND stop NAME`."""
 
-    about = "the command given with --inject"
-    spans = ((1.0, 3.0), (3.0, 8.0))
-    foreign = True
+    description = "the command given with --inject"
+    durations = ((1.0, 3.0), (3.0, 8.0))
+    external = True
     command: ClassVar[tuple[str, ...]] = ()
 
     def start(self) -> None:
@@ -78,7 +78,7 @@ class Injected(Fault):
     def stop(self) -> None:
         self._call("stop")
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Undo the fault, which would otherwise outlast the run."""
         with contextlib.suppress(CannotInject):
             self.stop()
@@ -87,7 +87,7 @@ class Injected(Fault):
         command = [*self.command, word, self.name]
         try:
             ended = subprocess.run(
-                command, stdin=subprocess.DEVNULL, timeout=COMMAND_PATIENCE, check=False
+                command, stdin=subprocess.DEVNULL, timeout=COMMAND_TIMEOUT, check=False
             )
         except (OSError, subprocess.TimeoutExpired) as error:
             raise CannotInject(f"{' '.join(command)}: {error}") from error

@@ -15,7 +15,7 @@ import msgspec
 
 from chaos.history import Invoke, Line, Result
 
-_MADE = {
+_CREATES = {
     "transaction.begin": ("transaction", "id"),
     "simple.prepare": ("transaction", "transaction"),
     "session.open": ("session", "id"),
@@ -23,7 +23,7 @@ _MADE = {
 """The object type that each operation kind creates, and the response field with its id."""
 
 
-def only_ours(lines: list[Line], realm: str) -> Iterator[Line]:
+def filter_own_objects(lines: list[Line], name_prefix: str) -> Iterator[Line]:
     """Filter a history, including listings, down to the objects that the run created.
 
     Checkers need an object's full history; other clients' objects would appear as invented votes or
@@ -34,11 +34,11 @@ def only_ours(lines: list[Line], realm: str) -> Iterator[Line]:
     known = _known(lines, kinds)
     dropped: set[str] = set()
     for line in lines:
-        if isinstance(line, Invoke) and _is_strange(line, known):
+        if isinstance(line, Invoke) and _is_foreign(line, known):
             dropped.add(line.id)
     keeps: dict[str, tuple[str, Callable[[dict[str, Any]], bool]]] = {
-        "locks.list": ("locks", lambda item: str(item.get("name")).startswith(realm)),
-        "rings.list": ("rings", lambda item: str(item.get("name")).startswith(realm)),
+        "locks.list": ("locks", lambda item: str(item.get("name")).startswith(name_prefix)),
+        "rings.list": ("rings", lambda item: str(item.get("name")).startswith(name_prefix)),
         "sessions.list": ("sessions", lambda item: ("session", item.get("id")) in known),
         "transactions.list": (
             "transactions",
@@ -59,13 +59,13 @@ def only_ours(lines: list[Line], realm: str) -> Iterator[Line]:
 def _known(lines: list[Line], kinds: dict[str, str]) -> set[tuple[str, Any]]:
     known = set()
     for line in lines:
-        if isinstance(line, Result) and line.outcome == "ok" and kinds[line.id] in _MADE:
-            what, field = _MADE[kinds[line.id]]
+        if isinstance(line, Result) and line.outcome == "ok" and kinds[line.id] in _CREATES:
+            what, field = _CREATES[kinds[line.id]]
             known.add((what, line.answer.get(field)))
     return known
 
 
-def _is_strange(line: Invoke, known: set[tuple[str, Any]]) -> bool:
+def _is_foreign(line: Invoke, known: set[tuple[str, Any]]) -> bool:
     """Return whether a request names a transaction not known to belong to the run."""
-    asks = line.kind.startswith("transaction.") and line.kind not in _MADE
+    asks = line.kind.startswith("transaction.") and line.kind not in _CREATES
     return asks and ("transaction", line.arguments.get("id")) not in known

@@ -7,10 +7,10 @@ from http.client import HTTPException
 
 from msgspec.structs import replace
 
-from chaos.doors import OPEN, Door
-from chaos.nemesis.links import Links
-from chaos.nemesis.nodes import STOP_PATIENCE, Nodes
-from chaos.nemesis.wires import Wires
+from chaos.doors import PLAINTEXT, ConnectOptions
+from chaos.nemesis.links import ProxiedLinks
+from chaos.nemesis.nodes import STOP_TIMEOUT, Nodes
+from chaos.nemesis.wires import Namespaces
 from chaos.running.settings import NODES, CannotRun, Settings
 from cluster.folder import DataFolder
 from cluster.member import last_line
@@ -20,11 +20,11 @@ from cluster.processes import describe_end
 from cluster.state import write_whole
 from cluster.up import certify
 
-ANSWER = 10.0
+RESPONSE_TIMEOUT = 10.0
 """Response timeout for the idle cluster, in seconds."""
 
 
-class Own:
+class LocalCluster:
     """A three-node cluster in a locked data folder. Raises Problem if setup fails.
 
     Network faults use one of two mechanisms. With `ProxiedLinks`, the configured peer addresses
@@ -37,28 +37,28 @@ class Own:
     def __init__(self, settings: Settings, folder: DataFolder) -> None:
         state = folder.settle(NODES, settings.port or free_port(2 * NODES))
         check_ports(folder.places.nodes(NODES, state.port), "choose other ports with --port")
-        self.door = OPEN
+        self.connect = PLAINTEXT
         if settings.secure:
             state.secure = True
             certify(folder.places, list(state.stages))
-            self.door = Door(secure=True, ca=str(folder.places.authority))
+            self.connect = ConnectOptions(secure=True, ca=str(folder.places.authority))
         folder.prepare(state)
         places = {place.id: place for place in folder.nodes()}
-        self.links: Links | Wires | None = None
+        self.links: ProxiedLinks | Namespaces | None = None
         addresses = None
         if settings.namespaces:
-            self.links = Wires(places, settings.folder / "wires.log")
+            self.links = Namespaces(places, settings.folder / "wires.log")
             addresses = _move(places, self.links.addresses)
-        self.nodes = self.members = Nodes(folder, settings.program, addresses, self.door)
+        self.nodes = self.members = Nodes(folder, settings.program, addresses, self.connect)
         if settings.namespaces:
             for launch in self.nodes.launch.values():
                 launch.flags.append("--allow-plaintext")
-        elif any(kind.linked for kind in settings.kinds.values()):
+        elif any(kind.uses_links for kind in settings.kinds.values()):
             self.links = self._proxy(settings)
         self.ports: dict[str, int | str] = dict(self.nodes.addresses)
         self.shown = f"{NODES} nodes: {', '.join(self.nodes.addresses.values())}"
 
-    def _proxy(self, settings: Settings) -> Links:
+    def _proxy(self, settings: Settings) -> ProxiedLinks:
         ports = {}
         for node in self.nodes.ids:
             place = self.nodes.place(node)
@@ -67,24 +67,24 @@ class Own:
                 raise Problem(f"port {inner}, which {node} needs behind the link proxy, is in use")
             self.nodes.launch[node].flags += ["--peers-port", str(inner)]
             ports[node] = (place.peer_port, inner)
-        words = {node: str(self.nodes.place(node).config) for node in self.nodes.ids}
-        return Links(ports, settings.folder / "links.log", f"{settings.seed}/links", words)
+        markers = {node: str(self.nodes.place(node).config) for node in self.nodes.ids}
+        return ProxiedLinks(ports, settings.folder / "links.log", f"{settings.seed}/links", markers)
 
     def start(self) -> None:
         """Start all processes. Raises OSError, Problem, LinksFailed, CannotInject."""
         if self.links is not None:
             self.links.start()
-        if isinstance(self.links, Wires):
+        if isinstance(self.links, Namespaces):
             for node, launch in self.nodes.launch.items():
                 launch.before = self.links.inside(node)
         self.nodes.start(*self.nodes.ids)
 
-    def lock_up(self) -> None:
+    def require_credentials(self) -> None:
         """Require credentials from now on if the run is secure. Raises CannotRun."""
-        if not self.door.secure:
+        if not self.connect.secure:
             return
         address = self.nodes.addresses[self.nodes.ids[0]]
-        connection = self.door.connection(address, ANSWER)
+        connection = self.connect.connection(address, RESPONSE_TIMEOUT)
         try:
             headers = {"Content-Type": "application/json"}
             connection.request("POST", "/v1/access:begin", b'{"identity": "chaos"}', headers)
@@ -93,18 +93,18 @@ class Own:
             raise CannotRun(f"{address} did not issue a credential: {error!r}") from error
         finally:
             connection.close()
-        self.door = replace(self.door, credential=credential)
+        self.connect = replace(self.connect, credential=credential)
 
     def ended(self) -> str | None:
         """Describe a node that exited unexpectedly, including its last log line."""
         for node, code in self.nodes.ended().items():
-            said = last_line(self.nodes.place(node).log)
-            return f"{node} exited unexpectedly ({describe_end(code)}): {said}"
+            message = last_line(self.nodes.place(node).log)
+            return f"{node} exited unexpectedly ({describe_end(code)}): {message}"
         return None
 
-    def stop(self, patience: float = STOP_PATIENCE) -> None:
+    def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stop all processes, giving the nodes `timeout` seconds to exit cleanly."""
-        self.nodes.stop(patience=patience)
+        self.nodes.stop(timeout=timeout)
         if self.links is not None:
             self.links.stop()
 

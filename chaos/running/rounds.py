@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from chaos import history
 from chaos.clients import Clients
 from chaos.history import Fault as Note
-from chaos.nemesis.fault import Fault, NotReached, Site
+from chaos.nemesis.fault import Fault, FaultContext, NotReached
 from chaos.nemesis.schedule import Step
-from chaos.running.watch import Watch
+from chaos.running.watch import Monitor
 
 
 @dataclass
-class Going:
+class ActiveFault:
     """A started fault. `due` is its scheduled end in monotonic seconds."""
 
     number: int
@@ -38,24 +38,24 @@ class Rounds:
 
     def __init__(
         self,
-        site: Site,
-        watch: Watch,
+        context: FaultContext,
+        monitor: Monitor,
         clients: Clients,
         kinds: Mapping[str, type[Fault]],
         note: Callable[[Note], None],
-        say: Callable[[str], None],
+        log: Callable[[str], None],
     ) -> None:
-        self._site = site
-        self._watch = watch
+        self._context = context
+        self._monitor = monitor
         self._clients = clients
         self._kinds = kinds
         self._note = note
-        self._say = say
-        self._going: list[Going] = []
+        self._log = log
+        self._active: list[ActiveFault] = []
         self.last = ""
-        watch.looks.append(self._end_what_is_due)
+        monitor.hooks.append(self._stop_due_faults)
 
-    def carry_out(self, number: int, steps: list[Step]) -> bool:
+    def execute(self, number: int, steps: list[Step]) -> bool:
         """Run a step and any step overlapping it; return whether the cluster recovered.
 
         Args:
@@ -66,75 +66,75 @@ class Rounds:
         try:
             for offset, step in enumerate(steps):
                 self._begin(number + offset, step)
-            while any(going.ended is None for going in self._going):
-                self._watch.rest(0.005)
+            while any(active.ended is None for active in self._active):
+                self._monitor.sleep(0.005)
             self._recover()
         except NotReached as problem:
-            latest = self._going[-1].number if self._going else number
+            latest = self._active[-1].number if self._active else number
             detail = str(problem)
             self._note(Note(time.monotonic_ns(), "no-recovery", latest, detail=detail))
-            self._say(f"round {latest}: no recovery: {detail}")
-            self.give_up()
+            self._log(f"round {latest}: no recovery: {detail}")
+            self.abort()
             return False
-        self._going.clear()
+        self._active.clear()
         return True
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Abort all active faults. If interrupted, the next call continues with the rest."""
-        while self._going:
-            going = self._going[-1]
-            if going.ended is None:
-                going.fault.give_up()
-            self._going.pop()
+        while self._active:
+            active = self._active[-1]
+            if active.ended is None:
+                active.fault.abort()
+            self._active.pop()
 
     def _begin(self, number: int, step: Step) -> None:
-        self._watch.rest(step.before)
-        fault = self._kinds[step.fault](self._site, step.pick)
+        self._monitor.sleep(step.before)
+        fault = self._kinds[step.fault](self._context, step.pick)
         self._clients.forget_writes()
         begun = time.monotonic_ns()
-        going = Going(number, step, fault, begun, float("inf"))
-        self._going.append(going)
+        active = ActiveFault(number, step, fault, begun, float("inf"))
+        self._active.append(active)
         self.last = step.fault
         fault.start()
-        going.begun = begun = fault.at or begun
+        active.begun = begun = fault.at or begun
         role = fault.role or fault.name
-        self._note(Note(begun, fault.words[0], number, fault.nodes, role, detail=fault.detail))
-        going.due = time.monotonic() + step.lasts
+        self._note(Note(begun, fault.events[0], number, fault.nodes, role, detail=fault.detail))
+        active.due = time.monotonic() + step.lasts
 
-    def _end_what_is_due(self) -> None:
-        for going in self._going:
-            if not going.stopping and time.monotonic() >= going.due:
-                going.stopping = True
-                going.fault.stop()
-                going.ended = time.monotonic_ns()
-                fault = going.fault
+    def _stop_due_faults(self) -> None:
+        for active in self._active:
+            if not active.stopping and time.monotonic() >= active.due:
+                active.stopping = True
+                active.fault.stop()
+                active.ended = time.monotonic_ns()
+                fault = active.fault
                 role = fault.role or fault.name
-                self._note(Note(going.ended, fault.words[1], going.number, fault.nodes, role))
+                self._note(Note(active.ended, fault.events[1], active.number, fault.nodes, role))
 
     def _recover(self) -> None:
-        ended = max(going.ended or 0 for going in self._going)
-        self._watch.wait(
+        ended = max(active.ended or 0 for active in self._active)
+        self._monitor.wait(
             lambda: self._clients.write_accepted(ended) is not None, "no write was accepted"
         )
-        self._watch.wait(self._site.members.ready, "not all nodes were ready")
+        self._monitor.wait(self._context.members.ready, "not all nodes were ready")
         now = time.monotonic_ns()
-        for going in self._going:
-            fault = going.fault
+        for active in self._active:
+            fault = active.fault
             role = fault.role or fault.name
-            seconds = self._clients.write_accepted(going.begun)
-            self._note(Note(now, "recovered", going.number, fault.nodes, role, seconds))
-            self._say(self._line(going, seconds, now))
+            seconds = self._clients.write_accepted(active.begun)
+            self._note(Note(now, "recovered", active.number, fault.nodes, role, seconds))
+            self._log(self._line(active, seconds, now))
 
-    def _line(self, going: Going, seconds: float | None, now: int) -> str:
+    def _line(self, active: ActiveFault, seconds: float | None, now: int) -> str:
         counts = self._clients.counts
-        fault, step = going.fault, going.step
-        who = " ".join([fault.name, *fault.nodes, *([fault.detail] if fault.detail else [])])
-        lasted = ((going.ended or now) - going.begun) / 1e9
-        back = (now - (going.ended or now)) / 1e9
+        fault, step = active.fault, active.step
+        label = " ".join([fault.name, *fault.nodes, *([fault.detail] if fault.detail else [])])
+        lasted = ((active.ended or now) - active.begun) / 1e9
+        back = (now - (active.ended or now)) / 1e9
         numbers = ", ".join(f"{name} {counts[name]}" for name in history.OUTCOMES)
         mark = " +" if step.overlaps else "  "
         return (
-            f"round {going.number:>3}{mark}{who:<30} for {lasted:5.2f} s"
+            f"round {active.number:>3}{mark}{label:<30} for {lasted:5.2f} s"
             f"  next write after {seconds or 0:6.3f} s  recovered {back:5.2f} s after its end"
             f"  ops {sum(counts.values())} ({numbers})"
         )

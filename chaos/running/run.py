@@ -22,32 +22,32 @@ from chaos import history
 from chaos.checkers.counters import FRESH
 from chaos.checkers.reads import FINAL
 from chaos.clients import ClientDied, Clients
-from chaos.final import read_everything, wait_for_rest
+from chaos.final import read_everything, wait_until_idle
 from chaos.history import FORMAT, Header, Line, Writer
 from chaos.nemesis import schedule
-from chaos.nemesis.fault import CannotInject, Fault, NotReached, Site
+from chaos.nemesis.fault import CannotInject, Fault, FaultContext, NotReached
 from chaos.nemesis.links import LinksFailed
 from chaos.nemesis.schedule import Step
 from chaos.report.live import Live
-from chaos.running.foreign import Foreign
-from chaos.running.ours import only_ours
-from chaos.running.own import Own
+from chaos.running.foreign import ExternalCluster
+from chaos.running.ours import filter_own_objects
+from chaos.running.own import LocalCluster
 from chaos.running.rounds import Rounds
-from chaos.running.settings import CannotRun, Ended, Settings
-from chaos.running.watch import Watch
+from chaos.running.settings import CannotRun, RunResult, Settings
+from chaos.running.watch import Monitor
 from chaos.workloads.agent import Agent
 from chaos.workloads.native import Native
 from chaos.workloads.process import Plan
 
-START = 60.0
+START_TIMEOUT = 60.0
 """Seconds for a new cluster to come up."""
-REST = 45.0
+IDLE_TIMEOUT = 45.0
 """Seconds for the cluster to become idle; longer than the workloads' longest lease."""
-HURRY = 1.0
+INTERRUPT_TIMEOUT = 1.0
 """Seconds for the clients, and then the nodes, to exit after an interrupt. A client may wait ten
 times as long for an unresponsive node; its request then has an unknown outcome.
 """
-END = 8.0
+SHUTDOWN_SECONDS = 8.0
 """Typical seconds for the final reads, shutdown and checking."""
 PROBE_PAUSE = 0.02
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -56,31 +56,33 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 class Run:
     """One run; `live` shows its progress."""
 
-    def __init__(self, settings: Settings, cluster: Own | Foreign, live: Live) -> None:
+    def __init__(
+        self, settings: Settings, cluster: LocalCluster | ExternalCluster, live: Live
+    ) -> None:
         self._settings = settings
         self._cluster = cluster
         self._live = live
-        self._say = live.line
+        self._log = live.line
         self._rounds: Rounds | None = None
-        self._header = Header(FORMAT, cluster.members.ids, self._words())
+        self._header = Header(FORMAT, cluster.members.ids, self._parameters())
         self._clients = Clients(settings.folder)
         self._file = settings.folder / "nemesis.jsonl"
         self._writer = Writer(self._file, self._header)
-        self._watch = Watch(self._clients, cluster.ended, settings.patience)
-        self._watch.looks += [self._show, self._obey]
+        self._monitor = Monitor(self._clients, cluster.ended, settings.patience)
+        self._monitor.hooks += [self._show, self._raise_if_interrupted]
         scratch = settings.folder / "faults"
         scratch.mkdir(exist_ok=True)
-        self._site = Site(
-            scratch, cluster.members, self._clients, self._watch, cluster.nodes, cluster.links
+        self._context = FaultContext(
+            scratch, cluster.members, self._clients, self._monitor, cluster.nodes, cluster.links
         )
         self._prepared: list[type[Fault]] = []
         self._began = self._round_began = time.monotonic()
         self._longest = 0.0
         self._begun: list[Step] = []
-        self._asked_to_end = False
-        self.ended = Ended()
+        self._interrupted = False
+        self.ended = RunResult()
 
-    def _words(self) -> dict[str, object]:
+    def _parameters(self) -> dict[str, object]:
         settings = self._settings
         return {
             # The client library sends requests that are not in the history.
@@ -92,27 +94,27 @@ class Run:
             "rate": settings.rate,
         }
 
-    def go(self) -> Ended:
+    def go(self) -> RunResult:
         """Execute the run and save its history. Raises CannotRun."""
         try:
-            self._listen()
+            self._handle_signals()
             self._start()
             self.ended.loaded = True
-            self._hurt()
+            self._inject_faults()
             self._clients.stop()
             if not self.ended.broken:
-                self._last_look()
+                self._final_reads()
         except KeyboardInterrupt:
-            self._hurry()
+            self._kill_on_signal()
             self.ended.interrupted = True
-            self._say("interrupted; stopping all processes")
+            self._log("interrupted; stopping all processes")
         except (ClientDied, CannotInject, LinksFailed) as error:
             raise CannotRun(str(error)) from error
         finally:
             self._stop()
         return self.ended
 
-    def _listen(self) -> None:
+    def _handle_signals(self) -> None:
         """Make Ctrl-C and SIGTERM interrupt the run reliably.
 
         Python discards an exception raised inside a fork hook, and a run forks often. So the signal
@@ -120,31 +122,33 @@ class Run:
         """
 
         def interrupt(number: int, frame: FrameType | None) -> None:
-            self._asked_to_end = True
+            self._interrupted = True
             raise KeyboardInterrupt
 
         for number in SIGNALS:
             signal.signal(number, interrupt)
 
-    def _obey(self) -> None:
-        if self._asked_to_end:
+    def _raise_if_interrupted(self) -> None:
+        if self._interrupted:
             raise KeyboardInterrupt
 
     def _start(self) -> None:
-        self._say(f"starting {self._cluster.shown}" if self._cluster.fresh else self._cluster.shown)
+        self._log(f"starting {self._cluster.shown}" if self._cluster.fresh else self._cluster.shown)
         for kind in self._settings.kinds.values():
             self._prepared.append(kind)
-            kind.prepare(self._site)
+            kind.prepare(self._context)
         self._cluster.start()
         try:
-            self._watch.wait(self._cluster.members.ready, "not all nodes were ready", START)
-            self._cluster.lock_up()
+            self._monitor.wait(
+                self._cluster.members.ready, "not all nodes were ready", START_TIMEOUT
+            )
+            self._cluster.require_credentials()
             self._start_clients()
             since = time.monotonic_ns()
-            self._watch.wait(
+            self._monitor.wait(
                 lambda: self._clients.write_accepted(since) is not None,
                 "no write was accepted",
-                START,
+                START_TIMEOUT,
             )
         except NotReached as problem:
             raise CannotRun(f"the cluster did not come up: {problem}") from problem
@@ -160,41 +164,46 @@ class Run:
         file = self._settings.folder / f"{name}.jsonl"
         ports = self._cluster.ports
         settings = self._settings
-        door = self._cluster.door
-        return Plan(name, settings.seed, ports, workloads, pause, str(file), settings.realm, door)
+        connect = self._cluster.connect
+        return Plan(
+            name, settings.seed, ports, workloads, pause, str(file), settings.name_prefix, connect
+        )
 
     # Faults.
 
-    def _hurt(self) -> None:
+    def _inject_faults(self) -> None:
         rounds = self._rounds = Rounds(
-            self._site,
-            self._watch,
+            self._context,
+            self._monitor,
             self._clients,
             self._settings.kinds,
             self._writer.write,
-            self._say,
+            self._log,
         )
         self._round_began = time.monotonic()
         done = self.ended.steps
         for steps in _groups(iter(self._settings.steps)):
-            if self._is_enough():
+            if self._time_is_up():
                 return
             self._begun += steps
-            if not rounds.carry_out(len(done) + 1, steps):
+            if not rounds.execute(len(done) + 1, steps):
                 self.ended.broken = True
                 return
             done += steps
 
-    def _is_enough(self) -> bool:
+    def _time_is_up(self) -> bool:
         settings, done = self._settings, len(self.ended.steps)
         now = time.monotonic()
         self._longest = max(self._longest, now - self._round_began)
         self._round_began = now
         spent = now - self._began
-        if settings.seconds is not None and spent + self._longest + END > settings.seconds:
+        if (
+            settings.seconds is not None
+            and spent + self._longest + SHUTDOWN_SECONDS > settings.seconds
+        ):
             return True
         over = settings.minutes is not None and spent >= settings.minutes * 60
-        return over and done >= settings.turn
+        return over and done >= settings.min_steps
 
     def _show(self) -> None:
         counts = self._clients.counts
@@ -206,56 +215,58 @@ class Run:
 
     # Final reads and shutdown.
 
-    def _last_look(self) -> None:
+    def _final_reads(self) -> None:
         members = self._cluster.members
-        if not wait_for_rest(members, REST):
+        if not wait_until_idle(members, IDLE_TIMEOUT):
             detail = "the nodes did not become idle after the workload"
             if not self._cluster.fresh:
-                self._say(f"{detail}: other clients are writing; skipping the final reads")
+                self._log(f"{detail}: other clients are writing; skipping the final reads")
                 return
             number = len(self.ended.steps)
             self._writer.write(
                 history.Fault(time.monotonic_ns(), "no-recovery", number, detail=detail)
             )
-            self._say(f"no recovery: {detail}")
+            self._log(f"no recovery: {detail}")
             self.ended.broken = True
             return
-        agent = Agent(FINAL, self._cluster.ports, self._writer, Random(0), door=self._cluster.door)
-        agent.realm = self._settings.realm
+        agent = Agent(
+            FINAL, self._cluster.ports, self._writer, Random(0), connect=self._cluster.connect
+        )
+        agent.name_prefix = self._settings.name_prefix
         for _ in range(3):
             if read_everything(agent):
                 break
         agent.close()
 
     def _stop(self) -> None:
-        self._hurry()
+        self._kill_on_signal()
         self._live.close()
-        patience = {"patience": HURRY} if self.ended.interrupted else {}
+        timeout = {"timeout": INTERRUPT_TIMEOUT} if self.ended.interrupted else {}
         with contextlib.ExitStack() as steps:  # runs every callback even if some fail
             steps.callback(self._save)
             for kind in self._prepared:
-                steps.callback(kind.clear, self._site)
-            steps.callback(self._cluster.stop, **patience)
-            steps.callback(self._clients.stop, **patience)
+                steps.callback(kind.clear, self._context)
+            steps.callback(self._cluster.stop, **timeout)
+            steps.callback(self._clients.stop, **timeout)
             if self._rounds is not None:
-                steps.callback(self._rounds.give_up)
+                steps.callback(self._rounds.abort)
         # Everything has stopped, so the rest may be interrupted normally.
         for number in SIGNALS:
             signal.signal(number, signal.default_int_handler)
 
     def _save(self) -> None:
         self._writer.close()
-        self._clients.lines_whole()
+        self._clients.trim_partial_lines()
         files = [self._file, *(file for file in self._clients.files if file.exists())]
         lines: list[Line] = []
         for file in files:
             lines += history.read_lines(file) if file.stat().st_size else []
         if not self._cluster.fresh:
-            lines = list(only_ours(lines, self._settings.realm))
+            lines = list(filter_own_objects(lines, self._settings.name_prefix))
         history.save(self._settings.history, lines, self._header)
         schedule.write(self._settings.folder / "schedule.jsonl", self._begun)
 
-    def _hurry(self) -> None:
+    def _kill_on_signal(self) -> None:
         """Make further signals speed up the shutdown instead of interrupting it."""
 
         def kill_all(number: int, frame: FrameType | None) -> None:

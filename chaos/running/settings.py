@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
-from chaos.workloads import EVERYWHERE
+from chaos.workloads import DEFAULT_WORKLOADS
 
 NODES = 3
 
@@ -41,9 +41,9 @@ class Settings:
     seed: int
     folder: Path
     history: Path
-    turn: int = 0
+    min_steps: int = 0
     clients: int = 6
-    workloads: tuple[str, ...] = EVERYWHERE
+    workloads: tuple[str, ...] = DEFAULT_WORKLOADS
     rate: float = 300.0
     port: int | None = None
     minutes: float | None = None
@@ -52,9 +52,9 @@ class Settings:
     patience: float = 60.0
     secure: bool = False
     namespaces: bool = False
-    realm: str = ""
+    name_prefix: str = ""
     addresses: tuple[str, ...] = ()
-    door: Door = OPEN
+    connect: ConnectOptions = PLAINTEXT
 
 
 class CannotRun(Exception):
@@ -62,7 +62,7 @@ class CannotRun(Exception):
 
 
 @dataclass
-class Ended:
+class RunResult:
     """Result of a run.
 
     Args:

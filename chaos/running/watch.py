@@ -8,10 +8,10 @@ from collections.abc import Callable
 from chaos.clients import Clients
 from chaos.nemesis.fault import NotReached
 
-LOOK = 0.02
+POLL_INTERVAL = 0.02
 
 
-class Watch:
+class Monitor:
     """Polling loop of the runner.
 
     Args:
@@ -22,15 +22,15 @@ class Watch:
         hooks: called at every poll.
     """
 
-    def __init__(self, clients: Clients, ended: Callable[[], str | None], patience: float) -> None:
-        self.looks: list[Callable[[], None]] = []
-        self.patience = patience
+    def __init__(self, clients: Clients, ended: Callable[[], str | None], timeout: float) -> None:
+        self.hooks: list[Callable[[], None]] = []
+        self.timeout = timeout
         self._clients = clients
         self._ended = ended
 
     def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
         """Wait until `reached()`. Raises NotReached on timeout or if a node exits."""
-        limit = self.patience if seconds is None else seconds
+        limit = self.timeout if seconds is None else seconds
         until = time.monotonic() + limit
         while True:
             self._check()
@@ -38,9 +38,9 @@ class Watch:
                 return
             if time.monotonic() >= until:
                 raise NotReached(f"{what} within {limit:g} s")
-            self._look()
+            self._poll()
 
-    def rest(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         """Sleep while polling. Raises NotReached if a node exits."""
         until = time.monotonic() + seconds
         while True:
@@ -48,13 +48,13 @@ class Watch:
             left = until - time.monotonic()
             if left <= 0:
                 return
-            self._look(left)
+            self._poll(left)
 
-    def _look(self, longest: float = LOOK) -> None:
-        time.sleep(min(LOOK, longest))
+    def _poll(self, longest: float = POLL_INTERVAL) -> None:
+        time.sleep(min(POLL_INTERVAL, longest))
         self._clients.follow()
-        for look in self.looks:
-            look()
+        for hook in self.hooks:
+            hook()
 
     def _check(self) -> None:
         problem = self._ended()

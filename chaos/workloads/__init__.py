@@ -11,18 +11,18 @@ import importlib
 from chaos.workloads.elections import Elections
 from chaos.workloads.guarded import Guarded
 from chaos.workloads.handoff import Handoff
-from chaos.workloads.keyed import Keyed
-from chaos.workloads.leaving import Leaving
+from chaos.workloads.keyed import IdempotencyKeys
+from chaos.workloads.leaving import Disconnects
 from chaos.workloads.library import Library
 from chaos.workloads.locks import Locks
 from chaos.workloads.native import Native
 from chaos.workloads.probe import Probe
-from chaos.workloads.remade import Remade
+from chaos.workloads.remade import RecreatedRings
 from chaos.workloads.rings import Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
 from chaos.workloads.simple import Simple
-from chaos.workloads.told import Told
+from chaos.workloads.told import Callbacks
 from chaos.workloads.transactions import Transactions
 from chaos.workloads.watching import Watching
 from chaos.workloads.workload import Workload
@@ -36,19 +36,19 @@ WORKLOADS: dict[str, type[Workload]] = {
         Transactions,
         Simple,
         Library,
-        Leaving,
-        Remade,
+        Disconnects,
+        RecreatedRings,
         Guarded,
-        Told,
+        Callbacks,
         Elections,
         Watching,
-        Keyed,
+        IdempotencyKeys,
         Handoff,
         Sharing,
         Native,
     )
 }
-EVERYWHERE = tuple(name for name in WORKLOADS if name not in (Told.name, Watching.name))
+DEFAULT_WORKLOADS = tuple(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name))
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
 """
@@ -71,4 +71,4 @@ def workload(name: str) -> type[Workload]:
     return found
 
 
-__all__ = ["EVERYWHERE", "WORKLOADS", "Probe", "Workload", "workload"]
+__all__ = ["DEFAULT_WORKLOADS", "WORKLOADS", "Probe", "Workload", "workload"]

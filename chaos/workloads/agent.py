@@ -9,11 +9,11 @@ from contextlib import suppress
 from random import Random
 from typing import Any, TypeVar
 
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 from chaos.history import Invoke, Result, Writer
-from chaos.workloads.caller import PATIENCE, Caller, Grasp
+from chaos.workloads.caller import REQUEST_TIMEOUT, Caller, LibraryLock
 from chaos.workloads.connections import Connections
-from chaos.workloads.heard import Heard
+from chaos.workloads.heard import ObservedResult
 from chaos.workloads.requests import Request
 from raftcoord.client import Client, Grant
 from raftcoord.errors import RaftcoordError
@@ -51,12 +51,12 @@ class Agent(Caller):
         writer: Writer,
         random: Random,
         pause: float = 0.0,
-        door: Door = OPEN,
+        connect: ConnectOptions = PLAINTEXT,
     ) -> None:
         super().__init__(name, ports, random)
         self.stopping = threading.Event()
-        self._connections = Connections(ports, door)
-        self._door = door
+        self._connections = Connections(ports, connect)
+        self._connect = connect
         self._ports = tuple(ports.values())
         self._client: Client | None = None
         self._writer = writer
@@ -66,18 +66,20 @@ class Agent(Caller):
     async def pause(self, seconds: float) -> None:
         self.stopping.wait(seconds)
 
-    async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
+    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
         if self._client is None:
             hosts = [node if isinstance(node, str) else f"127.0.0.1:{node}" for node in self._ports]
-            door = self._door
+            connect = self._connect
             self._client = Client(
-                [door.url(host) for host in hosts],
-                patience=PATIENCE,
-                ca=door.ca or None,
-                credential=door.credential or None,
+                [connect.url(host) for host in hosts],
+                patience=REQUEST_TIMEOUT,
+                ca=connect.ca or None,
+                credential=connect.credential or None,
             )
         try:
-            return _Grasp(self._client.lock(self.realm + name, ttl=ttl, wait=wait).acquire())
+            return _LibraryLock(
+                self._client.lock(self.name_prefix + name, ttl=ttl, wait=wait).acquire()
+            )
         except RaftcoordError:
             return None
 
@@ -98,11 +100,11 @@ class Agent(Caller):
             self.stopping.wait(self._next - now)
         self._next = max(now, self._next) + self._pause
 
-    async def _exchange(self, node: str, request: Request, patience: float) -> Heard:
-        return self._connections.ask(node, request, patience)
+    async def _exchange(self, node: str, request: Request, timeout: float) -> ObservedResult:
+        return self._connections.ask(node, request, timeout)
 
 
-class _Grasp:
+class _LibraryLock:
     """Adapter from the blocking client's `Grant` to `LibraryLock`."""
 
     def __init__(self, grant: Grant) -> None:

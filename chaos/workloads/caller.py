@@ -8,14 +8,14 @@ from random import Random
 from typing import Any, Protocol
 
 from chaos.history import Invoke, Operation, Result
-from chaos.workloads.heard import Heard
+from chaos.workloads.heard import ObservedResult
 from chaos.workloads.requests import Request, request_for
 
-PATIENCE = 6.0
+REQUEST_TIMEOUT = 6.0
 """Seconds after which a caller stops waiting for a response. A node gives up after 5."""
 
 
-class Grasp(Protocol):
+class LibraryLock(Protocol):
     """A lock that the client library holds."""
 
     @property
@@ -42,7 +42,7 @@ class Caller(ABC):
             on an external cluster and empty otherwise.
     """
 
-    realm = ""
+    name_prefix = ""
 
     def __init__(self, name: str, nodes: Iterable[str], random: Random) -> None:
         self.name = name
@@ -55,7 +55,7 @@ class Caller(ABC):
         kind: str,
         *,
         node: str | None = None,
-        patience: float | None = None,
+        give_up_after: float | None = None,
         **arguments: Any,
     ) -> Operation:
         """Send one request and record it in the history.
@@ -68,29 +68,29 @@ class Caller(ABC):
             arguments: request arguments; None values are omitted.
         """
         await self._keep_pace()
-        asked = self._choose() if node is None else node
-        arguments = self._in_realm(kind, arguments)
+        target = self._choose() if node is None else node
+        arguments = self._add_name_prefix(kind, arguments)
         self._count += 1
-        line = Invoke(self._now(), f"{self.name}-{self._count}", self.name, asked, kind, arguments)
+        line = Invoke(self._now(), f"{self.name}-{self._count}", self.name, target, kind, arguments)
         self._write(line)
-        if patience is None:
-            patience = PATIENCE + float(arguments.get("wait", 0))
-        heard = await self._exchange(asked, request_for(kind, arguments), patience)
+        if give_up_after is None:
+            give_up_after = REQUEST_TIMEOUT + float(arguments.get("wait", 0))
+        response = await self._exchange(target, request_for(kind, arguments), give_up_after)
         result = Result(
             self._now(),
             line.id,
-            heard.outcome,
-            heard.status,
-            heard.slug,
-            heard.revision,
-            heard.answer,
-            heard.why,
+            response.outcome,
+            response.status,
+            response.slug,
+            response.revision,
+            response.answer,
+            response.why,
         )
         self._write(result)
         return Operation(
             line.id,
             self.name,
-            asked,
+            target,
             kind,
             arguments,
             line.at,
@@ -103,11 +103,11 @@ class Caller(ABC):
             result.why,
         )
 
-    async def grasp(self, name: str, *, ttl: float, wait: float) -> Grasp | None:
+    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
         """Acquire a lock through the client library; return None on timeout or failure."""
         raise NotImplementedError
 
-    def begun(self, kind: str, **arguments: Any) -> Invoke:
+    def record_begin(self, kind: str, **arguments: Any) -> Invoke:
         """Record the start of an operation that is not a request."""
         self._count += 1
         name = f"{self.name}-{self._count}"
@@ -115,18 +115,18 @@ class Caller(ABC):
         self._write(line)
         return line
 
-    def ended(self, line: Invoke, **answer: Any) -> None:
+    def record_end(self, line: Invoke, **answer: Any) -> None:
         """Record the end of an operation started with `record_begin`."""
         self._write(Result(self._now(), line.id, "ok", None, None, None, answer, None))
 
-    def _in_realm(self, kind: str, arguments: dict[str, Any]) -> dict[str, Any]:
+    def _add_name_prefix(self, kind: str, arguments: dict[str, Any]) -> dict[str, Any]:
         given = {key: value for key, value in arguments.items() if value is not None}
         for field in ("name", "ring", "key") if kind.startswith("simple.") else ("name", "ring"):
             name = given.get(field)
-            if isinstance(name, str) and not name.startswith(self.realm):
-                given[field] = self.realm + name
+            if isinstance(name, str) and not name.startswith(self.name_prefix):
+                given[field] = self.name_prefix + name
         if "names" in given:
-            given["names"] = [self.realm + name for name in given["names"]]
+            given["names"] = [self.name_prefix + name for name in given["names"]]
         return given
 
     def unique(self, word: str) -> str:
@@ -162,5 +162,5 @@ class Caller(ABC):
         """Wait until the next operation may begin."""
 
     @abstractmethod
-    async def _exchange(self, node: str, request: Request, patience: float) -> Heard:
+    async def _exchange(self, node: str, request: Request, timeout: float) -> ObservedResult:
         """Send a request and wait at most `timeout` seconds for the response."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import http.client
 from collections.abc import Mapping
 
-from chaos.doors import OPEN, Door, is_over
-from chaos.workloads.heard import Heard, hear
+from chaos.doors import PLAINTEXT, ConnectOptions, is_closed
+from chaos.workloads.heard import ObservedResult, parse_response
 from chaos.workloads.requests import Request
 
 HOST = "127.0.0.1"
@@ -20,32 +20,32 @@ class Connections:
         connect: connection options.
     """
 
-    def __init__(self, ports: Mapping[str, int | str], door: Door = OPEN) -> None:
-        self._door = door
+    def __init__(self, ports: Mapping[str, int | str], connect: ConnectOptions = PLAINTEXT) -> None:
+        self._connect = connect
         self._addresses = {
             node: port if isinstance(port, str) else f"{HOST}:{port}"
             for node, port in ports.items()
         }
         self._open: dict[str, http.client.HTTPConnection] = {}
 
-    def ask(self, node: str, request: Request, timeout: float) -> Heard:
+    def ask(self, node: str, request: Request, timeout: float) -> ObservedResult:
         """Send a request and wait for the response, with `timeout` seconds per socket operation."""
         try:
             connection = self._connected(node, timeout)
         except OSError as error:
-            return Heard("never-sent", why=f"no connection: {error}")
+            return ObservedResult("never-sent", why=f"no connection: {error}")
         try:
-            headers = {**request.headers, **self._door.headers}
+            headers = {**request.headers, **self._connect.headers}
             connection.request(request.method, request.path, request.body or None, headers)
             response = connection.getresponse()
             body = response.read()
         except (OSError, http.client.HTTPException) as error:
             # Once sending has started, the request may have been executed.
             self._drop(node)
-            return Heard("unknown", why=f"{type(error).__name__}: {error}")
+            return ObservedResult("unknown", why=f"{type(error).__name__}: {error}")
         if response.will_close:
             self._drop(node)
-        return hear(response.status, response.getheader("Raftcoord-Revision"), body)
+        return parse_response(response.status, response.getheader("Raftcoord-Revision"), body)
 
     def close(self) -> None:
         for node in list(self._open):
@@ -53,11 +53,11 @@ class Connections:
 
     def _connected(self, node: str, timeout: float) -> http.client.HTTPConnection:
         connection = self._open.get(node)
-        if connection is not None and is_over(connection):
+        if connection is not None and is_closed(connection):
             self._drop(node)
             connection = None
         if connection is None:
-            connection = self._door.connection(self._addresses[node], timeout)
+            connection = self._connect.connection(self._addresses[node], timeout)
             connection.connect()
             self._open[node] = connection
         connection.sock.settimeout(timeout)

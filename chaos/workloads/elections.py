@@ -23,7 +23,7 @@ class Elections(Workload):
         super().__init__(agent)
         self._session: int | None = None
         self._slot = 0
-        self._over: tuple[str, int, int | None] | None = None
+        self._stale: tuple[str, int, int | None] | None = None
 
     async def step(self) -> None:
         agent = self.agent
@@ -36,8 +36,8 @@ class Elections(Workload):
             opened = await agent.ask("session.open", ttl=2.0)
             if opened.ok:
                 self._session = int(opened.answer["id"])
-        elif draw < 0.5 and self._over is not None:
-            name, token, session = self._over
+        elif draw < 0.5 and self._stale is not None:
+            name, token, session = self._stale
             await self._proclaim(name, token, session)
         else:
             await self._lead(agent.random.choice(NAMES))
@@ -46,13 +46,13 @@ class Elections(Workload):
         agent = self.agent
         if agent.chance(0.7):
             self._slot += 1
-        asked = await agent.ask("once.claim", name=ONCE, slot=str(self._slot), owner=agent.name)
-        if not asked.ok or agent.chance(0.2):
+        result = await agent.ask("once.claim", name=ONCE, slot=str(self._slot), owner=agent.name)
+        if not result.ok or agent.chance(0.2):
             await agent.ask("once.read", name=ONCE, slot=str(self._slot))
 
     async def _lead(self, name: str) -> None:
         agent, session = self.agent, self._session if self.agent.chance(0.6) else None
-        asked = await agent.ask(
+        result = await agent.ask(
             "election.campaign",
             name=name,
             owner=agent.name,
@@ -61,9 +61,9 @@ class Elections(Workload):
             wait=agent.random.choice(WAITS),
             value=agent.unique("v") if agent.chance(0.5) else None,
         )
-        if asked.slug == "session-gone":
+        if result.slug == "session-gone":
             self._session = None
-        term = asked.answer if asked.ok else asked.answer.get("grant")
+        term = result.answer if result.ok else result.answer.get("grant")
         if not term:
             return
         token = int(term["token"])
@@ -75,7 +75,7 @@ class Elections(Workload):
             await agent.ask(
                 "election.resign", name=name, owner=agent.name, token=token, session=session
             )
-        self._over = (name, token, session)
+        self._stale = (name, token, session)
 
     async def _proclaim(self, name: str, token: int, session: int | None) -> None:
         agent = self.agent

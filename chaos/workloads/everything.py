@@ -22,7 +22,7 @@ async def read_everything(caller: Caller) -> bool:
     agreed &= await _everywhere(caller, "rings.list", limit=PAGE)
     rings = await caller.ask("rings.list", limit=PAGE)
     for ring in rings.answer.get("rings", ()):
-        if ring["name"].startswith(caller.realm):
+        if ring["name"].startswith(caller.name_prefix):
             agreed &= await _everywhere(caller, "ring.read", ring=ring["name"])
     after: int | None = 0
     while after is not None:

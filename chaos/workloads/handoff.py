@@ -23,17 +23,17 @@ class Handoff(Workload):
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
         self._session: int | None = None
-        self._kept = 0.0
+        self._renewed_at = 0.0
         self._joined = False
         self._read = 0
 
     async def step(self) -> None:
         agent = self.agent
         if self._session is None:
-            await self._come()
+            await self._open_session()
             return
         session = self._session
-        if agent.seconds() - self._kept > TTL / 5 and not await self._keep(session):
+        if agent.seconds() - self._renewed_at > TTL / 5 and not await self._keep_alive(session):
             return
         draw = agent.random.random()
         if not self._joined:
@@ -44,20 +44,20 @@ class Handoff(Workload):
             await self._acknowledge(session)
         elif draw < 0.92:
             left = await agent.ask("ring.leave", ring=RING, member=agent.name)
-            self._joined = not left.sent
+            self._joined = not left.may_have_run
         elif draw < 0.96:
             await agent.ask("session.close", id=session)
             self._forget()
         else:
             self._forget()
 
-    async def _come(self) -> None:
+    async def _open_session(self) -> None:
         agent = self.agent
         await agent.ask("ring.put", ring=RING, virtual_nodes=POINTS, handoff=True)
         opened = await agent.ask("session.open", ttl=TTL)
         if opened.ok:
             self._session = int(opened.answer["id"])
-            self._kept = opened.begin / 1e9
+            self._renewed_at = opened.begin / 1e9
 
     async def _join(self, session: int) -> None:
         agent = self.agent
@@ -76,10 +76,10 @@ class Handoff(Workload):
         read = await agent.ask("ring.read", ring=RING)
         self._read = int(read.answer["version"]) if read.ok else 0
 
-    async def _keep(self, session: int) -> bool:
+    async def _keep_alive(self, session: int) -> bool:
         kept = await self.agent.ask("session.keepalive", id=session)
         if kept.ok:
-            self._kept = kept.begin / 1e9
+            self._renewed_at = kept.begin / 1e9
         elif kept.slug == "unknown-session":
             self._forget()
         return self._session is not None

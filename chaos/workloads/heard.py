@@ -15,7 +15,7 @@ NO_OUTCOME = frozenset(("outcome-unknown",))
 
 
 @dataclass(frozen=True)
-class Heard:
+class ObservedResult:
     """A request's result as seen by the client; see `chaos.history.Result` for the fields."""
 
     outcome: Outcome
@@ -26,18 +26,18 @@ class Heard:
     why: str | None = None
 
 
-def hear(status: int, revision: str | None, body: bytes) -> Heard:
+def parse_response(status: int, revision: str | None, body: bytes) -> ObservedResult:
     """Classify a response. `revision` is its Raftcoord-Revision header, if present."""
     try:
         answer = _decode(body) if body else {}
     except msgspec.DecodeError:
         answer = None
     if not isinstance(answer, dict):
-        return Heard("unknown", status, why="the response is not a JSON object")
+        return ObservedResult("unknown", status, why="the response is not a JSON object")
     number = int(revision) if revision is not None and revision.isdigit() else None
     if 200 <= status < 300:
-        return Heard("ok", status, None, number, answer)
+        return ObservedResult("ok", status, None, number, answer)
     slug = str(answer.get("type", "")).rpartition("/")[2] or None
     known = slug in ERRORS and slug not in NO_OUTCOME
     # Only a known error slug guarantees that the request was not executed.
-    return Heard("refused" if known else "unknown", status, slug, number, answer)
+    return ObservedResult("refused" if known else "unknown", status, slug, number, answer)

@@ -12,12 +12,12 @@ NAMES = ("keyed/1", "keyed/2")
 TTL = 20.0
 """Much longer than any lock is held here, so a grant that ends early was wrongly revoked."""
 ATTEMPTS = 8
-PATIENCES = (None, None, 0.05, 0.3)
+TIMEOUTS = (None, None, 0.05, 0.3)
 LINGER = 5.5
 """Seconds after which nodes have released the grants of abandoned attempts."""
 
 
-class Keyed(Workload):
+class IdempotencyKeys(Workload):
     """Requests retried with one key on any node until they get a response, sometimes once more.
 
     Some attempts disconnect early.
@@ -32,34 +32,34 @@ class Keyed(Workload):
     async def step(self) -> None:
         draw = self.agent.random.random()
         if draw < 0.25:
-            await self._want("keyed.open", ttl=2.0)
+            await self._retry("keyed.open", ttl=2.0)
         elif draw < 0.4:
-            await self._want("keyed.begin", participants=["a"], timeout=2.0)
+            await self._retry("keyed.begin", participants=["a"], timeout=2.0)
         else:
             await self._hold(self.agent.random.choice(NAMES))
 
     async def _hold(self, name: str) -> None:
         agent = self.agent
         wait = agent.random.choice((None, 1.0, 4.0))
-        taken = await self._want(
+        taken = await self._retry(
             "keyed.acquire", name=name, owner=agent.unique("o"), ttl=TTL, wait=wait
         )
         if taken is None or not taken.ok:
             return
         owner, token = taken.arguments["owner"], int(taken.answer["token"])
         await agent.pause(LINGER if agent.chance(0.1) else agent.random.uniform(0, 0.1))
-        await self._want("keyed.release", name=name, owner=owner, token=token)
+        await self._retry("keyed.release", name=name, owner=owner, token=token)
 
-    async def _want(self, kind: str, **arguments: Any) -> Operation | None:
+    async def _retry(self, kind: str, **arguments: Any) -> Operation | None:
         """Retry until there is a definite response; return None after `ATTEMPTS` attempts."""
         agent = self.agent
         self._keys += 1
         arguments["idempotency_key"] = f"{agent.name}-{self._keys}"
         for _ in range(ATTEMPTS):
-            patience = agent.random.choice(PATIENCES)
-            asked = await agent.ask(kind, patience=patience, **arguments)
-            if asked.ok or (asked.status is not None and asked.status < 500):
-                if asked.ok and agent.chance(0.3):
+            give_up_after = agent.random.choice(TIMEOUTS)
+            result = await agent.ask(kind, give_up_after=give_up_after, **arguments)
+            if result.ok or (result.status is not None and result.status < 500):
+                if result.ok and agent.chance(0.3):
                     await agent.ask(kind, **arguments)
-                return asked
+                return result
         return None

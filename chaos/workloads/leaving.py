@@ -11,7 +11,7 @@ WAIT = 6.0
 LONGEST_HOLD = 0.4
 
 
-class Leaving(Workload):
+class Disconnects(Workload):
     """Clients that disconnect during an acquire, mixed with long waits on contended locks.
 
     After disconnecting as a holder or waiter, the agent acquires the same lock as another owner.
@@ -34,10 +34,17 @@ class Leaving(Workload):
         agent = self.agent
         first, second, third = (f"{name}-{number}" for number in range(1, 4))
         hasty = agent.chance(0.3)
-        patience = self._soon() if hasty else None
-        held = await agent.ask("lock.acquire", name=name, owner=first, ttl=LEASE, patience=patience)
+        give_up_after = self._soon() if hasty else None
+        held = await agent.ask(
+            "lock.acquire", name=name, owner=first, ttl=LEASE, give_up_after=give_up_after
+        )
         await agent.ask(
-            "lock.acquire", name=name, owner=second, ttl=LEASE, wait=WAIT, patience=self._soon()
+            "lock.acquire",
+            name=name,
+            owner=second,
+            ttl=LEASE,
+            wait=WAIT,
+            give_up_after=self._soon(),
         )
         if held.ok and agent.chance(0.7):
             token = int(held.answer["token"])
@@ -50,8 +57,8 @@ class Leaving(Workload):
 
     async def _wait(self, name: str) -> None:
         agent = self.agent
-        asked = await agent.ask("lock.acquire", name=name, owner=agent.name, ttl=1.0, wait=WAIT)
-        grant = asked.answer if asked.ok else asked.answer.get("grant")
+        result = await agent.ask("lock.acquire", name=name, owner=agent.name, ttl=1.0, wait=WAIT)
+        grant = result.answer if result.ok else result.answer.get("grant")
         if grant:
             await agent.pause(agent.random.uniform(0, LONGEST_HOLD))
             token = int(grant["token"])

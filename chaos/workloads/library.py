@@ -24,7 +24,7 @@ LONGEST_HOLD = 0.03
 CONFLICT = 409
 
 
-class LoadOver(Exception):
+class WorkloadStopped(Exception):
     """Raised when the workload is stopped during a backoff."""
 
 
@@ -39,22 +39,22 @@ class AgentPeer:
     ) -> dict[str, Any]:
         """Return the response or raise its error."""
         kind, arguments = _operation(method, fields)
-        heard = await self._agent.ask(kind, **arguments)
-        if heard.ok:
-            return heard.answer
-        if heard.outcome == "unknown":
-            raise OutcomeUnknown(heard.why or "no answer", reason="no-answer")
-        if heard.outcome == "never-sent":
-            raise NotReady(heard.why or "not sent", reason="unreachable")
-        error = conflict if heard.status == CONFLICT else RaftcoordError
-        raise ERRORS.get(heard.slug or "", error)(str(heard.slug))
+        response = await self._agent.ask(kind, **arguments)
+        if response.ok:
+            return response.answer
+        if response.outcome == "unknown":
+            raise OutcomeUnknown(response.why or "no answer", reason="no-answer")
+        if response.outcome == "never-sent":
+            raise NotReady(response.why or "not sent", reason="unreachable")
+        error = conflict if response.status == CONFLICT else RaftcoordError
+        raise ERRORS.get(response.slug or "", error)(str(response.slug))
 
     async def rest(self, seconds: float) -> None:
         """Sleep. Raises WorkloadStopped if the sleep is cut short."""
         since = self.now()
         await self._agent.pause(seconds)
         if self.now() - since < seconds / 2:
-            raise LoadOver
+            raise WorkloadStopped
 
     def now(self) -> float:
         return self._agent.seconds()
@@ -79,7 +79,7 @@ class Library(Workload):
                 await self._lock()
             else:
                 await self._transaction()
-        except (RaftcoordError, LoadOver):
+        except (RaftcoordError, WorkloadStopped):
             return
 
     async def _lock(self) -> None:

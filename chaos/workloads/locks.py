@@ -24,27 +24,27 @@ class Locks(Workload):
 
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
-        self._over: deque[tuple[str, int]] = deque(maxlen=8)
+        self._stale: deque[tuple[str, int]] = deque(maxlen=8)
 
     async def step(self) -> None:
         agent = self.agent
         name = agent.random.choice(NAMES)
         if agent.chance(0.1):
             await agent.ask("lock.read", name=name)
-        if self._over and agent.chance(0.15):
-            await self._come_late(*self._over.popleft())
-        asked = await agent.ask(
+        if self._stale and agent.chance(0.15):
+            await self._use_stale_token(*self._stale.popleft())
+        result = await agent.ask(
             "lock.acquire",
             name=name,
             owner=agent.name,
             ttl=agent.random.choice(TTLS),
             wait=agent.random.choice(WAITS),
         )
-        token = _token(asked)
+        token = _token(result)
         if token is not None:
             await self._hold(name, token)
-        elif asked.slug == "lock-held":
-            await self._come_late_to(name)
+        elif result.slug == "lock-held":
+            await self._try_stale_token(name)
 
     async def _hold(self, name: str, token: int) -> None:
         agent = self.agent
@@ -58,15 +58,15 @@ class Locks(Workload):
         if agent.chance(0.85):
             await agent.ask("lock.release", name=name, owner=agent.name, token=token)
         if agent.chance(0.4):
-            self._over.append((name, token))
+            self._stale.append((name, token))
 
-    async def _come_late_to(self, name: str) -> None:
+    async def _try_stale_token(self, name: str) -> None:
         """Use a stale token on a held lock, which must have no effect."""
-        tokens = [token for lock, token in self._over if lock == name]
+        tokens = [token for lock, token in self._stale if lock == name]
         if tokens and self.agent.chance(0.5):
-            await self._come_late(name, tokens[-1])
+            await self._use_stale_token(name, tokens[-1])
 
-    async def _come_late(self, name: str, token: int) -> None:
+    async def _use_stale_token(self, name: str, token: int) -> None:
         agent = self.agent
         kind = agent.random.choice(("lock.release", "lock.refresh", "lock.check"))
         if kind == "lock.check":
@@ -89,10 +89,10 @@ class OwnLock(Locks):
             await self._hold(name, token)
 
 
-def _token(asked: Operation) -> int | None:
+def _token(result: Operation) -> int | None:
     """Return the token granted to this request or to an earlier, unacknowledged one."""
-    if asked.ok:
-        return int(asked.answer["token"])
-    if asked.slug == "already-held":
-        return int(asked.answer["grant"]["token"])
+    if result.ok:
+        return int(result.answer["token"])
+    if result.slug == "already-held":
+        return int(result.answer["grant"]["token"])
     return None

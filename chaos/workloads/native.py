@@ -23,16 +23,16 @@ class Native(Workload):
     async def step(self) -> None:
         agent, random = self.agent, self.agent.random
         name, wait = random.choice(NAMES), random.choice(WAITS)
-        grasp = await agent.grasp(name, ttl=random.choice(TTLS), wait=wait)
-        if grasp is None or grasp.remaining() <= 0:
+        library_lock = await agent.library_lock(name, ttl=random.choice(TTLS), wait=wait)
+        if library_lock is None or library_lock.remaining() <= 0:
             await agent.pause(random.uniform(0, 0.2))
             return
         longest = random.uniform(0, LONGEST_HOLD) if agent.chance(0.3) else random.uniform(0, 0.1)
-        held = agent.begun("native.hold", name=name, token=grasp.token, wait=longest)
+        held = agent.record_begin("native.hold", name=name, token=library_lock.token, wait=longest)
         since, until = -1.0, agent.seconds() + longest
         # If time does not advance, the workload is stopping and pauses return at once.
-        while grasp.remaining() > 0 and since < agent.seconds() < until:
+        while library_lock.remaining() > 0 and since < agent.seconds() < until:
             since = agent.seconds()
-            await agent.pause(min(until - since, grasp.remaining(), STEP))
-        agent.ended(held, lost=grasp.remaining() <= 0)
-        await grasp.release()
+            await agent.pause(min(until - since, library_lock.remaining(), STEP))
+        agent.record_end(held, lost=library_lock.remaining() <= 0)
+        await library_lock.release()

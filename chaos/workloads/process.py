@@ -17,7 +17,7 @@ from random import Random
 import msgspec
 from msgspec import Struct
 
-from chaos.doors import OPEN, Door
+from chaos.doors import PLAINTEXT, ConnectOptions
 from chaos.history import FORMAT, Header, Writer
 from chaos.workloads import Probe, Workload, workload
 from chaos.workloads.agent import Agent, drive
@@ -45,8 +45,8 @@ class Plan(Struct, frozen=True, forbid_unknown_fields=True):
     workloads: tuple[str, ...]
     pause: float
     history: str
-    realm: str = ""
-    door: Door = OPEN
+    name_prefix: str = ""
+    connect: ConnectOptions = PLAINTEXT
 
 
 def main() -> int:
@@ -75,8 +75,8 @@ def _agents(name: str, plan: Plan, writer: Writer) -> list[tuple[Agent, Workload
 
     def agent(label: str, ports: dict[str, int | str]) -> Agent:
         full = f"{plan.client}.{label}"
-        made = Agent(full, ports, writer, Random(f"{plan.seed}/{full}"), plan.pause, plan.door)
-        made.realm = plan.realm
+        made = Agent(full, ports, writer, Random(f"{plan.seed}/{full}"), plan.pause, plan.connect)
+        made.name_prefix = plan.name_prefix
         return made
 
     if name == Probe.name:

@@ -19,7 +19,7 @@ versions, so their history does not begin at version 1.
 """
 
 
-class Remade(Workload):
+class RecreatedRings(Workload):
     """Rings that are created, reconfigured, joined and deleted, mixed with stale reads.
 
     Some stale reads require a revision that the agent has already seen.
@@ -47,17 +47,17 @@ class Remade(Workload):
         elif draw < 0.7:
             await self._ask("ring.read", ring=ring)
         elif draw < 0.85:
-            await self._peek("ring.peek", ring=agent.random.choice(PEEKED))
+            await self._stale_read("ring.peek", ring=agent.random.choice(PEEKED))
         else:
-            await self._peek("lock.peek", name=agent.random.choice(LOCKS))
+            await self._stale_read("lock.peek", name=agent.random.choice(LOCKS))
 
     async def _ask(self, kind: str, **arguments: Any) -> Operation:
-        asked = await self.agent.ask(kind, **arguments)
-        if asked.ok and asked.revision is not None:
-            self._newest = max(self._newest, asked.revision)
-        return asked
+        result = await self.agent.ask(kind, **arguments)
+        if result.ok and result.revision is not None:
+            self._newest = max(self._newest, result.revision)
+        return result
 
-    async def _peek(self, kind: str, **arguments: Any) -> None:
+    async def _stale_read(self, kind: str, **arguments: Any) -> None:
         """Do a stale read without recording its revision, since the node may be lagging."""
         agent, wanted = self.agent, None
         if agent.chance(0.7):

@@ -113,7 +113,7 @@ def _without_body(method: str, path: str, *in_path: str) -> Callable[[Arguments]
     return make
 
 
-def _peek(path: str, in_path: str) -> Callable[[Arguments], Request]:
+def _stale_read(path: str, in_path: str) -> Callable[[Arguments], Request]:
     read = _without_body("GET", path, in_path)
     return lambda arguments: read({**arguments, "consistency": "stale"})
 
@@ -157,8 +157,8 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "session.close": _without_body("DELETE", "/v1/sessions/{}", "id"),
     "session.read": _without_body("GET", "/v1/sessions/{}", "id"),
     "sessions.list": _without_body("GET", "/v1/sessions"),
-    "lock.peek": _peek("/v1/locks/{}", "name"),
-    "ring.peek": _peek("/v1/rings/{}", "ring"),
+    "lock.peek": _stale_read("/v1/locks/{}", "name"),
+    "ring.peek": _stale_read("/v1/rings/{}", "ring"),
     "ring.put": _put("/v1/rings/{}", "ring"),
     "ring.delete": _without_body("DELETE", "/v1/rings/{}", "ring"),
     "ring.join": _put("/v1/rings/{}/members/{}", "ring", "member"),

@@ -48,5 +48,5 @@ class Rings(Workload):
 
     async def _leave(self, ring: str, member: str) -> None:
         left = await self.agent.ask("ring.leave", ring=ring, member=member)
-        if left.sent and member in self._members[ring]:
+        if left.may_have_run and member in self._members[ring]:
             self._members[ring].remove(member)

@@ -19,7 +19,7 @@ class Sessions(Workload):
         super().__init__(agent)
         self._id: int | None = None
         self._ttl = 0.0
-        self._kept = 0.0
+        self._renewed_at = 0.0
         self._tokens: dict[str, int] = {}
 
     async def step(self) -> None:
@@ -28,7 +28,9 @@ class Sessions(Workload):
             await self._open()
             return
         session = self._id
-        if agent.seconds() - self._kept > self._ttl / 5 and not await self._keep(session):
+        if agent.seconds() - self._renewed_at > self._ttl / 5 and not await self._keep_alive(
+            session
+        ):
             return
         draw = agent.random.random()
         if draw < 0.45:
@@ -64,12 +66,12 @@ class Sessions(Workload):
         opened = await self.agent.ask("session.open", ttl=self._ttl)
         if opened.ok:
             self._id = int(opened.answer["id"])
-            self._kept = opened.begin / 1e9
+            self._renewed_at = opened.begin / 1e9
 
-    async def _keep(self, session: int) -> bool:
+    async def _keep_alive(self, session: int) -> bool:
         kept = await self.agent.ask("session.keepalive", id=session)
         if kept.ok:
-            self._kept = kept.begin / 1e9
+            self._renewed_at = kept.begin / 1e9
         elif kept.slug == "unknown-session":
             self._forget()
         return self._id is not None
@@ -79,15 +81,15 @@ class Sessions(Workload):
         name = agent.random.choice(NAMES)
         ttl = agent.random.choice((None, None, 1.0))
         wait = agent.random.choice((None, 0.5))
-        asked = await agent.ask(
+        result = await agent.ask(
             "lock.acquire", name=name, owner=agent.name, session=session, ttl=ttl, wait=wait
         )
-        if asked.ok:
-            self._tokens[name] = int(asked.answer["token"])
+        if result.ok:
+            self._tokens[name] = int(result.answer["token"])
             await agent.ask("lock.check", name=name, token=self._tokens[name])
-        elif asked.slug == "already-held":
-            self._tokens[name] = int(asked.answer["grant"]["token"])
-        elif asked.slug == "session-gone":
+        elif result.slug == "already-held":
+            self._tokens[name] = int(result.answer["grant"]["token"])
+        elif result.slug == "session-gone":
             self._forget()
 
     async def _outwait(self, session: int) -> None:

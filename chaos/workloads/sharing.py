@@ -29,34 +29,34 @@ class Sharing(Workload):
         if agent.chance(0.03):
             await agent.ask("sharing.force", name=random.choice(SHARED))
         if agent.chance(0.6):
-            how: dict[str, Any] = {"mode": "exclusive" if agent.chance(0.3) else "shared"}
+            options: dict[str, Any] = {"mode": "exclusive" if agent.chance(0.3) else "shared"}
             if agent.chance(0.3):
-                await self._take_all(how)
+                await self._take_all(options)
                 return
             name = random.choice(SHARED)
         else:
             name = random.choice(tuple(SEMAPHORES))
-            how = {"limit": SEMAPHORES[name], "permits": random.choice((1, 1, 2, 3))}
+            options = {"limit": SEMAPHORES[name], "permits": random.choice((1, 1, 2, 3))}
         if agent.chance(0.05):
-            await self._leave(name, how)
+            await self._leave(name, options)
         else:
-            await self._take(name, how)
+            await self._take(name, options)
 
-    async def _take(self, name: str, how: dict[str, Any]) -> None:
+    async def _take(self, name: str, options: dict[str, Any]) -> None:
         agent, random = self.agent, self.agent.random
         ttl = random.choice(TTLS)
-        token = await self._acquire(name, ttl, {**how, **self._times()})
+        token = await self._acquire(name, ttl, {**options, **self._times()})
         if token is None:
             if agent.chance(0.3):
                 await agent.ask("sharing.read", name=name)
             return
         if agent.chance(0.15):
             await agent.ask(
-                "sharing.acquire", name=name, owner=agent.name, ttl=ttl, reentrant=True, **how
+                "sharing.acquire", name=name, owner=agent.name, ttl=ttl, reentrant=True, **options
             )
         if name in SHARED and agent.chance(0.2):
             other = SHARED[1 - SHARED.index(name)]
-            second = await self._acquire(other, ttl, how)
+            second = await self._acquire(other, ttl, options)
             if second is not None:
                 await self._release(other, second)
         await agent.pause(random.uniform(0, LONGEST_HOLD))
@@ -65,17 +65,17 @@ class Sharing(Workload):
         if agent.chance(0.85):
             await self._release(name, token)
 
-    async def _acquire(self, name: str, ttl: float, how: dict[str, Any]) -> int | None:
+    async def _acquire(self, name: str, ttl: float, options: dict[str, Any]) -> int | None:
         """Return the token granted to this request or to an earlier, unacknowledged one."""
         agent = self.agent
         wait = agent.random.choice(WAITS)
-        asked = await agent.ask(
-            "sharing.acquire", name=name, owner=agent.name, ttl=ttl, wait=wait, **how
+        result = await agent.ask(
+            "sharing.acquire", name=name, owner=agent.name, ttl=ttl, wait=wait, **options
         )
-        if asked.ok:
-            return int(asked.answer["token"])
-        if asked.slug == "already-held":
-            return int(asked.answer["grant"]["token"])
+        if result.ok:
+            return int(result.answer["token"])
+        if result.slug == "already-held":
+            return int(result.answer["grant"]["token"])
         return None
 
     async def _release(self, name: str, token: int) -> None:
@@ -85,39 +85,39 @@ class Sharing(Workload):
             freed = await agent.ask("sharing.release", name=name, owner=agent.name, token=token)
             held = "count" in freed.answer
 
-    async def _take_all(self, how: dict[str, Any]) -> None:
+    async def _take_all(self, options: dict[str, Any]) -> None:
         agent, random = self.agent, self.agent.random
         names = list(SHARED)
         random.shuffle(names)
-        asked = await agent.ask(
+        result = await agent.ask(
             "sharing.acquire-all",
             names=names,
             owner=agent.name,
             ttl=random.choice(TTLS),
             wait=random.choice(WAITS),
-            **how,
+            **options,
             **self._times(),
         )
-        if asked.ok:
+        if result.ok:
             await agent.pause(random.uniform(0, LONGEST_HOLD))
             if agent.chance(0.85):
-                tokens = asked.answer["tokens"]
+                tokens = result.answer["tokens"]
                 await agent.ask("sharing.release-all", owner=agent.name, tokens=tokens)
-        elif asked.slug == "already-held":
-            token = int(asked.answer["grant"]["token"])
-            await self._release(str(asked.answer["name"]), token)
+        elif result.slug == "already-held":
+            token = int(result.answer["grant"]["token"])
+            await self._release(str(result.answer["name"]), token)
 
-    async def _leave(self, name: str, how: dict[str, Any]) -> None:
+    async def _leave(self, name: str, options: dict[str, Any]) -> None:
         """Disconnect while waiting, then cancel the wait."""
         agent = self.agent
         await agent.ask(
             "sharing.acquire",
-            patience=agent.random.uniform(0, SOON),
+            give_up_after=agent.random.uniform(0, SOON),
             name=name,
             owner=agent.name,
             ttl=0.3,
             wait=3.0,
-            **how,
+            **options,
         )
         await agent.ask("sharing.cancel", name=name, owner=agent.name)
 

@@ -7,7 +7,7 @@ from chaos.workloads.workload import Workload
 URL = "http://receiver.example/"
 
 
-class Told(Workload):
+class Callbacks(Workload):
     """Transactions with callbacks, sometimes with a manual retry of their delivery.
 
     Only simulated clusters may call `CALLBACK_URL`.

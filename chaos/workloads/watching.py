@@ -25,15 +25,15 @@ class Watching(Workload):
     async def step(self) -> None:
         agent = self.agent
         if agent.chance(0.5):
-            await self._make_news()
+            await self._cause_events()
             return
-        heard = await agent.ask("watch.listen", prefix=self._prefix, since=self._seen)
-        if heard.ok:
-            self._seen = heard.answer.get("seen", self._seen)
-        elif heard.slug == "revision-forgotten":
+        response = await agent.ask("watch.listen", prefix=self._prefix, since=self._seen)
+        if response.ok:
+            self._seen = response.answer.get("seen", self._seen)
+        elif response.slug == "revision-forgotten":
             self._seen = None
 
-    async def _make_news(self) -> None:
+    async def _cause_events(self) -> None:
         agent = self.agent
         name, owner = agent.random.choice(NAMES), agent.name
         wait = agent.random.choice((None, 1.0))

@@ -57,7 +57,7 @@ def history(*operations: Operation, faults: Iterable[Fault] = (), fresh: bool = 
 
 def found(*operations: Operation, faults: Iterable[Fault] = ()) -> list[Violation]:
     """Return the violations from all checkers."""
-    verdict = checkers.judge(history(*operations, faults=faults))
+    verdict = checkers.check_history(history(*operations, faults=faults))
     return [violation for violations in verdict.violations.values() for violation in violations]
 
 
@@ -66,13 +66,13 @@ def rules(*operations: Operation, faults: Iterable[Fault] = ()) -> set[str]:
     return {violation.rule for violation in found(*operations, faults=faults)}
 
 
-def orderless(*operations: Operation) -> list[Violation | Undecided]:
+def linearizability_findings(*operations: Operation) -> list[Violation | Undecided]:
     """Return the findings of the linearizability checkers."""
-    judged = history(*operations)
-    return [said for ask in linear.JUDGES.values() for said in ask(judged)]
+    checked = history(*operations)
+    return [finding for ask in linear.CHECKERS.values() for finding in ask(checked)]
 
 
-Story = Callable[[], list[Operation]]
+Scenario = Callable[[], list[Operation]]
 
 
 def holder(owner: str, token: int | None = None, session: int | None = None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""A testbed of three real nodes, with a load that verifies that no grant is lost."""
+"""A cluster of three real nodes, with a load that verifies that no grant is lost."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from typing import Any, TypeVar
 
 import pytest
 
-from chaos.nemesis.fault import Fault, NotReached, Site
-from chaos.nemesis.faulty_nodes import FaultyFault
+from chaos.nemesis.fault import Fault, FaultContext, NotReached
+from chaos.nemesis.faulty_nodes import WrappedNodeFault
 from chaos.nemesis.members import status_of
 from chaos.nemesis.nodes import Nodes
 from cluster.folder import held
 from cluster.places import Places, free_port
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 PROGRAM = (sys.executable, "-m", "raftcoord")
 _runs = itertools.count()
-FaultT = TypeVar("FaultT", bound=FaultyFault)
+FaultT = TypeVar("FaultT", bound=WrappedNodeFault)
 
 
 class Waits:
@@ -35,7 +35,7 @@ class Waits:
         self.nodes: Nodes | None = None
 
     def wait(self, reached: Callable[[], bool], what: str, seconds: float | None = None) -> None:
-        until = time.monotonic() + (PATIENCE if seconds is None else seconds)
+        until = time.monotonic() + (TIMEOUT if seconds is None else seconds)
         while not reached():
             ended = self.nodes.ended() if self.nodes is not None else {}
             if ended:
@@ -44,11 +44,11 @@ class Waits:
                 raise NotReached(what)
             time.sleep(0.005)
 
-    def rest(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         raise AssertionError("disk faults do not sleep")
 
 
-class Nobody:
+class NoClients:
     """Stub for the client processes; these tests use threads instead."""
 
     working: tuple[str, ...] = ()
@@ -61,12 +61,12 @@ class Nobody:
 
 
 @contextlib.contextmanager
-def real_site(
+def real_cluster(
     folder: Path,
     *kinds: type[Fault],
     start: bool = True,
     settings: str = "",
-) -> Iterator[Site]:
+) -> Iterator[FaultContext]:
     """Yield three nodes prepared for these faults.
 
     Args:
@@ -78,32 +78,36 @@ def real_site(
         data.prepare(data.settle(3, free_port(3)))
         waits = Waits()
         nodes = waits.nodes = Nodes(data, list(PROGRAM))
-        site = Site(folder, nodes, Nobody(), waits, own=nodes)
+        context = FaultContext(folder, nodes, NoClients(), waits, own=nodes)
         try:
             for kind in kinds:
-                kind.prepare(site)
+                kind.prepare(context)
             if start:
                 nodes.start(*nodes.ids)
-                site.until_ready()
-            yield site
+                context.until_ready()
+            yield context
         finally:
             nodes.stop()
             for kind in kinds:
-                kind.clear(site)
+                kind.clear(context)
 
 
-def of(kind: type[FaultT], site: Site, monkeypatch: pytest.MonkeyPatch, *, leader: bool) -> FaultT:
+def targeted_fault(
+    kind: type[FaultT], context: FaultContext, monkeypatch: pytest.MonkeyPatch, *, leader: bool
+) -> FaultT:
     """Create a fault that targets the leader or a follower."""
     choose, aim = kind.choose, float(leader)
     monkeypatch.setattr(kind, "choose", lambda self, leader: choose(self, leader=aim))
-    return kind(site, 0.4)
+    return kind(context, 0.4)
 
 
 class Load:
     """Threads that acquire distinct locks through all nodes and keep them."""
 
-    def __init__(self, site: Site, callers: int = 3, pad: int = 0, pause: float = 0.008) -> None:
-        self._site = site
+    def __init__(
+        self, context: FaultContext, callers: int = 3, pad: int = 0, pause: float = 0.008
+    ) -> None:
+        self._context = context
         self._run = next(_runs)
         self._pause = pause
         self._meta = {"pad": "x" * pad}
@@ -118,7 +122,7 @@ class Load:
             thread.start()
 
     def _call(self, caller: int) -> None:
-        ports = list(self._site.nodes.ports.values())
+        ports = list(self._context.nodes.ports.values())
         turn = itertools.cycle(ports[caller % len(ports) :] + ports[: caller % len(ports)])
         body = json.dumps({"owner": f"caller-{caller}", "ttl": 3600, "meta": self._meta})
         connection: http.client.HTTPConnection | None = None
@@ -150,7 +154,7 @@ class Load:
     def more(self, count: int = 30) -> None:
         """Wait for `count` more grants."""
         target = len(self.granted) + count
-        self._site.wait(lambda: len(self.granted) >= target, f"{count} more grants")
+        self._context.wait(lambda: len(self.granted) >= target, f"{count} more grants")
 
     def end(self) -> None:
         self._ended.set()
@@ -159,20 +163,20 @@ class Load:
 
 
 @contextlib.contextmanager
-def judged(site: Site, **how: Any) -> Iterator[Load]:
+def verified_load(context: FaultContext, **how: Any) -> Iterator[Load]:
     """Run a load, then assert that every node has every acknowledged grant and token."""
-    load = Load(site, **how)
+    load = Load(context, **how)
     try:
         load.more()
         yield load
         load.more()
-        site.until_ready()
+        context.until_ready()
     finally:
         load.end()
     assert not load.conflicts, load.conflicts[:3]
     assert len(set(load.granted.values())) == len(load.granted)
-    for node in site.nodes.ids:
-        found = listed(site.nodes.ports[node])
+    for node in context.nodes.ids:
+        found = listed(context.nodes.ports[node])
         lost = {name: token for name, token in load.granted.items() if found.get(name) != token}
         assert not lost, f"{node}: {len(lost)} of {len(load.granted)} lost, e.g. {list(lost)[:3]}"
 
@@ -202,6 +206,6 @@ def get(port: int, path: str) -> Any:
     return body
 
 
-def status(site: Site, node: str) -> dict[str, Any]:
+def status(context: FaultContext, node: str) -> dict[str, Any]:
     """Return the node's /v1/status."""
-    return status_of(site.nodes.addresses[node], PATIENCE)
+    return status_of(context.nodes.addresses[node], TIMEOUT)

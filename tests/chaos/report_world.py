@@ -47,6 +47,6 @@ def operation(begin: float, end: float, outcome: Outcome = "ok", number: int = 1
     )  # fmt: skip
 
 
-def story(*operations: Operation, faults: tuple[Fault, ...] = ()) -> History:
+def scenario(*operations: Operation, faults: tuple[Fault, ...] = ()) -> History:
     ordered = sorted(operations, key=lambda item: item.begin)
     return History(tuple(ordered), faults, NODES, {"seed": 7, "clients": 4})

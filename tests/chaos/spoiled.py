@@ -15,7 +15,7 @@ from typing import Any
 from chaos.checkers.facts import lock_states
 from chaos.history import History, Operation
 
-Spoiler = Callable[[History, Random], History | None]
+Corruption = Callable[[History, Random], History | None]
 OPPOSITE = {
     "commit": "abort",
     "abort": "commit",
@@ -44,10 +44,10 @@ def _one(random: Random, found: Iterator[Operation]) -> Operation | None:
     return random.choice(every) if every else None
 
 
-def _stale(kind: str, field: str, *named: str) -> Spoiler:
+def _stale(kind: str, field: str, *named: str) -> Corruption:
     """Make a read return a much older response for the same object."""
 
-    def spoil(history: History, random: Random) -> History | None:
+    def corrupt(history: History, random: Random) -> History | None:
         pairs: list[tuple[Operation, Operation]] = []
         last: dict[Any, list[Operation]] = {}
         for item in history.of(kind):
@@ -62,7 +62,7 @@ def _stale(kind: str, field: str, *named: str) -> Spoiler:
         item, old_one = random.choice(pairs)
         return changed(history, item, answer=old_one.answer)
 
-    return spoil
+    return corrupt
 
 
 def _what(item: Operation, field: str) -> Any:
@@ -138,33 +138,33 @@ def wrong_check(history: History, random: Random) -> History | None:
     return changed(history, item, answer={**answer, "holds": not item.answer["holds"]})
 
 
-def request_gone(kind: str) -> Spoiler:
+def request_gone(kind: str) -> Corruption:
     """Remove an acknowledged request, leaving its effect without a cause."""
 
-    def spoil(history: History, random: Random) -> History | None:
+    def corrupt(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok and _did(item)))
         if item is None:
             return None
         others = tuple(other for other in history.operations if other is not item)
         return replace(history, operations=others)
 
-    return spoil
+    return corrupt
 
 
 def _did(item: Operation) -> bool:
     return item.answer.get("changed") is not False
 
 
-def lost_write(kind: str, slug: str) -> Spoiler:
+def lost_write(kind: str, slug: str) -> Corruption:
     """Report an executed request as rejected."""
 
-    def spoil(history: History, random: Random) -> History | None:
+    def corrupt(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok and _did(item)))
         if item is None:
             return None
         return changed(history, item, outcome="refused", slug=slug, status=503, answer={})
 
-    return spoil
+    return corrupt
 
 
 def version_off(history: History, random: Random) -> History | None:
@@ -221,10 +221,10 @@ def lost_vote(history: History, random: Random) -> History | None:
     return answered(history, item, participants=participants)
 
 
-def undone_decision(kind: str, contrary: str) -> Spoiler:
+def undone_decision(kind: str, contrary: str) -> Corruption:
     """Reject a successful decision as contradicting an earlier one."""
 
-    def spoil(history: History, random: Random) -> History | None:
+    def corrupt(history: History, random: Random) -> History | None:
         item = _one(random, (item for item in history.of(kind) if item.ok))
         if item is None:
             return None
@@ -233,10 +233,10 @@ def undone_decision(kind: str, contrary: str) -> Spoiler:
         fields = {"outcome": "refused", "slug": "transaction-decided", "status": 409}
         return changed(history, item, **fields, answer=answer)
 
-    return spoil
+    return corrupt
 
 
-SPOILERS: dict[str, Spoiler] = {
+CORRUPTIONS: dict[str, Corruption] = {
     "stale read of a lock": _stale("lock.read", "holders", "name"),
     "stale read of a ring": _stale("ring.read", "version", "ring"),
     "stale read of a transaction": _stale("transaction.read", "state", "id"),

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from chaos import checkers, main
-from chaos.checkers.order import Seen, falls
+from chaos.checkers.order import Observation, decreases
 from chaos.checkers.recovery import recoveries
 from chaos.history import SECOND, Fault, Operation
-from tests.chaos.histories import Story, acquire, found, history, op, read, release, rules
+from tests.chaos.histories import Scenario, acquire, found, history, op, read, release, rules
 
 BEGUN = {"id": 1, "state": "open", "decision": None}
 
@@ -27,7 +27,7 @@ def final(node: str, revision: int, count: int = 0) -> Operation:
     )
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "revisions grow": lambda: [
         acquire(0, 1, "a", 1, revision=5),
         release(2, 3, "a", 1, revision=9),
@@ -56,7 +56,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "a read goes back": (
         "revisions decrease",
         lambda: [acquire(0, 1, "a", 1, ttl=0.1, revision=5), read(2, 3, revision=4)],
@@ -150,31 +150,38 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
 def test_overlapping_operations_have_no_order() -> None:
     early, late = read(0, 2), read(2, 3)
-    assert list(falls([Seen(early, 9), Seen(late, 1)])) == []
+    assert list(decreases([Observation(early, 9), Observation(late, 1)])) == []
     late = read(2.000000001, 3)
-    assert list(falls([Seen(early, 9), Seen(late, 1)])) == [(Seen(early, 9), Seen(late, 1))]
+    assert list(decreases([Observation(early, 9), Observation(late, 1)])) == [
+        (Observation(early, 9), Observation(late, 1))
+    ]
 
 
 def test_the_highest_number_seen_before_counts() -> None:
-    seen = [Seen(read(0, 1), 5), Seen(read(0, 2), 7), Seen(read(0, 9), 8), Seen(read(3, 4), 6)]
-    assert [(earlier.number, later.number) for earlier, later in falls(seen)] == [(7, 6)]
+    seen = [
+        Observation(read(0, 1), 5),
+        Observation(read(0, 2), 7),
+        Observation(read(0, 9), 8),
+        Observation(read(3, 4), 6),
+    ]
+    assert [(earlier.number, later.number) for earlier, later in decreases(seen)] == [(7, 6)]
 
 
-def test_recovery_is_the_first_write_that_began_behind_the_kill() -> None:
-    story = history(
+def test_recovery_ends_with_the_first_write_invoked_after_the_kill() -> None:
+    scenario = history(
         acquire(0, 12, "a", 1),
         acquire(9, 10.2, "b", 2, lock="M"),
         acquire(10.5, None, "c", lock="N"),
@@ -184,7 +191,7 @@ def test_recovery_is_the_first_write_that_began_behind_the_kill() -> None:
         acquire(10.6, 11, "e", 4, lock="P"),
         faults=[kill(10), kill(20, "all")],
     )
-    assert [recovery.seconds for recovery in recoveries(story)] == [1.0, None]
+    assert [recovery.seconds for recovery in recoveries(scenario)] == [1.0, None]
 
 
 def test_no_recovery_is_a_violation_that_shows_the_round() -> None:
@@ -196,8 +203,8 @@ def test_no_recovery_is_a_violation_that_shows_the_round() -> None:
 
 
 def test_the_verdict_counts_each_kind() -> None:
-    story = history(acquire(0, 1, "a", 1), acquire(1, None, "b"), read(2, 3, lock="M"))
-    counts = checkers.judge(story).counts
+    scenario = history(acquire(0, 1, "a", 1), acquire(1, None, "b"), read(2, 3, lock="M"))
+    counts = checkers.check_history(scenario).counts
     assert counts == {"lock.acquire": Counter(ok=1, unknown=1), "lock.read": Counter(ok=1)}
 
 
@@ -211,7 +218,7 @@ def prepared(begin: float, end: float, number: int) -> Operation:
     return op(begin, end, "simple.prepare", key=f"k{number}", value="v", expire=9.0, answer=answer)
 
 
-COUNTED: dict[str, tuple[set[str], Story]] = {
+COUNTED: dict[str, tuple[set[str], Scenario]] = {
     "each once": (set(), lambda: [begun(0, 1, 1), prepared(2, 3, 2), begun(4, 5, 3)]),
     "one of unknown outcome": (set(), lambda: [begun(0, None), begun(2, 3, 2)]),
     "one executed late": (set(), lambda: [begun(0, None), begun(1, 2, 1), begun(3, 4, 3)]),
@@ -241,15 +248,15 @@ COUNTED: dict[str, tuple[set[str], Story]] = {
 
 @pytest.mark.parametrize("name", COUNTED)
 def test_numbers_are_counted_on_by_one(name: str) -> None:
-    expected, story = COUNTED[name]
-    judged = checkers.judge(history(*story(), fresh=True))
-    assert {violation.rule for violation in judged.violations["counters"]} == expected
-    judged = checkers.judge(history(*story(), fresh=False))
-    assert judged.violations["counters"] == []
+    expected, scenario = COUNTED[name]
+    checked = checkers.check_history(history(*scenario(), fresh=True))
+    assert {violation.rule for violation in checked.violations["counters"]} == expected
+    checked = checkers.check_history(history(*scenario(), fresh=False))
+    assert checked.violations["counters"] == []
 
 
 @pytest.mark.parametrize("depth", [600, 100_000])
-def test_what_is_nested_too_deep_is_refused_with_its_line(
+def test_deep_nesting_is_reported_with_its_line(
     tmp_path: Path, depth: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nested = "[" * depth + "]" * depth

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from chaos.history import Operation
-from tests.chaos.histories import Story, found, holder, op, rules
+from tests.chaos.histories import Scenario, found, holder, op, rules
 
 
 def campaign(
@@ -77,7 +77,7 @@ def look(begin: float, end: float, owner: str | None) -> Operation:
     return op(begin, end, "once.read", by="z", name="s", slot="1", answer={"claimant": claimant})
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "a stopping node took back a campaign that had been won, with its value": lambda: [
         campaign(0, 1, "a", 1),
         campaign(1, 4, "b", wait=5, value="v", slug="not-ready", status=503),
@@ -141,7 +141,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "two leaders": (
         "two holders",
         lambda: [campaign(0, 1, "a", 1), campaign(2, 3, "b", 2), proclaim(4, 5, "a", 1, "v")],
@@ -220,12 +220,12 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_what_a_correct_cluster_does_is_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_what_it_never_does_is_one(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())

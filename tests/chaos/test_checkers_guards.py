@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from chaos.history import Operation
-from tests.chaos.histories import Story, acquire, op, orderless, release, rules
+from tests.chaos.histories import Scenario, acquire, linearizability_findings, op, release, rules
 
 GUARD = {"lock": "L", "token": 1}
 COMMITTED = {"id": 1, "state": "committed", "decision": "commit"}
@@ -16,7 +16,7 @@ ABORTED = {"id": 1, "state": "aborted", "decision": "abort", "reason": "guard", 
 
 def begun(begin: float, end: float, *guards: dict[str, Any], **more: Any) -> Operation:
     answer = more.pop("answer", {"id": 1, "state": "open", "decision": None})
-    asked = {"timeout": 90.0, "decide": "on_request", "votes": {"p": "commit"}, **more}
+    arguments = {"timeout": 90.0, "decide": "on_request", "votes": {"p": "commit"}, **more}
     return op(
         begin,
         end,
@@ -24,7 +24,7 @@ def begun(begin: float, end: float, *guards: dict[str, Any], **more: Any) -> Ope
         participants=["p"],
         guards=list(guards) or [GUARD],
         answer=answer,
-        **asked,
+        **arguments,
     )
 
 
@@ -37,7 +37,7 @@ def seen(begin: float, end: float, answer: dict[str, Any]) -> Operation:
     return op(begin, end, "transaction.read", id=1, answer=answer)
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "it held": lambda: [acquire(0, 1, "a", 1), begun(1, 2), commit(2, 3), release(3, 4, "a", 1)],
     "let go, then aborted": lambda: [
         acquire(0, 1, "a", 1),
@@ -78,7 +78,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "committed after the release": (
         "commit past a guard",
         lambda: [acquire(0, 1, "a", 1), begun(1, 2), release(2, 3, "a", 1), commit(4, 5)],
@@ -117,28 +117,28 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_breaks_no_rule(name: str) -> None:
-    found = rules(*GOOD[name]())
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    found = rules(*VALID[name]())
     assert not found & {"commit past a guard", "abort past a guard"}
-    assert orderless(*GOOD[name]()) == []
+    assert linearizability_findings(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_one_does(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
-def test_an_abort_by_a_guard_where_there_is_none_has_no_order() -> None:
-    story = [begun(1, 2), commit(3, 4, ABORTED)]
-    story[0].arguments["guards"] = []
-    assert len(orderless(*story)) == 1
+def test_guard_abort_without_a_guard_is_not_linearizable() -> None:
+    scenario = [begun(1, 2), commit(3, 4, ABORTED)]
+    scenario[0].arguments["guards"] = []
+    assert len(linearizability_findings(*scenario)) == 1
 
 
-def test_votes_of_a_beginning_that_nobody_heard_of_are_from_somewhere() -> None:
+def test_unacknowledged_begin_may_carry_votes() -> None:
     shown = {"p": {"vote": "commit", "acked": False}}
-    story = [begun(0, None), seen(1, 2, {**COMMITTED, "participants": shown})]
-    assert "vote from nowhere" not in rules(*story)
-    story[0].arguments["votes"] = {}
-    assert "vote from nowhere" in rules(*story)
+    scenario = [begun(0, None), seen(1, 2, {**COMMITTED, "participants": shown})]
+    assert "vote from nowhere" not in rules(*scenario)
+    scenario[0].arguments["votes"] = {}
+    assert "vote from nowhere" in rules(*scenario)

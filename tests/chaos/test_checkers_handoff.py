@@ -6,7 +6,7 @@ import pytest
 
 from chaos.checkers import handoff
 from chaos.history import Operation
-from tests.chaos.histories import Story, history, op
+from tests.chaos.histories import Scenario, history, op
 
 
 def opened(begin: float, session: int) -> Operation:
@@ -63,7 +63,7 @@ def two_keys() -> list[Operation]:
     return [look(1, 2, 1), look(3, 4, 2, 3, key="other"), look(5, 6, 1)]
 
 
-GOOD: list[Story] = [
+VALID: list[Scenario] = [
     after_an_acknowledgement,
     after_one_of_unknown_outcome,
     after_the_end_of_a_session,
@@ -72,9 +72,9 @@ GOOD: list[Story] = [
 ]
 
 
-@pytest.mark.parametrize("story", GOOD, ids=lambda story: story.__name__)
-def test_what_may_be(story: Story) -> None:
-    assert _rules(story()) == set()
+@pytest.mark.parametrize("story", VALID, ids=lambda scenario: scenario.__name__)
+def test_valid_history_is_accepted(scenario: Scenario) -> None:
+    assert _rules(scenario()) == set()
 
 
 def while_the_former_owner_serves() -> list[Operation]:
@@ -101,19 +101,19 @@ def after_that_of_another_ring() -> list[Operation]:
         after_that_of_an_older_version,
         after_that_of_another_ring,
     ],
-    ids=lambda story: story.__name__,
+    ids=lambda scenario: scenario.__name__,
 )
-def test_two_owners_are_found(story: Story) -> None:
-    assert _rules(story()) == {"two owners of a key"}
+def test_two_owners_are_found(scenario: Scenario) -> None:
+    assert _rules(scenario()) == {"two owners of a key"}
 
 
 def test_tokens_grow_from_owner_to_owner() -> None:
-    falls = [look(1, 2, 1, 7), ack(3, 4, 1, 8), look(5, 6, 2, 6)]
-    assert _rules(falls) == {"ownership token decreases"}
+    decreases = [look(1, 2, 1, 7), ack(3, 4, 1, 8), look(5, 6, 2, 6)]
+    assert _rules(decreases) == {"ownership token decreases"}
     same = [look(1, 2, 1, 7), ack(3, 4, 1, 8), look(5, 6, 2, 7)]
     assert _rules(same) == {"ownership token repeated"}
 
 
-def _rules(story: list[Operation]) -> set[str]:
-    judged = history(opened(0, 1), opened(0.2, 2), *story)
-    return {violation.rule for violation in handoff.judge(judged)}
+def _rules(scenario: list[Operation]) -> set[str]:
+    checked = history(opened(0, 1), opened(0.2, 2), *scenario)
+    return {violation.rule for violation in handoff.check(checked)}

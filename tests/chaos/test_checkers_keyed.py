@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from chaos.checkers.counters import judge as count
+from chaos.checkers.counters import check as count
 from chaos.history import Operation
-from tests.chaos.histories import Story, found, history, op, rules
+from tests.chaos.histories import Scenario, found, history, op, rules
 
 
 def opened(
@@ -48,7 +48,7 @@ def freed(begin: float, end: float | None, key: str, token: int, **more: Any) ->
     )
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "asked until there is an answer, and once more": lambda: [
         opened(0, None, "k", node="n1"),
         opened(1, 2, "k", 1, node="n2"),
@@ -73,7 +73,7 @@ GOOD: dict[str, Story] = {
         freed(30, 31, "f", 1, slug="not-holder"),
     ],
 }
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "another session": (
         "different response for one key",
         lambda: [opened(0, 1, "k", 1), opened(1, 2, "k", 2)],
@@ -105,26 +105,26 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_what_a_correct_cluster_can_do_is_right(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_what_breaks_a_rule_is_found(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
 def test_attempts_under_one_key_make_one_thing() -> None:
     """Two unacknowledged attempts may create one session, but not two."""
 
     def made(*attempts: Operation, then: int) -> list[str]:
-        judged = history(*attempts, opened(8, 9, "last", then), fresh=True)
-        return [violation.rule for violation in count(judged)]
+        checked = history(*attempts, opened(8, 9, "last", then), fresh=True)
+        return [violation.rule for violation in count(checked)]
 
-    unheard = [opened(0, None, "k"), opened(1, None, "k")]
-    assert made(*unheard, then=2) == []
-    assert made(*unheard, then=3) == ["executed twice"]
+    unacked = [opened(0, None, "k"), opened(1, None, "k")]
+    assert made(*unacked, then=2) == []
+    assert made(*unacked, then=3) == ["executed twice"]
     assert made(opened(0, None, "k"), opened(1, 2, "k", 1), then=2) == []
     assert made(opened(0, None, "k"), opened(1, 2, "k", 2), then=3) == ["executed twice"]

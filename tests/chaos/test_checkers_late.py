@@ -7,11 +7,21 @@ from typing import Any
 import pytest
 
 from chaos import checkers
-from chaos.checkers.clocks import HONEST
+from chaos.checkers.clocks import CLOCKS_HONEST
 from chaos.checkers.late import TOO_LATE, TOO_LONG, TOO_MUCH
-from chaos.checkers.passing import NEAR, calm_time, cluster_time
+from chaos.checkers.passing import MAX_GAP, cluster_time, fault_free_time
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
-from tests.chaos.histories import Story, acquire, check, found, history, holder, op, read, refresh
+from tests.chaos.histories import (
+    Scenario,
+    acquire,
+    check,
+    found,
+    history,
+    holder,
+    op,
+    read,
+    refresh,
+)
 
 END = 80.0
 OPEN: dict[str, Any] = {"id": 1, "state": "open", "decision": None}
@@ -80,7 +90,7 @@ def seen(at: float, left: float | None = None, token: int = 1) -> Operation:
     return read(at, at + 0.1, shown if left is None else {**shown, "expires_in": left})
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "a lease is seen up to its end": lambda: [
         *writes(),
         acquire(0, 0.1, "a", 1, ttl=10.0),
@@ -175,7 +185,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "a lease of 1 s is held after 60 s": (
         TOO_LONG,
         lambda: [*writes(), acquire(0, 0.1, "a", 1, ttl=1.0), seen(60)],
@@ -317,34 +327,34 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
     late = {TOO_LONG, TOO_MUCH, TOO_LATE}
-    assert [violation for violation in found(*GOOD[name]()) if violation.rule in late] == []
+    assert [violation for violation in found(*VALID[name]()) if violation.rule in late] == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    shown = [violation.operations for violation in found(*story()) if violation.rule == rule]
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    shown = [violation.operations for violation in found(*scenario()) if violation.rule == rule]
     assert shown
     assert all(1 <= len(operations) <= 4 for operations in shown)
 
 
-def test_where_clocks_were_wrong_nobody_is_late() -> None:
-    judged = history(*BAD["a lease of 1 s is held after 60 s"][1]())
-    unknown = History(judged.operations, judged.faults, judged.nodes, {HONEST: False})
-    verdict = checkers.judge(unknown)
+def test_unbounded_clock_error_excuses_late_expiry() -> None:
+    checked = history(*INVALID["a lease of 1 s is held after 60 s"][1]())
+    unknown = History(checked.operations, checked.faults, checked.nodes, {CLOCKS_HONEST: False})
+    verdict = checkers.check_history(unknown)
     assert verdict.good
 
 
 def test_time_passes_only_while_writes_are_accepted() -> None:
-    passing = cluster_time(history(*writes(10, 20), *writes(30, 40)))
+    elapsed = cluster_time(history(*writes(10, 20), *writes(30, 40)))
 
     def passed(since: float, until: float) -> float:
-        return passing.between(int(since * SECOND), int(until * SECOND))
+        return elapsed.between(int(since * SECOND), int(until * SECOND))
 
-    near = NEAR / SECOND
+    near = MAX_GAP / SECOND
     assert passed(0, 10) == pytest.approx(0, abs=0.2)
     assert passed(12, 18) == pytest.approx(6)
     assert passed(12, 25) == pytest.approx(8 - near, abs=0.2)
@@ -362,7 +372,7 @@ def test_calm_time_passes_only_while_nothing_is_done_to_any_node() -> None:
         Fault(40 * SECOND, "recovered", 2),
         Fault(50 * SECOND, "kill", 0),
     )
-    calm = calm_time(history(*writes(10, 60), faults=faults))
+    calm = fault_free_time(history(*writes(10, 60), faults=faults))
 
     def after(since: float, seconds: float) -> float:
         return calm.after(int(since * SECOND), seconds) / SECOND
@@ -371,10 +381,10 @@ def test_calm_time_passes_only_while_nothing_is_done_to_any_node() -> None:
     assert after(12, 12) == pytest.approx(44, abs=1.5)
     assert after(21, 5) == pytest.approx(45, abs=1.5)
     assert calm.after(12 * SECOND, 40) == FOREVER
-    assert calm_time(history()).after(0, 1) == FOREVER
+    assert fault_free_time(history()).after(0, 1) == FOREVER
 
 
 def test_a_fault_from_which_nothing_recovered_goes_on() -> None:
     faults = (Fault(20 * SECOND, "kill", 1), Fault(30 * SECOND, "no-recovery", 1))
-    calm = calm_time(history(*writes(10, 60), faults=faults))
+    calm = fault_free_time(history(*writes(10, 60), faults=faults))
     assert calm.after(12 * SECOND, 12) == FOREVER

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.chaos.histories import (
-    Story,
+    Scenario,
     acquire,
     check,
     found,
@@ -17,7 +17,7 @@ from tests.chaos.histories import (
     rules,
 )
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "one after the other": lambda: [
         acquire(0, 1, "a", 1),
         release(2, 3, "a", 1),
@@ -110,7 +110,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "two holders at once": (
         "two holders",
         lambda: [acquire(0, 1, "a", 1), acquire(2, 3, "b", 2), check(4, 5, 1, True)],
@@ -172,7 +172,7 @@ BAD: dict[str, tuple[str, Story]] = {
     ),
 }
 
-NOT_LINEARIZABLE: dict[str, Story] = {
+NOT_LINEARIZABLE: dict[str, Scenario] = {
     "a lower token later": lambda: [
         acquire(0, 1, "a", 7),
         release(2, 3, "a", 7),
@@ -249,21 +249,21 @@ def test_search_rejects_invalid_history(name: str) -> None:
     assert 1 <= len(violation.operations) <= 4
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
-@pytest.mark.parametrize("name", BAD)
+@pytest.mark.parametrize("name", INVALID)
 def test_a_violation_shows_operations_that_prove_it(name: str) -> None:
-    rule, story = BAD[name]
-    shown = [violation.operations for violation in found(*story()) if violation.rule == rule]
+    rule, scenario = INVALID[name]
+    shown = [violation.operations for violation in found(*scenario()) if violation.rule == rule]
     assert shown
     assert all(1 <= len(operations) <= 4 for operations in shown)
 

@@ -8,14 +8,14 @@ import pytest
 
 from chaos.checkers.queues import (
     CUT_SHORT,
-    NOBODY,
+    NO_CAUSE,
     NOT_ANSWERED,
-    PASSED,
+    OVERTAKEN,
     TOO_FEW,
     TOO_MANY,
 )
 from chaos.history import SECOND, Fault, Operation
-from tests.chaos.histories import Story, acquire, found, holder, op, release, rules
+from tests.chaos.histories import Scenario, acquire, found, holder, op, release, rules
 from tests.chaos.test_checkers_late import writes
 
 HELD: dict[str, Any] = {"holders": [holder("x", 1)], "queue": 0}
@@ -27,7 +27,7 @@ def waited_for(at: float, count: int) -> Operation:
     return op(at, at + 0.1, "lock.read", by="r", name="L", answer=answer)
 
 
-def in_vain(begin: float, end: float, owner: str, wait: float, **more: Any) -> Operation:
+def timed_out(begin: float, end: float, owner: str, wait: float, **more: Any) -> Operation:
     """Build a wait that times out."""
     return acquire(begin, end, owner, wait=wait, slug="lock-held", answer=HELD, **more)
 
@@ -36,7 +36,7 @@ def held() -> Operation:
     return acquire(0, 0.1, "x", 1, ttl=1_000.0)
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "first come, first served": lambda: [
         held(),
         acquire(1, 5, "a", 2, wait=9),
@@ -48,14 +48,14 @@ GOOD: dict[str, Story] = {
     "a retry joins its unacknowledged queue entry": lambda: [
         held(),
         acquire(1, None, "b", wait=9),
-        in_vain(2, 7, "a", 5),
+        timed_out(2, 7, "a", 5),
         acquire(3, 5, "b", 2, wait=9),
         release(4, 4.5, "x", 1),
     ],
     "a second request joins its holder's queue entry": lambda: [
         held(),
-        in_vain(1, 4, "b", 3),
-        in_vain(2, 7, "a", 5),
+        timed_out(1, 4, "b", 3),
+        timed_out(2, 7, "a", 5),
         acquire(3, 5, "b", 2, wait=9),
         release(4, 4.5, "x", 1),
     ],
@@ -87,7 +87,7 @@ GOOD: dict[str, Story] = {
     ],
     "its wait was over when the next one was served": lambda: [
         held(),
-        in_vain(1, 4, "a", 2),
+        timed_out(1, 4, "a", 2),
         waited_for(2, 1),
         acquire(2.5, 3.9, "b", 2, wait=9),
         release(3.5, 3.8, "x", 1),
@@ -102,7 +102,7 @@ GOOD: dict[str, Story] = {
     "requests of one holder have one place": lambda: [
         held(),
         acquire(1, None, "a", wait=9),
-        in_vain(1.5, 8, "a", 6),
+        timed_out(1.5, 8, "a", 6),
         waited_for(2, 1),
     ],
     "one with an unknown outcome may still wait": lambda: [
@@ -126,39 +126,39 @@ GOOD: dict[str, Story] = {
     "a delayed waiter need not be counted early": lambda: [
         *writes(),
         held(),
-        in_vain(1, 9, "a", 6),
+        timed_out(1, 9, "a", 6),
         waited_for(2.9, 0),
     ],
     "a possibly uncommitted waiter need not be counted": lambda: [
         held(),
-        in_vain(1, 9, "a", 6),
+        timed_out(1, 9, "a", 6),
         waited_for(4, 0),
     ],
     "a possibly expired waiter need not be counted": lambda: [
         *writes(),
         held(),
-        in_vain(1, 7.1, "a", 6),
+        timed_out(1, 7.1, "a", 6),
         waited_for(6.9, 0),
     ],
     "a later one is served when a wait may be over": lambda: [
         held(),
-        in_vain(1, 7.1, "a", 6),
+        timed_out(1, 7.1, "a", 6),
         acquire(3, 6.95, "b", 2, wait=9),
         release(6.8, 6.9, "x", 1),
     ],
-    "a wait that ends in time": lambda: [*writes(), held(), in_vain(1, 6.2, "a", 5)],
+    "a wait that ends in time": lambda: [*writes(), held(), timed_out(1, 6.2, "a", 5)],
     "a wait that outlasts the time without a leader": lambda: [
         *writes(0, 10),
         *writes(30, 40),
         held(),
-        in_vain(9, 31, "a", 5),
+        timed_out(9, 31, "a", 5),
     ],
-    "its node was cut off": lambda: [*writes(), held(), in_vain(1, 60, "a", 5, node="n2")],
+    "its node was cut off": lambda: [*writes(), held(), timed_out(1, 60, "a", 5, node="n2")],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "the second is served before the first": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
             acquire(1, 7, "a", 3, wait=9),
@@ -169,58 +169,58 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "an overtaken waiter times out": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
-            in_vain(1, 12, "a", 10),
+            timed_out(1, 12, "a", 10),
             waited_for(2, 1),
             acquire(3, 5, "b", 2, wait=9),
             release(4, 4.5, "x", 1),
         ],
     ),
     "an overtaken waiter is known only from its timeout": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
-            in_vain(1, 11.1, "a", 10),
+            timed_out(1, 11.1, "a", 10),
             acquire(3, 5, "b", 2, wait=9),
             release(4, 4.5, "x", 1),
         ],
     ),
-    "a wait is over too early": (CUT_SHORT, lambda: [held(), in_vain(1, 3, "a", 6)]),
+    "a wait is over too early": (CUT_SHORT, lambda: [held(), timed_out(1, 3, "a", 6)]),
     "a waiter is not counted": (
         TOO_FEW,
-        lambda: [*writes(), held(), in_vain(1, 7.1, "a", 6), waited_for(4, 0)],
+        lambda: [*writes(), held(), timed_out(1, 7.1, "a", 6), waited_for(4, 0)],
     ),
     "two wait and one is counted": (
         TOO_FEW,
         lambda: [
             *writes(),
             held(),
-            in_vain(1, 7.1, "a", 6),
-            in_vain(1, 7.1, "b", 6),
+            timed_out(1, 7.1, "a", 6),
+            timed_out(1, 7.1, "b", 6),
             waited_for(4, 1),
         ],
     ),
     "rejected because of an empty queue": (
-        NOBODY,
+        NO_CAUSE,
         lambda: [
             held(),
             acquire(3, 4, "a", slug="lock-held", answer={**HELD, "queue": 0, "reason": "queued"}),
         ],
     ),
     "a long expired queue entry cannot be joined": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
             acquire(1, None, "b", wait=5),
-            in_vain(301, 311.1, "a", 10),
+            timed_out(301, 311.1, "a", 10),
             acquire(303, 305, "b", 2, wait=9),
             release(304, 304.5, "x", 1),
         ],
     ),
     "an acquire without a wait overtakes": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
             acquire(1, 7, "a", 3, wait=9),
@@ -231,7 +231,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "a simple lock overtakes": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
             acquire(1, 7, "a", 3, wait=9),
@@ -241,7 +241,7 @@ BAD: dict[str, tuple[str, Story]] = {
         ],
     ),
     "two waiters are overtaken": (
-        PASSED,
+        OVERTAKEN,
         lambda: [
             held(),
             acquire(1, 7, "a", 3, wait=9),
@@ -255,14 +255,14 @@ BAD: dict[str, tuple[str, Story]] = {
     ),
     "more in a queue than asked": (
         TOO_MANY,
-        lambda: [held(), in_vain(1, 8, "a", 6), waited_for(2, 2)],
+        lambda: [held(), timed_out(1, 8, "a", 6), waited_for(2, 2)],
     ),
     "an expired waiter is counted": (
         TOO_MANY,
-        lambda: [held(), in_vain(1, 3, "a", 1), waited_for(4, 1)],
+        lambda: [held(), timed_out(1, 3, "a", 1), waited_for(4, 1)],
     ),
     "refused without a cause": (
-        NOBODY,
+        NO_CAUSE,
         lambda: [
             held(),
             release(1, 2, "x", 1),
@@ -271,7 +271,7 @@ BAD: dict[str, tuple[str, Story]] = {
     ),
     "a wait of 0.2 s is answered after 50 s": (
         NOT_ANSWERED,
-        lambda: [*writes(), held(), in_vain(1, 51, "a", 0.2)],
+        lambda: [*writes(), held(), timed_out(1, 51, "a", 0.2)],
     ),
     "a grant comes long after the end of the wait": (
         NOT_ANSWERED,
@@ -291,24 +291,24 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    shown = [violation.operations for violation in found(*story()) if violation.rule == rule]
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    shown = [violation.operations for violation in found(*scenario()) if violation.rule == rule]
     assert shown
     assert all(1 <= len(operations) <= 4 for operations in shown)
 
 
-def test_a_caller_that_was_paused_hears_late() -> None:
-    story = [*writes(), held(), in_vain(1, 51, "a", 0.2)]
+def test_paused_client_excuses_a_late_response() -> None:
+    scenario = [*writes(), held(), timed_out(1, 51, "a", 0.2)]
 
     def fault(at: float, what: str) -> Fault:
         return Fault(int(at * SECOND), what, 1, (), "pause-client")
 
-    assert NOT_ANSWERED in rules(*story, faults=[fault(60, "begin"), fault(61, "end")])
-    assert NOT_ANSWERED not in rules(*story, faults=[fault(0.5, "begin"), fault(50, "end")])
+    assert NOT_ANSWERED in rules(*scenario, faults=[fault(60, "begin"), fault(61, "end")])
+    assert NOT_ANSWERED not in rules(*scenario, faults=[fault(0.5, "begin"), fault(50, "end")])

@@ -66,22 +66,22 @@ def test_a_ring_that_is_made_again_goes_on_above() -> None:
         (read(6.5, 7.5), None),
     ],
 )
-def test_what_is_shown_of_it(more: Operation, rule: str | None) -> None:
+def test_reads_of_a_recreated_ring(more: Operation, rule: str | None) -> None:
     assert rules(*LIFE, more) >= ({rule} if rule else set())
     if rule is None:
         assert found(*LIFE, more) == []
 
 
-def test_a_delete_of_which_nobody_heard_may_come_at_any_time() -> None:
+def test_unacknowledged_delete_may_apply_at_any_time() -> None:
     assert found(put(0, 1, 1), delete(2, None), read(8, 9, 1), read(18, 19)) == []
     assert found(put(0, 1, 1), read(18, 19), delete(20, None)) != []
 
 
-def test_a_version_that_begins_anew() -> None:
+def test_recreated_ring_must_not_repeat_versions() -> None:
     assert "version repeated" in rules(put(0, 1, 1), delete(2, 3, 1), put(4, 5, 1))
 
 
-def test_a_ring_that_is_first_made_behind_a_deleted_one_begins_above_it() -> None:
+def test_ring_created_after_a_deletion_may_start_above_version_1() -> None:
     other = op(8, 9, "ring.join", ring="S", member="a", answer={"version": 2, "changed": True})
     assert found(put(0, 1, 1), delete(2, 3, 1), other) == []
     assert found(put(0, 1, 1), other) == [], "the first version of such a ring is unknown"
@@ -92,14 +92,14 @@ def peek(begin: float, revision: int, version: int, **more: Any) -> Operation:
     return op(begin, begin + 1, "ring.peek", ring="R", answer=answer, revision=revision, **more)
 
 
-def test_a_peek_may_be_old_and_shows_what_was() -> None:
+def test_stale_read_must_match_its_revision() -> None:
     made, changed = put(0, 1, 1, revision=10), put(2, 3, 2, nodes=32, revision=20)
     seen = read(1, 1.5, 1, revision=11)
     assert found(made, changed, seen, peek(4, 11, 1), peek(6, 9, 1)) == []
     assert rules(made, changed, seen, peek(4, 11, 2)) == {"two contents of a revision"}
 
 
-def test_a_peek_is_as_new_as_it_was_asked_to_be() -> None:
+def test_stale_read_respects_min_revision() -> None:
     made = put(0, 1, 1, revision=10)
     assert found(made, peek(2, 12, 1, min_revision=12)) == []
     assert rules(made, peek(2, 11, 1, min_revision=12)) == {"revision not reached"}
@@ -107,7 +107,7 @@ def test_a_peek_is_as_new_as_it_was_asked_to_be() -> None:
     assert found(made, refused) == []
 
 
-def test_what_is_sent_for_a_peek() -> None:
+def test_stale_read_request() -> None:
     sent = request_for("lock.peek", {"name": "a", "min_revision": 7})
     assert (sent.method, sent.body) == ("GET", b"")
     assert sent.path == "/v1/locks/a?min_revision=7&consistency=stale"

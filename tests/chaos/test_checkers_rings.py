@@ -8,7 +8,7 @@ import pytest
 
 from chaos.history import Operation
 from raftcoord.hashring import HashRing
-from tests.chaos.histories import Story, found, op, rules
+from tests.chaos.histories import Scenario, found, op, rules
 
 
 def join(
@@ -71,7 +71,7 @@ def closed(begin: float, end: float | None, session: int, **more: Any) -> Operat
 OWNER = HashRing([("a", 1.0), ("b", 1.0)]).owner("key") or ""
 OTHER = {"a": "b", "b": "a"}[OWNER]
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "changes one after the other": lambda: [
         join(0, 1, "a", 1),
         join(1.1, 2, "b", 2),
@@ -134,7 +134,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "a join came twice": (
         "executed twice",
         lambda: [join(0, 1, "b", 1), join(2, 3, "a", 2, changed=False)],
@@ -246,22 +246,22 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
 def test_a_right_lookup_is_right() -> None:
-    story = [
+    scenario = [
         join(0, 1, "a", 1),
         join(1, 2, "b", 2),
         read(3, 4, 2, "a", "b"),
         lookup(3, 4, 2, "key", OWNER),
     ]
-    assert found(*story) == []
+    assert found(*scenario) == []

@@ -35,10 +35,10 @@ def look(begin: float, end: float, *tokens: int) -> Operation:
 
 
 def rules(*operations: Operation) -> list[str]:
-    return [found.rule for found in sharing.judge(history(*operations))]
+    return [found.rule for found in sharing.check(history(*operations))]
 
 
-def test_who_shares_holds_it_beside_others() -> None:
+def test_shared_holders_may_overlap() -> None:
     assert not rules(
         take(0, 0.1, 1, "a", mode="shared"),
         take(0.2, 0.3, 2, "b", mode="shared"),
@@ -50,7 +50,7 @@ def test_who_shares_holds_it_beside_others() -> None:
     )
 
 
-def test_who_wants_it_alone_has_it_alone() -> None:
+def test_exclusive_holder_excludes_all_others() -> None:
     shared = take(0, 0.1, 1, "a", mode="shared")
     assert rules(shared, take(0.2, 0.3, 2, "b")) == ["capacity exceeded"]
     assert rules(take(0, 0.1, 1, "a"), take(0.2, 0.3, 2, "b", mode="shared")) == [
@@ -64,7 +64,7 @@ def test_a_semaphore_gives_no_more_permits_than_it_has() -> None:
     assert rules(two, take(0.2, 0.3, 2, "b", limit=3, permits=2)) == ["capacity exceeded"]
 
 
-def test_a_lease_that_may_be_over_is_in_nobodys_way() -> None:
+def test_possibly_expired_lease_does_not_conflict() -> None:
     assert not rules(take(0, 0.1, 1, "a"), take(3.0, 3.1, 2, "b"))
     assert rules(take(0, 0.1, 1, "a"), take(2.0, 2.1, 2, "b")) == ["capacity exceeded"]
 
@@ -102,7 +102,7 @@ def test_several_at_once_are_held_each() -> None:
     assert not rules(several, back, take(0.2, 0.3, 3, "b"))
 
 
-def test_who_has_it_once_more_has_it_until_the_last_release() -> None:
+def test_reentrant_grant_lasts_until_the_last_release() -> None:
     again = op(
         0.2,
         0.3,
@@ -121,7 +121,7 @@ def test_who_has_it_once_more_has_it_until_the_last_release() -> None:
     assert not rules(*held, give_back(0.5, 0.6, 1, "a"), take(0.6, 0.7, 2, "b"))
 
 
-def test_what_was_taken_away_is_held_no_more() -> None:
+def test_forced_release_ends_the_grant() -> None:
     held, later = take(0, 0.1, 1, "a"), take(0.4, 0.5, 2, "b")
     assert not rules(held, force(0.2, 0.3, 1), later)
     assert not rules(held, force(0.2, None), later)

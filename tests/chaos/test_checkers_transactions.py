@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from chaos.history import Operation
-from tests.chaos.histories import Story, found, holder, op, read, rules
+from tests.chaos.histories import Scenario, found, holder, op, read, rules
 
 
 def begin(
@@ -96,7 +96,7 @@ def voted() -> list[Operation]:
 
 BOTH = {"p": "commit", "q": "commit"}
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "a commit": lambda: [
         *voted(),
         commit(4, 5),
@@ -211,7 +211,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "two decisions": (
         "two decisions",
         lambda: [*voted(), commit(4, 5), look(6, 7, state("aborted", "abort"))],
@@ -273,7 +273,7 @@ BAD: dict[str, tuple[str, Story]] = {
     "a lower id later": ("transaction ids decrease", lambda: [begin(0, 1, 5), begin(2, 3, 4)]),
 }
 
-NOT_LINEARIZABLE: dict[str, Story] = {
+NOT_LINEARIZABLE: dict[str, Scenario] = {
     "not decided by itself": lambda: [
         begin(0, 1, 1, "p", decide="auto"),
         vote(1, 2, "p"),
@@ -371,18 +371,18 @@ def test_search_rejects_invalid_history(name: str) -> None:
     assert 1 <= len(violation.operations) <= 4
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_gets_no_violation(name: str) -> None:
-    assert found(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert found(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_gets_its_violation(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in rules(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in rules(*scenario())
 
 
 def test_decisions_in_a_list_count_as_seen() -> None:
     listed = {"transactions": [state("aborted", "abort", votes=BOTH)], "next": None}
-    story = [*voted(), commit(4, 5), op(6, 7, "transactions.list", answer=listed)]
-    assert "two decisions" in rules(*story)
+    scenario = [*voted(), commit(4, 5), op(6, 7, "transactions.list", answer=listed)]
+    assert "two decisions" in rules(*scenario)

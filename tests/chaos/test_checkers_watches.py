@@ -6,7 +6,7 @@ import pytest
 
 from chaos.checkers import watches
 from chaos.history import Operation
-from tests.chaos.histories import Story, history, op
+from tests.chaos.histories import Scenario, history, op
 
 ALIKE = "watchers disagree"
 ORDER = "watch events repeated or out of order"
@@ -30,10 +30,10 @@ def acquire(begin: float, name: str, token: int, revision: int) -> Operation:
 
 
 def broken(*operations: Operation) -> set[str]:
-    return {said.rule for said in watches.judge(history(*operations))}
+    return {finding.rule for finding in watches.check(history(*operations))}
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "a watch resumes after another": lambda: [
         acquire(0, "x", 1, 3),
         acquire(1, "y", 2, 7),
@@ -53,7 +53,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, tuple[str, Story]] = {
+INVALID: dict[str, tuple[str, Scenario]] = {
     "delivered twice": (ORDER, lambda: [listen(0, 9, granted(3, "x", 1), granted(3, "x", 1))]),
     "delivered again after resuming": (ORDER, lambda: [listen(3, 9, granted(3, "x", 1))]),
     "delivered too early": (ORDER, lambda: [listen(0, 2, granted(3, "x", 1))]),
@@ -72,12 +72,12 @@ BAD: dict[str, tuple[str, Story]] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_good(name: str) -> None:
-    assert broken(*GOOD[name]()) == set()
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_accepted(name: str) -> None:
+    assert broken(*VALID[name]()) == set()
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_bad(name: str) -> None:
-    rule, story = BAD[name]
-    assert rule in broken(*story())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_rejected(name: str) -> None:
+    rule, scenario = INVALID[name]
+    assert rule in broken(*scenario())

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.nemesis.faulty import FaultyDisk, FaultyEdges, FaultyFile
-from chaos.nemesis.faulty_control import JOURNAL, OTHER, SNAPSHOTS, Control, place_of
+from chaos.nemesis.faulty import FaultyDisk, FaultyEnvironment, FaultyFile
+from chaos.nemesis.faulty_control import JOURNAL, OTHER, SNAPSHOTS, Control, file_kind
 from cluster.environment import ROOT
 
 
@@ -44,7 +44,7 @@ def test_both_sides_see_the_same(tmp_path: Path, control: Control) -> None:
     assert other.hits == 0
 
 
-def test_what_is_no_control_is_refused(tmp_path: Path) -> None:
+def test_invalid_control_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "short").write_bytes(b"x")
     (tmp_path / "other").write_bytes(bytes(4096))
     for name in ("short", "other"):
@@ -73,8 +73,8 @@ def test_what_is_no_control_is_refused(tmp_path: Path) -> None:
         ("/d/n1/lock", OTHER),
     ],
 )
-def test_files_are_told_by_their_names(path: str, place: int) -> None:
-    assert place_of(path) == place
+def test_files_are_classified_by_name(path: str, place: int) -> None:
+    assert file_kind(path) == place
 
 
 def test_syncs_fail_as_often_as_asked_and_the_bytes_are_written(
@@ -91,7 +91,7 @@ def test_syncs_fail_as_often_as_asked_and_the_bytes_are_written(
     assert control.hits == 2
 
 
-def test_only_what_is_asked_for_fails(tmp_path: Path, file: FaultyFile, control: Control) -> None:
+def test_only_the_selected_files_fail(tmp_path: Path, file: FaultyFile, control: Control) -> None:
     disk = FaultyDisk(control)
     (tmp_path / "snapshots").mkdir()
     control.fail_syncs(where=SNAPSHOTS)
@@ -137,16 +137,16 @@ def test_reads_fail_or_lie_by_one_bit(file: FaultyFile, control: Control) -> Non
     assert file.read(0, 199) == written
 
 
-def test_what_is_zero_is_not_flipped(file: FaultyFile, control: Control) -> None:
+def test_zeros_are_not_flipped(file: FaultyFile, control: Control) -> None:
     file.truncate(100)
     control.flip_reads(3)
     assert file.read(0, 100) == bytes(100)
     assert control.hits == 0
 
 
-def test_files_grow_as_far_as_there_is_room(file: FaultyFile, control: Control) -> None:
+def test_files_grow_only_up_to_the_space_limit(file: FaultyFile, control: Control) -> None:
     file.allocate(100)
-    control.limit_room(50)
+    control.limit_space(50)
     file.write(bytes(100))
     file.write(bytes(50))
     for grow in (lambda: file.write(b"x"), lambda: file.allocate(151)):
@@ -165,48 +165,48 @@ def test_files_grow_as_far_as_there_is_room(file: FaultyFile, control: Control) 
 
 
 def test_a_clock_runs_fast_and_never_falls(control: Control) -> None:
-    edges = FaultyEdges(control)
-    assert abs(edges.monotonic() - time.monotonic()) < 0.5
+    environment = FaultyEnvironment(control)
+    assert abs(environment.monotonic() - time.monotonic()) < 0.5
     control.set_rate(100.0)
-    first, true = edges.monotonic(), time.monotonic()
+    first, true = environment.monotonic(), time.monotonic()
     while time.monotonic() - true < 0.02:
         pass
-    assert edges.monotonic() - first >= 2.0
+    assert environment.monotonic() - first >= 2.0
     control.set_rate(0.5)
-    shown = [edges.monotonic() for _ in range(1_000)]
+    shown = [environment.monotonic() for _ in range(1_000)]
     assert shown == sorted(shown)
     passed = shown[-1] - shown[0]
     control.set_rate(1.0)
-    assert edges.monotonic() >= shown[-1]
+    assert environment.monotonic() >= shown[-1]
     assert passed < 1.0
 
 
 def test_a_clock_jumps_once_for_each_time_it_is_told(control: Control) -> None:
-    edges = FaultyEdges(control)
-    before = edges.monotonic()
+    environment = FaultyEnvironment(control)
+    before = environment.monotonic()
     control.jump(1_000.0)
-    assert 1_000.0 <= edges.monotonic() - before < 1_060.0
-    assert 1_000.0 <= edges.monotonic() - before < 1_060.0
+    assert 1_000.0 <= environment.monotonic() - before < 1_060.0
+    assert 1_000.0 <= environment.monotonic() - before < 1_060.0
     control.jump(500.0)
-    assert 1_500.0 <= edges.monotonic() - before < 1_560.0
-    assert FaultyEdges(control).monotonic() < before + 60.0  # a new process has no offset
+    assert 1_500.0 <= environment.monotonic() - before < 1_560.0
+    assert FaultyEnvironment(control).monotonic() < before + 60.0  # a new process has no offset
 
 
 WALL = """
 import sys, time
 right = time.time()
 from pathlib import Path
-from chaos.nemesis.faulty import bend_wall_clock
+from chaos.nemesis.faulty import skew_wall_clock
 from chaos.nemesis.faulty_control import Control
 control = Control(Path(sys.argv[1]), create=True)
-bend_wall_clock(control)
+skew_wall_clock(control)
 control.set_wall(-86_400.0)
 print(time.time() - right, time.time_ns() / 1e9 - right, time.mktime(time.localtime()) - right)
 print(time.gmtime(0).tm_year, time.localtime(right)[:6] == time.localtime(int(right))[:6])
 """
 
 
-def test_a_wall_clock_is_off_by_what_is_said(tmp_path: Path) -> None:
+def test_wall_clock_has_the_configured_offset(tmp_path: Path) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", WALL, str(tmp_path / "wall")],
         cwd=ROOT,

@@ -17,13 +17,13 @@ from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.disks.small import FullTmpfs, fill
 from chaos.nemesis.fault import CannotInject
 from cluster.environment import ROOT
-from tests.chaos.real_site import judged, real_site, status
+from tests.chaos.real_site import real_cluster, status, verified_load
 from tests.cluster.harness import wait_for
 
 
 @pytest.fixture(autouse=True)
 def _can_mount(tmp_path: Path) -> None:
-    if (reason := FullTmpfs.missing()) is not None:
+    if (reason := FullTmpfs.unsupported_reason()) is not None:
         pytest.skip(reason)
     try:
         mounting.mount(tmp_path, "tmpfs", "size=1m")
@@ -33,28 +33,28 @@ def _can_mount(tmp_path: Path) -> None:
 
 
 def test_a_node_on_a_full_tmpfs_recovers_with_room(tmp_path: Path) -> None:
-    with real_site(tmp_path, FullTmpfs) as site:
-        data = site.nodes.launch["n3"].data
+    with real_cluster(tmp_path, FullTmpfs) as context:
+        data = context.nodes.launch["n3"].data
         assert data is not None
         assert any((data / "journal").iterdir())
-        fault = FullTmpfs(site, 0.5)
-        with judged(site, pad=2_000) as load:
+        fault = FullTmpfs(context, 0.5)
+        with verified_load(context, pad=2_000) as load:
             fault.start()
-            site.wait(
-                lambda: status(site, "n3").get("full") is True, "the node reports a full disk"
+            context.wait(
+                lambda: status(context, "n3").get("full") is True, "the node reports a full disk"
             )
             load.more()
-            assert site.nodes.running("n3")
+            assert context.nodes.running("n3")
             fault.stop()
             fault.stop()
-            site.wait(
-                lambda: status(site, "n3").get("full") is False, "the node reports free space"
+            context.wait(
+                lambda: status(context, "n3").get("full") is False, "the node reports free space"
             )
     assert tmp_path / "tmpfs" not in mounting.mounts()
     assert any((tmp_path / "data-of-tmpfs" / "n3" / "journal").iterdir())
 
 
-def test_a_file_takes_all_the_room(tmp_path: Path) -> None:
+def test_fill_uses_all_space(tmp_path: Path) -> None:
     helper = Helper("chaos.nemesis.disks.small", tmp_path / "disk", str(1 << 20))
     try:
         assert fill(tmp_path / "disk" / "ballast") == 1 << 20
@@ -65,7 +65,7 @@ def test_a_file_takes_all_the_room(tmp_path: Path) -> None:
     assert tmp_path / "disk" not in mounting.mounts()
 
 
-def test_what_cannot_be_attached_is_said(tmp_path: Path) -> None:
+def test_mount_failure_is_reported(tmp_path: Path) -> None:
     with pytest.raises(CannotInject, match=r"could not be mounted: tmpfs: .*Invalid argument"):
         Helper("chaos.nemesis.disks.small", tmp_path / "disk", "1,nosuchoption=1")
 
@@ -101,14 +101,14 @@ def runner(folder: Path) -> Iterator[tuple[subprocess.Popen[str], int]]:
         mounting.unmount(folder)
 
 
-def test_it_is_detached_when_the_runner_is_killed(tmp_path: Path) -> None:
+def test_tmpfs_is_unmounted_when_the_runner_is_killed(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     with runner(folder) as (process, _):
         process.kill()
         wait_for(lambda: folder not in mounting.mounts(), "it is detached")
 
 
-def test_what_a_killed_helper_left_is_detached_at_the_next_start(tmp_path: Path) -> None:
+def test_sweep_removes_the_mount_of_a_killed_helper(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     with runner(folder) as (_, helper):
         assert folder not in mounting.sweep()  # its owner is still alive

@@ -12,20 +12,20 @@ from chaos.nemesis.disks import (
     PowerCut,
     PowerCutAll,
 )
-from chaos.nemesis.fault import NotReached, Site
-from chaos.nemesis.table import FAULTS, usual
-from tests.chaos.real_site import judged, real_site
+from chaos.nemesis.fault import FaultContext, NotReached
+from chaos.nemesis.table import FAULTS, default_faults
+from tests.chaos.real_site import real_cluster, verified_load
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def context(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultContext]:
     folder = tmp_path_factory.mktemp("power")
-    with real_site(folder, PowerCut, PowerCutAll) as made:
+    with real_cluster(folder, PowerCut, PowerCutAll) as made:
         yield made
 
 
-def test_a_cluster_on_it_is_quick_enough(site: Site) -> None:
-    with judged(site, callers=6, pause=0) as load:
+def test_undo_log_allows_enough_throughput(context: FaultContext) -> None:
+    with verified_load(context, callers=6, pause=0) as load:
         rates = [0.0]
         while max(rates) < 200:  # passes at once on an idle machine
             assert len(rates) < 20, rates
@@ -34,37 +34,37 @@ def test_a_cluster_on_it_is_quick_enough(site: Site) -> None:
             rates.append(100 / (time.monotonic() - begun))
 
 
-def test_a_power_cut_takes_nothing_that_was_acknowledged(site: Site) -> None:
+def test_a_power_cut_takes_nothing_that_was_acknowledged(context: FaultContext) -> None:
     lost = 0
-    with judged(site) as load:
+    with verified_load(context) as load:
         for kind, pick in ((PowerCut, 0.1), (PowerCutAll, 0.5)):
-            fault = kind(site, pick)
+            fault = kind(context, pick)
             fault.start()
             lost += sum(int(words.split()[2]) for words in fault.detail.split(", "))
             fault.stop()
-            site.until_ready()
+            context.until_ready()
             load.more()
     assert lost > 0
 
 
-def test_a_cluster_that_acknowledges_what_it_did_not_sync_is_found_out(tmp_path: Path) -> None:
-    def cut_and_judge(site: Site) -> None:
+def test_power_cut_exposes_unsynced_acknowledgements(tmp_path: Path) -> None:
+    def cut_and_judge(context: FaultContext) -> None:
         for pick in (0.1, 0.2, 0.3, 0.4, 0.5):
-            fault = PowerCutAll(site, pick)
-            with judged(site) as load:
+            fault = PowerCutAll(context, pick)
+            with verified_load(context) as load:
                 load.more(100)
                 fault.start()
                 fault.stop()
-                site.until_ready()
+                context.until_ready()
 
-    with real_site(tmp_path, PowerCutAll, start=False) as site:
-        for launch in site.nodes.launch.values():
+    with real_cluster(tmp_path, PowerCutAll, start=False) as context:
+        for launch in context.nodes.launch.values():
             launch.program[2] = "tests.chaos.careless_node"
-        site.nodes.start(*site.nodes.ids)
-        site.until_ready()
+        context.nodes.start(*context.nodes.ids)
+        context.until_ready()
         # Either grants are missing or a node reports a damaged journal.
         with pytest.raises((AssertionError, NotReached), match=r"lost, e\.g\.|exited unexpectedly"):
-            cut_and_judge(site)
+            cut_and_judge(context)
 
 
 @pytest.mark.parametrize(
@@ -72,4 +72,4 @@ def test_a_cluster_that_acknowledges_what_it_did_not_sync_is_found_out(tmp_path:
 )
 def test_fuse_names_are_aliases(name: str) -> None:
     assert issubclass(FAULTS[f"fuse-{name}"], FAULTS[name])
-    assert f"fuse-{name}" not in usual()
+    assert f"fuse-{name}" not in default_faults()

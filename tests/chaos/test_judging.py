@@ -27,7 +27,7 @@ def saved(file: Path, *operations: tuple[str, dict[str, Any], dict[str, Any]]) -
     return file
 
 
-STRANGE = {
+MALFORMED = {
     "an argument that is missing": ("lock.acquire", {"owner": "o", "ttl": 5.0}, GRANT),
     "an argument of another type": ("lock.check", {"name": "L", "token": []}, {"holds": True}),
     "not a number": ("lock.acquire", LOCK, {**GRANT, "expires_in": "soon"}),
@@ -37,11 +37,11 @@ STRANGE = {
 }
 
 
-@pytest.mark.parametrize("name", STRANGE)
-def test_what_a_judge_makes_nothing_of_is_refused_with_its_line(
+@pytest.mark.parametrize("name", MALFORMED)
+def test_malformed_operation_is_reported_with_its_line(
     tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    operation = STRANGE[name]
+    operation = MALFORMED[name]
     fine = ("lock.acquire", {**LOCK, "name": "fine"}, {**GRANT, "token": 1})
     after = ("transaction.begin", BEGIN, {"id": 4})
     file = saved(tmp_path / "strange.jsonl", fine, operation, after)
@@ -51,7 +51,7 @@ def test_what_a_judge_makes_nothing_of_is_refused_with_its_line(
     assert "Traceback" not in said
 
 
-def test_the_same_without_it_is_judged(tmp_path: Path) -> None:
+def test_well_formed_history_passes(tmp_path: Path) -> None:
     fine = ("lock.acquire", {**LOCK, "name": "fine"}, {**GRANT, "token": 1})
     file = saved(tmp_path / "fine.jsonl", fine, ("transaction.begin", BEGIN, {"id": 4}))
     assert main.main(["judge", str(file)]) == 0
@@ -60,7 +60,7 @@ def test_the_same_without_it_is_judged(tmp_path: Path) -> None:
 def test_undecided_search_does_not_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(search, "AT_ONCE", 0)
+    monkeypatch.setattr(search, "VISITS_PER_STEP", 0)
     file = saved(tmp_path / "history.jsonl", ("lock.acquire", LOCK, GRANT))
     assert main.main(["judge", str(file)]) == main.UNAVAILABLE
     assert capsys.readouterr().out.splitlines()[-1].startswith("validity unknown")

@@ -9,9 +9,9 @@ import pytest
 from chaos.checkers import Violation
 from chaos.history import Operation
 from tests.chaos.histories import (
-    Story,
+    Scenario,
+    linearizability_findings,
     op,
-    orderless,
 )
 
 
@@ -27,8 +27,8 @@ def prepared(
     begin: float, end: float | None, value: str, number: int = 0, **more: Any
 ) -> Operation:
     shown = more.pop("answer", {"transaction": number, "state": "prepared"} if number else None)
-    asked = {"key": "D", "value": value, "expire": more.pop("expire", 9.0)}
-    return op(begin, end, "simple.prepare", answer=shown, **asked, **more)
+    arguments = {"key": "D", "value": value, "expire": more.pop("expire", 9.0)}
+    return op(begin, end, "simple.prepare", answer=shown, **arguments, **more)
 
 
 def deal(
@@ -45,7 +45,7 @@ def refused_for(begin: float, end: float, value: str, number: int) -> Operation:
     return prepared(begin, end, value, slug="already-prepared", answer=answer)
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "one after the other": lambda: [
         prepared(0, 1, "v", 1),
         refused_for(1, 2, "w", 1),
@@ -83,7 +83,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, Story] = {
+INVALID: dict[str, Scenario] = {
     "two prepared": lambda: [prepared(0, 1, "v", 1), prepared(2, 3, "w", 2)],
     "refused though nothing is prepared": lambda: [
         prepared(0, 1, "v", 1),
@@ -121,14 +121,14 @@ BAD: dict[str, Story] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_has_an_order(name: str) -> None:
-    assert orderless(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_linearizable(name: str) -> None:
+    assert linearizability_findings(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_has_none(name: str) -> None:
-    (violation,) = orderless(*BAD[name]())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_not_linearizable(name: str) -> None:
+    (violation,) = linearizability_findings(*INVALID[name]())
     assert isinstance(violation, Violation)
     assert violation.rule == "not linearizable"
     assert 1 <= len(violation.operations) <= 4

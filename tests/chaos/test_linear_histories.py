@@ -14,7 +14,7 @@ from chaos.checkers.linear import search
 from chaos.checkers.violation import Undecided
 from tests.chaos.generated import generate
 from tests.chaos.histories import acquire, history, holder, read, release
-from tests.chaos.spoiled import SPOILERS
+from tests.chaos.spoiled import CORRUPTIONS
 
 CAUGHT = 0.85
 """Minimum fraction of corrupted histories to reject. The rest are still valid, or no later
@@ -25,29 +25,29 @@ RARE = frozenset(("vote never made", "vote executed though refused"))
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_what_a_correct_cluster_may_leave_is_good(seed: int) -> None:
-    verdict = checkers.judge(generate(seed, 700, unknown=0.03))
+def test_generated_history_is_valid(seed: int) -> None:
+    verdict = checkers.check_history(generate(seed, 700, unknown=0.03))
     del verdict.violations["coverage"]
     assert verdict.good, verdict.violations
     assert verdict.undecided == {}
 
 
 def test_a_history_is_good_in_the_order_of_time_too() -> None:
-    judged = generate(99, 700, unknown=0.03)
-    bare = history(*(replace(item, revision=None) for item in judged.operations))
-    assert [item for ask in linear.JUDGES.values() for item in ask(bare)] == []
+    checked = generate(99, 700, unknown=0.03)
+    bare = history(*(replace(item, revision=None) for item in checked.operations))
+    assert [item for ask in linear.CHECKERS.values() for item in ask(bare)] == []
 
 
-def test_a_spoiled_history_is_found_broken() -> None:
+def test_most_corrupted_histories_are_rejected() -> None:
     spoiled = caught = 0
     for seed in range(3):
-        judged = generate(seed, 700)
-        for name, spoil in SPOILERS.items():
-            bad = spoil(judged, Random(f"{seed}/{name}"))
+        checked = generate(seed, 700)
+        for name, corrupt in CORRUPTIONS.items():
+            bad = corrupt(checked, Random(f"{seed}/{name}"))
             if bad is None or name in RARE:
                 continue
             spoiled += 1
-            caught += any(list(ask(bad)) for ask in linear.JUDGES.values())
+            caught += any(list(ask(bad)) for ask in linear.CHECKERS.values())
     assert spoiled >= 60
     assert caught >= CAUGHT * spoiled, f"{caught} of {spoiled}"
 
@@ -56,10 +56,10 @@ def test_a_spoiled_history_is_found_broken() -> None:
 def test_a_request_of_unknown_outcome_does_not_take_effect_for_ever(
     calm: int, broken: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(search, "TIDIED_EVERY", 1)
+    monkeypatch.setattr(search, "PRUNE_INTERVAL", 1)
     end = 2 + calm
     writes = [acquire(n / 5, n / 5 + 0.01, "w", n + 2, lock=f"W{n}", ttl=900) for n in range(400)]
-    found = linear.judge_locks(
+    found = linear.check_locks(
         history(
             acquire(0, 1, "a", 1, ttl=900),
             release(1, None, "a", 1),
@@ -73,22 +73,22 @@ def test_a_request_of_unknown_outcome_does_not_take_effect_for_ever(
     )
 
 
-@pytest.mark.parametrize("name", SPOILERS)
-def test_each_kind_of_damage_is_found_by_some_judge(name: str) -> None:
+@pytest.mark.parametrize("name", CORRUPTIONS)
+def test_each_corruption_is_detected(name: str) -> None:
     for seed in range(12):
-        bad = SPOILERS[name](generate(seed % 3, 700), Random(f"{seed}/{name}"))
-        if bad is not None and not checkers.judge(bad).good:
+        bad = CORRUPTIONS[name](generate(seed % 3, 700), Random(f"{seed}/{name}"))
+        if bad is not None and not checkers.check_history(bad).good:
             return
     pytest.fail("in none of twelve histories")
 
 
-def test_a_long_history_costs_what_it_is_long() -> None:
+def test_cost_is_roughly_linear_in_history_length() -> None:
     """Measure CPU time, because the machine may be busy."""
     costs = []
     for operations in (5_000, 20_000):
-        judged = generate(7, operations)
+        checked = generate(7, operations)
         began = time.process_time()
-        verdict = checkers.judge(judged)
+        verdict = checkers.check_history(checked)
         costs.append(time.process_time() - began)
         assert verdict.good, verdict.violations
         assert verdict.undecided == {}
@@ -96,14 +96,14 @@ def test_a_long_history_costs_what_it_is_long() -> None:
     assert costs[1] < 12 * costs[0]
 
 
-def test_what_the_search_cannot_tell_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(search, "AT_ONCE", 20)
-    story = history(
+def test_undecided_search_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "VISITS_PER_STEP", 20)
+    scenario = history(
         *(acquire(0, None, f"c{number}") for number in range(40)),
         acquire(0, 1, "a", 1),
         read(2, 3),
     )
-    assert [type(item) for item in linear.judge_locks(story)] == [Undecided]
-    verdict = checkers.judge(story)
+    assert [type(item) for item in linear.check_locks(scenario)] == [Undecided]
+    verdict = checkers.check_history(scenario)
     assert list(verdict.undecided) == ["linear locks"]
     assert verdict.violations["linear locks"] == []

@@ -9,12 +9,12 @@ import pytest
 from chaos.checkers import Violation
 from chaos.history import Operation
 from tests.chaos.histories import (
-    Story,
+    Scenario,
     acquire,
     check,
     holder,
+    linearizability_findings,
     op,
-    orderless,
     read,
     refresh,
     release,
@@ -42,7 +42,7 @@ def unlock(begin: float, end: float | None, value: str, **more: Any) -> Operatio
 
 SIMPLE = holder("simple protocol")
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "a wait is granted when the lock is released": lambda: [
         acquire(0, 1, "a", 1),
         acquire(1, 4, "b", 2, wait=5),
@@ -121,7 +121,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, Story] = {
+INVALID: dict[str, Scenario] = {
     "held by two in turn, while the first still has it": lambda: [
         acquire(0, 1, "a", 1),
         acquire(2, 3, "b", 2),
@@ -188,34 +188,34 @@ BAD: dict[str, Story] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_has_an_order(name: str) -> None:
-    assert orderless(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_linearizable(name: str) -> None:
+    assert linearizability_findings(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_has_none(name: str) -> None:
-    (violation,) = orderless(*BAD[name]())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_not_linearizable(name: str) -> None:
+    (violation,) = linearizability_findings(*INVALID[name]())
     assert isinstance(violation, Violation)
     assert violation.rule == "not linearizable"
     assert 1 <= len(violation.operations) <= 4
 
 
 def test_an_order_by_time_that_contradicts_the_revisions_is_a_violation() -> None:
-    story = [
+    scenario = [
         acquire(0, 9, "a", 1, revision=5),
         read(0, 9, revision=7),
         read(0, 9, holder("a", 1), revision=6),
         release(10, 11, "a", 1, revision=12),
     ]
-    (violation,) = orderless(*story)
+    (violation,) = linearizability_findings(*scenario)
     assert isinstance(violation, Violation)
     assert violation.rule == "not in the order of revisions"
-    assert orderless(*story[:1], *story[2:]) == []
+    assert linearizability_findings(*scenario[:1], *scenario[2:]) == []
 
 
-def test_a_violation_says_what_was_there_before_it() -> None:
-    (violation,) = orderless(acquire(0, 1, "a", 1), read(2, 3))
+def test_violation_describes_the_previous_state() -> None:
+    (violation,) = linearizability_findings(acquire(0, 1, "a", 1), read(2, 3))
     assert violation.text == (
         "lock L: no order allows lock.read to return ok; previous state: held by a with token 1"
     )

@@ -9,9 +9,9 @@ import pytest
 from chaos.checkers import Violation
 from chaos.history import Operation
 from tests.chaos.histories import (
-    Story,
+    Scenario,
+    linearizability_findings,
     op,
-    orderless,
 )
 
 
@@ -35,7 +35,7 @@ def of_session(session: int, *names: str) -> list[dict[str, Any]]:
     return [{"id": name, "weight": 1.0, "session": session} for name in names]
 
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "made by the first to join": lambda: [
         op(0, 1, "ring.read", ring="R", slug="unknown-ring", status=404),
         joined(0, 2, "a", 1),
@@ -63,7 +63,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, Story] = {
+INVALID: dict[str, Scenario] = {
     "a version is passed over": lambda: [joined(0, 1, "a", 1), joined(1.5, 2, "b", 3)],
     "a change keeps the version": lambda: [joined(0, 1, "a", 1), joined(2, 3, "b", 1)],
     "not there, though it was made": lambda: [
@@ -98,14 +98,14 @@ BAD: dict[str, Story] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_has_an_order(name: str) -> None:
-    assert orderless(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_linearizable(name: str) -> None:
+    assert linearizability_findings(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_has_none(name: str) -> None:
-    (violation,) = orderless(*BAD[name]())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_not_linearizable(name: str) -> None:
+    (violation,) = linearizability_findings(*INVALID[name]())
     assert isinstance(violation, Violation)
     assert violation.rule == "not linearizable"
     assert 1 <= len(violation.operations) <= 4

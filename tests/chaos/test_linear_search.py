@@ -18,7 +18,7 @@ from tests.chaos.histories import op
 State = tuple[int, int]
 """A register with a lease: its value (0 for empty) and its earliest expiry."""
 LEASE = 4
-May = Callable[[State], Sequence[State]]
+Transition = Callable[[State], Sequence[State]]
 
 
 def write(value: int, begin: int, state: State) -> Sequence[State]:
@@ -37,11 +37,11 @@ def added(value: int, state: State) -> Sequence[State]:
     return ((100 * state[0] + value, 99),)
 
 
-def alone(state: State) -> Iterable[tuple[int, State]]:
+def spontaneous(state: State) -> Iterable[tuple[int, State]]:
     return ((state[1], (0, 0)),) if state[0] else ()
 
 
-MODEL: Model[State] = Model((0, 0), alone)
+MODEL: Model[State] = Model((0, 0), spontaneous)
 
 
 def brute(steps: list[Step[State]], state: State = (0, 0), now: int = 0) -> bool:
@@ -49,19 +49,21 @@ def brute(steps: list[Step[State]], state: State = (0, 0), now: int = 0) -> bool
 
     `now` is the earliest time at which the next step can take effect.
     """
-    sure = [step for step in steps if not step.optional]
-    if not sure:
+    required = [step for step in steps if not step.optional]
+    if not required:
         return True
-    latest = min(step.end for step in sure)
+    latest = min(step.end for step in required)
     if now > latest:
         return False
     for step in steps:
         if step.begin > latest:
             continue
         rest = [other for other in steps if other is not step]
-        if any(brute(rest, after, max(now, step.begin)) for after in step.may(state)):
+        if any(brute(rest, after, max(now, step.begin)) for after in step.transition(state)):
             return True
-    return any(brute(steps, after, max(now, at)) for at, after in alone(state) if at <= latest)
+    return any(
+        brute(steps, after, max(now, at)) for at, after in spontaneous(state) if at <= latest
+    )
 
 
 def at(begin: float, end: float | None, revision: int | None = None) -> Operation:
@@ -75,96 +77,96 @@ def drawn(random: Random) -> list[Step[State]]:
         begin = random.randint(0, 12)
         end = begin + random.randint(1, 6)
         value, old = random.randint(1, 2), random.randint(0, 2)
-        unheard = random.random() < 0.25
+        unacked = random.random() < 0.25
         draw = random.random()
-        if draw < 0.4 and not unheard:
+        if draw < 0.4 and not unacked:
             steps.append(Step(at(begin, end), partial(read, old), read=True))
             continue
         change = partial(write, value) if draw < 0.7 else partial(swap, old, value)
-        may: May = partial(change, begin)
-        steps.append(Step(at(begin, None if unheard else end), may, optional=unheard))
+        transition: Transition = partial(change, begin)
+        steps.append(Step(at(begin, None if unacked else end), transition, optional=unacked))
     return steps
 
 
-def test_the_search_finds_an_order_exactly_where_there_is_one() -> None:
+def test_search_agrees_with_brute_force() -> None:
     words = []
     for seed in range(1500):
         steps = drawn(Random(seed))
         expected = "linearizable" if brute(steps) else "not linearizable"
-        assert find_order(MODEL, steps).word == expected, f"seed {seed}"
+        assert find_order(MODEL, steps).validity == expected, f"seed {seed}"
         words.append(expected)
     assert 300 < words.count("linearizable") < 1200
 
 
-def test_it_names_the_operation_and_the_state_before_it() -> None:
+def test_result_names_the_operation_and_previous_state() -> None:
     first = Step(at(0, 1), lambda s: write(1, 0, s))
     good = Step(at(2, 3), lambda s: read(1, s), read=True)
     bad = Step(at(2, 3), lambda s: read(2, s), read=True)
     found = find_order(MODEL, [bad, good, first])
-    assert found.word == "not linearizable"
+    assert found.validity == "not linearizable"
     assert found.at is bad.operation
     assert found.states == ((1, LEASE),)
     assert found.before == (first.operation,)
 
 
-def test_what_ends_by_itself_ends_not_before_its_time() -> None:
+def test_lease_does_not_expire_early() -> None:
     first = Step(at(0, 1), lambda s: write(1, 0, s))
     gone = [Step(at(2, end), lambda s: read(0, s), read=True) for end in (LEASE - 1, LEASE)]
-    assert find_order(MODEL, [first, gone[0]]).word == "not linearizable"
-    assert find_order(MODEL, [first, gone[1]]).word == "linearizable"
+    assert find_order(MODEL, [first, gone[0]]).validity == "not linearizable"
+    assert find_order(MODEL, [first, gone[1]]).validity == "linearizable"
 
 
-def test_what_nobody_heard_of_may_come_late_or_never() -> None:
-    unheard = Step(at(0, None), lambda s: write(2, 0, s), optional=True)
+def test_optional_step_may_apply_late_or_never() -> None:
+    unacked = Step(at(0, None), lambda s: write(2, 0, s), optional=True)
     reads = [
         Step(at(2 * n, 2 * n + 1), partial(read, v), read=True) for n, v in enumerate((0, 0, 2))
     ]
-    assert find_order(MODEL, [unheard, *reads[:2]]).word == "linearizable"
-    assert find_order(MODEL, [unheard, *reads]).word == "linearizable"
+    assert find_order(MODEL, [unacked, *reads[:2]]).validity == "linearizable"
+    assert find_order(MODEL, [unacked, *reads]).validity == "linearizable"
     again = Step(at(9, 10), lambda s: read(0, s), read=True)
     late = Step(at(11, 12), lambda s: read(2, s), read=True)
     # The write takes effect at most once.
-    assert find_order(MODEL, [unheard, *reads, again, late]).word == "not linearizable"
+    assert find_order(MODEL, [unacked, *reads, again, late]).validity == "not linearizable"
 
 
-def test_what_nobody_heard_of_does_not_come_when_its_time_is_over(
+def test_optional_step_cannot_apply_after_its_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(search, "TIDIED_EVERY", 1)
+    monkeypatch.setattr(search, "PRUNE_INTERVAL", 1)
     reads = [Step(at(2 * n, 2 * n + 1), lambda s: read(0, s), read=True) for n in range(5)]
     late = Step(at(20, 21), lambda s: read(2, s), read=True)
     words = {}
     for until in (7, 8, FOREVER):
-        unheard = Step(at(0, None), lambda s: write(2, 0, s), optional=True, until=until)
-        words[until] = find_order(MODEL, [unheard, *reads, late]).word
+        unacked = Step(at(0, None), lambda s: write(2, 0, s), optional=True, until=until)
+        words[until] = find_order(MODEL, [unacked, *reads, late]).validity
     # The last read that missed the write began at 8.
     assert words == {7: "not linearizable", 8: "linearizable", FOREVER: "linearizable"}
 
 
-def test_reads_stand_where_their_revision_says_and_writes_there_or_before() -> None:
-    def story(read_at: int, write_at: int) -> list[Step[State]]:
+def test_reads_apply_at_their_revision_and_writes_no_later() -> None:
+    def scenario(read_at: int, write_at: int) -> list[Step[State]]:
         return [
             Step(at(0, 9, write_at), lambda s: write(1, 0, s)),
             Step(at(0, 9, read_at), lambda s: read(1, s), read=True),
             Step(at(0, 9, 5), lambda s: read(0, s), read=True),
         ]
 
-    def place(read_at: int, write_at: int) -> str:
-        return find_order(Model((0, 0)), story(read_at, write_at), "revision").word
+    def position(read_at: int, write_at: int) -> str:
+        return find_order(Model((0, 0)), scenario(read_at, write_at), "revision").validity
 
-    assert place(7, 6) == "linearizable"
-    assert place(7, 8) == "linearizable", "a retry reports its own revision"
-    assert place(4, 6) == "not linearizable", (
+    assert position(7, 6) == "linearizable"
+    assert position(7, 8) == "linearizable", "a retry reports its own revision"
+    assert position(4, 6) == "not linearizable", (
         "the read that sees the write precedes the read that misses it"
     )
-    assert find_order(Model((0, 0)), story(4, 6)).word == "linearizable"
+    assert find_order(Model((0, 0)), scenario(4, 6)).validity == "linearizable"
 
 
 def by_revision(*steps: Step[State]) -> str:
-    return find_order(Model((0, 0)), steps, "revision").word
+    return find_order(Model((0, 0)), steps, "revision").validity
 
 
-def test_a_read_stands_behind_what_its_revision_changed() -> None:
+def test_read_follows_the_write_of_its_revision() -> None:
     change = Step(at(0, 9, 5), partial(write, 1, 0))
     assert by_revision(change, Step(at(0, 9, 5), partial(read, 1), read=True)) == "linearizable"
     assert by_revision(change, Step(at(0, 9, 5), partial(read, 0), read=True)) == "not linearizable"
@@ -177,7 +179,7 @@ def test_revisions_against_the_order_of_time_are_no_order() -> None:
     assert by_revision(change, late) == "not linearizable"
 
 
-def test_what_began_behind_the_end_of_another_never_goes_before_it() -> None:
+def test_revision_order_respects_real_time() -> None:
     def told(*, last: int) -> str:
         return by_revision(
             Step(at(0, 10, 5), partial(read, 1), read=True),
@@ -199,58 +201,58 @@ def unheard_crowd(count: int) -> list[Step[State]]:
     return [*crowd, Step(at(50, 51), lambda s: read(1, s), read=True)]
 
 
-def test_what_is_beyond_its_bound_is_undecided() -> None:
-    assert find_order(MODEL, unheard_crowd(4)).word == "not linearizable"
+def test_search_beyond_its_limit_is_undecided() -> None:
+    assert find_order(MODEL, unheard_crowd(4)).validity == "not linearizable"
     found = find_order(MODEL, unheard_crowd(12), visits=200)
-    assert found.word == "undecided"
+    assert found.validity == "undecided"
     assert found.visited <= 200 + 14
 
 
 def test_of_requests_that_do_the_same_the_oldest_goes_first() -> None:
-    def crowd(alike: str | None) -> list[Step[State]]:
+    def crowd(equivalence: str | None) -> list[Step[State]]:
         return [
-            Step(at(0, None), lambda s: swap(0, 3, 0, s), optional=True, alike=alike)
+            Step(at(0, None), lambda s: swap(0, 3, 0, s), optional=True, equivalence=equivalence)
             for _ in range(12)
         ]
 
     last = Step(at(50, 51), lambda s: read(1, s), read=True)
     with_it = find_order(MODEL, [*crowd("swap"), last])
     without = find_order(MODEL, [*crowd(None), last])
-    assert with_it.word == without.word == "not linearizable"
+    assert with_it.validity == without.validity == "not linearizable"
     assert with_it.visited < without.visited
 
 
 def filled_again_and_again(*values: int) -> list[Step[State]]:
     """Build two optional writes that fill an empty register, and reads of `values`."""
-    unheard = [Step(at(0, None), partial(swap, 0, 3, 0), optional=True) for _ in range(2)]
+    unacked = [Step(at(0, None), partial(swap, 0, 3, 0), optional=True) for _ in range(2)]
     reads = [
         Step(at(10 * n + 5, 10 * n + 9), partial(read, value), read=True)
         for n, value in enumerate(values)
     ]
-    return [*unheard, *reads]
+    return [*unacked, *reads]
 
 
 def test_merged_configurations_use_up_only_what_all_of_them_used(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "SIMILAR", 1)
-    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0)).word == "linearizable"
+    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
+    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0)).validity == "linearizable"
 
 
-def test_what_only_merged_configurations_can_do_is_no_order(
+def test_merging_does_not_invent_a_linearization(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "SIMILAR", 1)
-    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).word == "not linearizable"
+    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
+    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).validity == "not linearizable"
     monkeypatch.setattr(search, "KEPT", 1)
-    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).word == "undecided"
+    assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).validity == "undecided"
 
 
 def test_merged_configurations_find_every_order_that_there_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "SIMILAR", 1)
+    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
     for seed in range(600):
         steps = drawn(Random(seed))
         if brute(steps):
-            assert find_order(MODEL, steps).word == "linearizable", f"seed {seed}"
+            assert find_order(MODEL, steps).validity == "linearizable", f"seed {seed}"

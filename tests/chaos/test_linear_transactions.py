@@ -9,16 +9,16 @@ import pytest
 from chaos.checkers import Violation
 from chaos.history import Operation
 from tests.chaos.histories import (
-    Story,
+    Scenario,
+    linearizability_findings,
     op,
-    orderless,
 )
 
 
 def begun(begin: float, end: float, *names: str, **more: Any) -> Operation:
-    asked = {"timeout": 9.0, "decide": "on_request", **more}
+    arguments = {"timeout": 9.0, "decide": "on_request", **more}
     answer = {"id": 1, "state": "open", "decision": None}
-    return op(begin, end, "transaction.begin", participants=list(names), answer=answer, **asked)
+    return op(begin, end, "transaction.begin", participants=list(names), answer=answer, **arguments)
 
 
 def case(state: str, decision: str | None = None, **more: Any) -> dict[str, Any]:
@@ -50,7 +50,7 @@ def told(acked: bool) -> dict[str, Any]:
 ABORTED = case("aborted", "abort", reason="vote")
 COMMITTED = case("committed", "commit")
 
-GOOD: dict[str, Story] = {
+VALID: dict[str, Scenario] = {
     "votes missing, then all there": lambda: [
         begun(0, 1, "p", "q"),
         voted(1, 2, "p"),
@@ -106,7 +106,7 @@ GOOD: dict[str, Story] = {
     ],
 }
 
-BAD: dict[str, Story] = {
+INVALID: dict[str, Scenario] = {
     "a callback's acknowledgement is lost": lambda: [
         begun(0, 1, "p", "q", callbacks={"p": "http://r/"}, votes={"p": "commit"}),
         voted(1, 2, "q", "abort"),
@@ -162,14 +162,14 @@ BAD: dict[str, Story] = {
 }
 
 
-@pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_has_an_order(name: str) -> None:
-    assert orderless(*GOOD[name]()) == []
+@pytest.mark.parametrize("name", VALID)
+def test_valid_history_is_linearizable(name: str) -> None:
+    assert linearizability_findings(*VALID[name]()) == []
 
 
-@pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_has_none(name: str) -> None:
-    (violation,) = orderless(*BAD[name]())
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_history_is_not_linearizable(name: str) -> None:
+    (violation,) = linearizability_findings(*INVALID[name]())
     assert isinstance(violation, Violation)
     assert violation.rule == "not linearizable"
     assert 1 <= len(violation.operations) <= 4

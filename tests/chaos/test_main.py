@@ -13,7 +13,7 @@ from chaos import main
 from chaos.inputs import CannotRead, reading
 
 
-def test_a_sigterm_is_heard_as_ctrl_c(
+def test_sigterm_acts_like_ctrl_c(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def ended(commands: Any) -> None:

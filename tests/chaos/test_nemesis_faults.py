@@ -13,38 +13,40 @@ from pathlib import Path
 import pytest
 
 from chaos.clients import Clients
-from chaos.nemesis.fault import Fault, NotReached, Site
-from chaos.nemesis.links import Links
+from chaos.nemesis.fault import Fault, FaultContext, NotReached
+from chaos.nemesis.links import ProxiedLinks
 from chaos.nemesis.members import Members
 from chaos.nemesis.table import FAULTS
-from chaos.running.own import Own
+from chaos.running.own import LocalCluster
 from chaos.running.settings import Settings
-from chaos.running.watch import Watch
+from chaos.running.watch import Monitor
 from chaos.workloads.connections import Connections
 from chaos.workloads.requests import request_for
 from cluster.folder import held
 from cluster.places import Places
 from cluster.processes import birth
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 PROGRAM = [sys.executable, "-m", "raftcoord"]
 
 
 class Cluster:
-    """Three nodes behind the link proxy, with a testbed."""
+    """Three nodes behind the link proxy, with a `FaultContext`."""
 
-    def __init__(self, own: Own, folder: Path) -> None:
+    def __init__(self, own: LocalCluster, folder: Path) -> None:
         self.own = own
         self.nodes = own.nodes
         clients = Clients(folder)
-        self.watch = Watch(clients, own.ended, PATIENCE)
-        self.site = Site(folder, own.members, clients, self.watch, own.nodes, own.links)
+        self.monitor = Monitor(clients, own.ended, TIMEOUT)
+        self.context = FaultContext(
+            folder, own.members, clients, self.monitor, own.nodes, own.links
+        )
         self.connections = Connections(own.ports)
-        assert isinstance(own.links, Links)
+        assert isinstance(own.links, ProxiedLinks)
         self.links = own.links
 
     def fault(self, name: str, pick: float = 0.4) -> Fault:
-        return FAULTS[name](self.site, pick)
+        return FAULTS[name](self.context, pick)
 
     def write(self, node: str, timeout: float = 3.0) -> bool:
         """Return whether the node accepts a write now."""
@@ -57,22 +59,24 @@ class Cluster:
         self.until(lambda: self.write(node), f"{node} takes no write")
 
     def until(self, reached: Callable[[], bool], what: str) -> None:
-        self.watch.wait(reached, what)
+        self.monitor.wait(reached, what)
 
     def leader_but(self, node: str) -> str:
         """Wait for a leader other than `node` and return it."""
         found: list[str] = []
 
         def other() -> bool:
-            said = {one: self.nodes.said(one) for one in self.nodes.ids if one != node}
-            leads = [n for n, what in said.items() if what and what.role == "leader" and what.ready]
+            status = {one: self.nodes.status(one) for one in self.nodes.ids if one != node}
+            leads = [
+                n for n, what in status.items() if what and what.role == "leader" and what.ready
+            ]
             found.extend(leads)
             return bool(leads)
 
         self.until(other, f"no leader other than {node}")
         return found[-1]
 
-    def rest(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until all nodes are ready and accept writes."""
         self.until(self.nodes.ready, "not all ready")
         for node in self.nodes.ids:
@@ -84,11 +88,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("nemesis")
     settings = Settings([], {"halves": FAULTS["halves"]}, 1, folder, folder / "h", program=PROGRAM)
     with held(Places(folder), make=True) as data:
-        own = Own(settings, data)
+        own = LocalCluster(settings, data)
         try:
             own.start()
             made = Cluster(own, folder)
-            made.rest()
+            made.wait_until_healthy()
             yield made
         finally:
             own.stop()
@@ -99,8 +103,8 @@ def undone(cluster: Cluster) -> Iterator[None]:
     """Heal any fault left by a failed test."""
     yield
     links = cluster.links
-    for who in list(links._asked):
-        links.calm(who)
+    for owner in list(links._rules_by_owner):
+        links.heal(owner)
     cluster.nodes.resume(*cluster.nodes.ids)
     for node in cluster.nodes.ids:
         if not cluster.nodes.running(node):
@@ -123,7 +127,7 @@ def test_a_kill_takes_the_process_and_stop_brings_it_back(cluster: Cluster) -> N
     assert cluster.nodes.ended() == {}, "a killed node is not an unexpected exit"
     cluster.leader_but(fault.nodes[0])
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
     after = {node: cluster.nodes.pid(node) for node in cluster.nodes.ids}
     assert {node for node in before if before[node] != after[node]} == set(fault.nodes)
 
@@ -135,11 +139,11 @@ def test_all_are_killed_at_once(cluster: Cluster) -> None:
     assert fault.nodes == cluster.nodes.ids
     assert not any(map(cluster.nodes.running, cluster.nodes.ids))
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_a_follower_is_killed_and_pick_says_which(cluster: Cluster) -> None:
-    leader = cluster.site.leader()
+    leader = cluster.context.leader()
     others = [node for node in cluster.nodes.ids if node != leader]
     assert [cluster.fault("kill-follower", pick).follower() for pick in (0.0, 0.49, 0.5, 1.0)] == [
         others[0], others[0], others[1], others[1],
@@ -157,11 +161,11 @@ def test_a_paused_leader_stands_still_and_wakes_as_a_follower(cluster: Cluster) 
     assert state_of(cluster.nodes.pid(node)) != "T"
 
     def follows() -> bool:
-        said = cluster.nodes.said(node)
-        return said is not None and said.role == "follower"
+        status = cluster.nodes.status(node)
+        return status is not None and status.role == "follower"
 
     cluster.until(follows, f"{node} does not follow")
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_a_node_that_is_paused_can_be_stopped(cluster: Cluster) -> None:
@@ -169,12 +173,12 @@ def test_a_node_that_is_paused_can_be_stopped(cluster: Cluster) -> None:
     fault.start()
     (node,) = fault.nodes
     process = cluster.nodes._processes[node]
-    cluster.nodes.stop(node, patience=PATIENCE)
+    cluster.nodes.stop(node, timeout=TIMEOUT)
     assert process.returncode == 0, "it had to be killed"
     assert not cluster.nodes.running(node)
     fault.stop()  # no effect on a stopped node
     cluster.nodes.start(*fault.nodes)
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 @pytest.mark.parametrize(
@@ -188,11 +192,11 @@ def test_a_leader_that_is_cut_off_loses_its_place(cluster: Cluster, name: str) -
     cluster.writes(other)
     assert not cluster.write(node, timeout=0.5), f"{node} is cut off and takes a write"
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
-def test_a_follower_alone_takes_nothing_and_disturbs_nobody(cluster: Cluster) -> None:
-    leader = cluster.site.leader()
+def test_isolated_follower_rejects_writes_while_the_leader_continues(cluster: Cluster) -> None:
+    leader = cluster.context.leader()
     fault = cluster.fault("isolate-follower")
     fault.start()
     (node,) = fault.nodes
@@ -200,25 +204,25 @@ def test_a_follower_alone_takes_nothing_and_disturbs_nobody(cluster: Cluster) ->
     cluster.until(lambda: not cluster.write(node, timeout=0.5), f"{node} takes writes")
     cluster.writes(leader)
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_halves_and_pairs_are_cut_as_they_say(cluster: Cluster) -> None:
     links = cluster.links
     halves, pair = cluster.fault("halves"), cluster.fault("cut-pair")
     halves.start()
-    held = {(rule.source, rule.target) for rule in links._asked[halves]}
+    held = {(rule.source, rule.target) for rule in links._rules_by_owner[halves]}
     one, rest = set(halves.nodes), set(cluster.nodes.ids) - set(halves.nodes)
     assert held == {(a, b) for a in one for b in rest} | {(b, a) for a in one for b in rest}
     halves.stop()
     pair.start()
     first, second = pair.nodes
-    assert {(rule.source, rule.target) for rule in links._asked[pair]} == {
+    assert {(rule.source, rule.target) for rule in links._rules_by_owner[pair]} == {
         (first, second), (second, first),
     }  # fmt: skip
     pair.stop()
-    assert links._asked == {}
-    cluster.rest()
+    assert links._rules_by_owner == {}
+    cluster.wait_until_healthy()
 
 
 def test_a_storm_breaks_connections_and_the_members_find_each_other_again(cluster: Cluster) -> None:
@@ -227,20 +231,20 @@ def test_a_storm_breaks_connections_and_the_members_find_each_other_again(cluste
     fault.start()
     cluster.until(lambda: links.counters().resets > before + 6, "no resets")
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
-def test_slow_and_lossy_links_hurt_what_passes(cluster: Cluster) -> None:
+def test_slow_and_lossy_links_affect_traffic(cluster: Cluster) -> None:
     links = cluster.links
     for name in ("slow-links", "lossy-links"):
-        fault, before = cluster.fault(name, 0.7), links.counters().hurt
+        fault, before = cluster.fault(name, 0.7), links.counters().affected
         fault.start()
-        cluster.until(lambda before=before: links.counters().hurt > before + 10, "all is well")  # type: ignore[misc]
+        cluster.until(lambda before=before: links.counters().affected > before + 10, "all is well")  # type: ignore[misc]
         fault.stop()
-    cluster.rest()
-    before = links.counters().hurt
-    cluster.writes(cluster.site.leader())
-    assert links.counters().hurt == before
+    cluster.wait_until_healthy()
+    before = links.counters().affected
+    cluster.writes(cluster.context.leader())
+    assert links.counters().affected == before
 
 
 def test_a_wiped_node_comes_back_as_a_voter(cluster: Cluster) -> None:
@@ -251,12 +255,12 @@ def test_a_wiped_node_comes_back_as_a_voter(cluster: Cluster) -> None:
     assert not place.has_data()
     assert not list(place.folder.glob("*.aside-*")), "its old data takes room"
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
     assert place.has_data()
     assert cluster.nodes._folder.known.stages[node] == "made", "it would start with --join again"
     cluster.nodes.kill(node)
     cluster.nodes.start(node)
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 @pytest.mark.slow
@@ -268,7 +272,7 @@ def test_a_rolling_restart_takes_all_one_by_one(cluster: Cluster) -> None:
     assert fault.nodes[-1] == leader, "the leader goes last"
     assert all(cluster.nodes.pid(node) != pid for node, pid in before.items())
     fault.stop()
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_a_node_that_ends_by_itself_is_noticed_unless_it_may(cluster: Cluster) -> None:
@@ -277,11 +281,11 @@ def test_a_node_that_ends_by_itself_is_noticed_unless_it_may(cluster: Cluster) -
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
     with pytest.raises(NotReached, match=f"{node} exited unexpectedly .SIGKILL"):
-        cluster.watch.rest(10)
-    cluster.nodes.expect_end(node)
+        cluster.monitor.sleep(10)
+    cluster.nodes.expect_exit(node)
     assert cluster.nodes.ended() == {}
     cluster.nodes.start(node)
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_only_children_that_were_not_waited_for_are_signalled(
@@ -300,15 +304,15 @@ def test_only_children_that_were_not_waited_for_are_signalled(
     assert sent == []
     monkeypatch.undo()
     cluster.nodes.start(node)
-    cluster.rest()
+    cluster.wait_until_healthy()
 
 
 def test_a_cluster_that_is_not_ours_has_no_processes_to_touch(tmp_path: Path) -> None:
     clients = Clients(tmp_path)
-    site = Site(tmp_path, Members({}), clients, Watch(clients, lambda: None, 1.0))
+    context = FaultContext(tmp_path, Members({}), clients, Monitor(clients, lambda: None, 1.0))
     with pytest.raises(AssertionError, match="only processes that the run started"):
-        FAULTS["kill-all"](site, 0.5).stop()
-    assert {name for name, kind in FAULTS.items() if kind.foreign} == {
+        FAULTS["kill-all"](context, 0.5).stop()
+    assert {name for name, kind in FAULTS.items() if kind.external} == {
         "kill-client",
         "pause-client",
     }

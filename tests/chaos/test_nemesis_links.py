@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.nemesis.links import Links, LinksFailed
+from chaos.nemesis.links import LinksFailed, ProxiedLinks
 from chaos.nemesis.proxy import HOST
 from chaos.nemesis.relay import Rule
 from cluster.places import free_port, is_free
@@ -49,8 +49,8 @@ class World:
         }
         for listener in self.listeners.values():
             listener.settimeout(SOON)
-        self.words = {node: str(folder / f"{node}.toml") for node in self.ports}
-        self.links = Links(self.ports, folder / "links.log", "seed", self.words)
+        self.markers = {node: str(folder / f"{node}.toml") for node in self.ports}
+        self.links = ProxiedLinks(self.ports, folder / "links.log", "seed", self.markers)
         self.links.start()
         self.open: list[socket.socket] = []
 
@@ -89,8 +89,8 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 def world(shared: World) -> Iterator[World]:
     """Yield the shared proxy, then remove its rules and connections."""
     yield shared
-    for who in ("me", "slow", "cut"):
-        shared.links.calm(who)
+    for owner in ("me", "slow", "cut"):
+        shared.links.heal(owner)
     for one in shared.open:
         one.close()
     shared.open.clear()
@@ -141,13 +141,13 @@ sys.stdin.read()
 """
 
 
-def test_who_calls_is_known_by_its_process_where_nothing_can_be_read(world: World) -> None:
+def test_tls_peer_is_identified_by_its_process(world: World) -> None:
     """Two nodes dial the same target, and only the held one is blocked."""
-    world.links.disturb("cut", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("cut", [Rule("n1", "n2", hold=True)])
     port = str(world.ports["n2"][0])
     callers = [
         subprocess.Popen(
-            [sys.executable, "-c", DIALS, port, world.words[node]], stdin=subprocess.PIPE
+            [sys.executable, "-c", DIALS, port, world.markers[node]], stdin=subprocess.PIPE
         )
         for node in ("n1", "n3")
     ]
@@ -158,7 +158,7 @@ def test_who_calls_is_known_by_its_process_where_nothing_can_be_read(world: Worl
         assert read(far, 3) == ENCRYPTED
         callers[1].communicate(timeout=SOON)
         assert far.recv(1) == b""  # this connection came from n3
-        world.links.calm("cut")
+        world.links.heal("cut")
         late = world.listeners["n2"].accept()[0]
         late.settimeout(SOON)
         world.open.append(late)
@@ -169,7 +169,7 @@ def test_who_calls_is_known_by_its_process_where_nothing_can_be_read(world: Worl
             caller.communicate()
 
 
-def test_an_encrypted_call_of_nobody_known_is_ended(world: World) -> None:
+def test_tls_connection_from_an_unknown_process_is_closed(world: World) -> None:
     near = socket.create_connection((HOST, world.ports["n2"][0]), SOON)
     world.open.append(near)
     near.sendall(ENCRYPTED)
@@ -184,10 +184,10 @@ def test_all_passes_in_both_directions(world: World) -> None:
     ends.far.sendall(b"back")
     assert read(ends.near, 4) == b"back"
     after = world.links.counters()
-    assert (after.connections, after.resets, after.hurt) == (
+    assert (after.connections, after.resets, after.affected) == (
         before.connections + 1,
         before.resets,
-        before.hurt,
+        before.affected,
     )
 
 
@@ -206,91 +206,91 @@ def test_a_member_that_does_not_read_makes_the_other_wait_and_nothing_is_lost(wo
 
 def test_one_way_is_held_and_what_waits_arrives_late(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("me", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("me", [Rule("n1", "n2", hold=True)])
     ends.near.sendall(b"one")
     ends.near.sendall(b"two")
     ends.far.sendall(b"back")
     assert read(ends.near, 4) == b"back"
     assert hears_nothing(ends.far)
-    world.links.calm("me")
+    world.links.heal("me")
     assert read(ends.far, 6) == b"onetwo"
 
 
-def test_a_rule_is_for_a_pair_whoever_called(world: World) -> None:
+def test_rule_applies_whichever_side_dialled(world: World) -> None:
     called, other = world.connect("n2", "n1"), world.connect("n3", "n1")
-    world.links.disturb("me", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("me", [Rule("n1", "n2", hold=True)])
     called.far.sendall(b"from n1 to n2")
     other.far.sendall(b"from n1 to n3")
     assert read(other.near, 13) == b"from n1 to n3"
     assert hears_nothing(called.near)
 
 
-def test_an_end_is_not_told_while_it_is_held(world: World) -> None:
+def test_held_link_delays_the_close(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("me", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("me", [Rule("n1", "n2", hold=True)])
     ends.near.sendall(b"last words")
     ends.near.close()
     assert hears_nothing(ends.far)
-    world.links.calm("me")
+    world.links.heal("me")
     assert read(ends.far, 10) == b"last words"
     assert ends.far.recv(1) == b""
 
 
 def test_a_call_is_answered_when_the_link_is_back(world: World) -> None:
-    world.links.disturb("me", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("me", [Rule("n1", "n2", hold=True)])
     near = world.call("n1", "n2")
     world.listeners["n2"].settimeout(QUIET)
     with pytest.raises(TimeoutError):
         world.listeners["n2"].accept()
     world.listeners["n2"].settimeout(SOON)
-    world.links.calm("me")
+    world.links.heal("me")
     far = world.listeners["n2"].accept()[0]
     far.sendall(b"hello")
     assert read(near, 5) == b"hello"
     far.close()
 
 
-def test_what_is_slow_takes_that_long_and_keeps_its_order(world: World) -> None:
+def test_delay_preserves_order(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("me", [Rule("n1", "n2", delay=0.2, jitter=0.1)])
+    world.links.apply_rules("me", [Rule("n1", "n2", delay=0.2, jitter=0.1)])
     began = time.monotonic()
     for number in range(20):
         ends.near.sendall(bytes([number]))
         time.sleep(0.005)  # send separate chunks
     assert read(ends.far, 20) == bytes(range(20))
     assert time.monotonic() - began >= 0.3
-    world.links.disturb("me", [Rule("n1", "n2", delay=LONG)])
+    world.links.apply_rules("me", [Rule("n1", "n2", delay=LONG)])
     ends.far.sendall(b"x")
     assert read(ends.near, 1) == b"x"
-    world.links.calm("me")
+    world.links.heal("me")
     ends.near.sendall(b"y")
     assert read(ends.far, 1) == b"y"
 
 
 def test_disturbances_add_up_and_are_taken_back_one_by_one(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("slow", [Rule("n1", "n2", delay=0.2)])
-    world.links.disturb("cut", [Rule("n1", "n2", hold=True)])
+    world.links.apply_rules("slow", [Rule("n1", "n2", delay=0.2)])
+    world.links.apply_rules("cut", [Rule("n1", "n2", hold=True)])
     ends.near.sendall(b"x")
     assert hears_nothing(ends.far)
-    world.links.calm("cut")
+    world.links.heal("cut")
     assert read(ends.far, 1) == b"x"
-    world.links.disturb("me", [Rule("n1", "n2", delay=0.2)])
+    world.links.apply_rules("me", [Rule("n1", "n2", delay=0.2)])
     began = time.monotonic()
     ends.near.sendall(b"y")
     assert read(ends.far, 1) == b"y"
     assert time.monotonic() - began >= 0.39
-    world.links.disturb("me", [Rule("n1", "n2", delay=LONG)])
-    world.links.calm("me")
+    world.links.apply_rules("me", [Rule("n1", "n2", delay=LONG)])
+    world.links.heal("me")
     began = time.monotonic()
     ends.near.sendall(b"z")
     assert read(ends.far, 1) == b"z"
     assert time.monotonic() - began >= 0.19
 
 
-def test_what_is_lost_comes_after_the_time_of_a_retransmission(world: World) -> None:
+def test_lost_data_arrives_after_the_retransmission_timeout(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("me", [Rule("n1", "n2", loss=0.3)])
+    world.links.apply_rules("me", [Rule("n1", "n2", loss=0.3)])
     times: list[float] = []
     for number in range(40):
         if any(taken < 0.1 for taken in times) and any(taken >= 0.2 for taken in times):
@@ -315,18 +315,18 @@ def test_a_connection_is_reset_for_both(world: World) -> None:
 
 def test_pieces_can_break_a_connection(world: World) -> None:
     ends = world.connect("n1", "n2")
-    world.links.disturb("me", [Rule("n1", "n2", reset=1.0)])
+    world.links.apply_rules("me", [Rule("n1", "n2", reset=1.0)])
     ends.near.sendall(b"x")
     assert is_reset(ends.near)
     assert is_reset(ends.far)
 
 
 def test_a_storm_goes_on_until_it_is_over(world: World) -> None:
-    world.links.disturb("me", [Rule("n1", "n2", storm=0.05)])
+    world.links.apply_rules("me", [Rule("n1", "n2", storm=0.05)])
     for _ in range(3):
         ends = world.connect("n1", "n2")
         assert is_reset(ends.near)
-    world.links.calm("me")
+    world.links.heal("me")
     ends = world.connect("n1", "n2")
     assert hears_nothing(ends.far)
     ends.near.sendall(b"x")
@@ -340,7 +340,7 @@ def test_a_call_to_a_dead_member_ends(alone: World) -> None:
         assert near.recv(1) == b""
 
 
-def test_who_does_not_say_who_calls_is_refused(world: World) -> None:
+def test_connection_without_a_hello_is_closed(world: World) -> None:
     near = socket.create_connection((HOST, world.ports["n1"][0]), SOON)
     world.open.append(near)
     near.sendall(b"GET / HTTP/1.1\r\n" + b"x" * 300)
@@ -348,7 +348,7 @@ def test_who_does_not_say_who_calls_is_refused(world: World) -> None:
         assert near.recv(1) == b""
 
 
-def test_it_ends_with_its_runner_and_frees_its_ports(alone: World) -> None:
+def test_proxy_exits_with_the_runner_and_frees_its_ports(alone: World) -> None:
     process = alone.links._process
     assert process is not None
     assert process.stdin is not None
@@ -364,19 +364,19 @@ def test_a_proxy_that_is_gone_is_no_fault_of_the_cluster(alone: World) -> None:
     process.send_signal(signal.SIGKILL)
     process.wait(SOON)
     with pytest.raises(LinksFailed):
-        alone.links.disturb("me", [])
+        alone.links.apply_rules("me", [])
 
 
-def test_a_port_in_use_is_said(tmp_path: Path) -> None:
+def test_port_in_use_is_reported(tmp_path: Path) -> None:
     port = free_port(2)
     with socket.create_server((HOST, port)):
-        links = Links({"n1": (port, port + 1)}, tmp_path / "links.log")
+        links = ProxiedLinks({"n1": (port, port + 1)}, tmp_path / "links.log")
         with pytest.raises(LinksFailed, match=str(errno.EADDRINUSE)):
             links.start()
         links.stop()
 
 
-def test_it_costs_little(world: World) -> None:
+def test_proxy_adds_little_latency(world: World) -> None:
     def round_trips(near: socket.socket, far: socket.socket) -> float:
         times = []
         for _ in range(300):

@@ -15,7 +15,7 @@ import pytest
 from chaos.nemesis import wires
 from chaos.nemesis.fault import CannotInject
 from chaos.nemesis.relay import Rule
-from chaos.nemesis.wires import Wires
+from chaos.nemesis.wires import Namespaces
 from cluster.environment import ROOT
 from cluster.processes import birth
 
@@ -43,7 +43,7 @@ for line in sys.stdin:
 class Talk:
     """An echo server in one namespace and its client in another."""
 
-    def __init__(self, made: Wires, source: str, target: str) -> None:
+    def __init__(self, made: Namespaces, source: str, target: str) -> None:
         self._programs: list[subprocess.Popen[str]] = []
         self._address = made.addresses[target]
         self.there = self._start([*made.inside(target), sys.executable, "-c", ECHO, self._address])
@@ -77,10 +77,10 @@ class Talk:
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Wires]:
-    if (reason := wires.missing()) is not None:
+def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Namespaces]:
+    if (reason := wires.unsupported_reason()) is not None:
         pytest.skip(reason)
-    built = Wires(("n1", "n2"), tmp_path_factory.mktemp("wires") / "log")
+    built = Namespaces(("n1", "n2"), tmp_path_factory.mktemp("wires") / "log")
     try:
         built.start()
     except CannotInject as error:
@@ -91,14 +91,14 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Wires]:
 
 
 @pytest.fixture
-def talk(made: Wires) -> Iterator[Talk]:
+def talk(made: Namespaces) -> Iterator[Talk]:
     opened = Talk(made, "n1", "n2")
     yield opened
     opened.close()
-    made.calm("me")
+    made.heal("me")
 
 
-def test_members_hear_each_other_and_the_runner_hears_them(made: Wires, talk: Talk) -> None:
+def test_nodes_and_runner_can_connect(made: Namespaces, talk: Talk) -> None:
     talk.say("hello")
     assert talk.line(talk.there) == "hello"
     assert talk.line(talk.here) == "heard hello"
@@ -110,21 +110,21 @@ def test_members_hear_each_other_and_the_runner_hears_them(made: Wires, talk: Ta
 
 @pytest.mark.parametrize(("source", "target"), [("n1", "n2"), ("n2", "n1")])
 def test_one_way_is_cut_and_what_was_lost_is_sent_again(
-    made: Wires, talk: Talk, source: str, target: str
+    made: Namespaces, talk: Talk, source: str, target: str
 ) -> None:
-    made.disturb("me", [Rule(source, target, hold=True)])
+    made.apply_rules("me", [Rule(source, target, hold=True)])
     talk.say("lost")
     if source == "n1":
         assert talk.line(talk.there, 0.4) == ""
     else:
         assert talk.line(talk.there) == "lost"
     assert talk.line(talk.here, 0.4) == ""
-    made.calm("me")
+    made.heal("me")
     assert talk.line(talk.here) == "heard lost"
 
 
-def test_a_call_that_is_cut_is_answered_by_nobody(made: Wires, talk: Talk) -> None:
-    made.disturb("me", [Rule("n1", "n2", hold=True)])
+def test_connect_over_a_cut_link_times_out(made: Namespaces, talk: Talk) -> None:
+    made.apply_rules("me", [Rule("n1", "n2", hold=True)])
     impatient = CALL.replace("10)", "0.4)")
     call = subprocess.run(
         [*made.inside("n1"), sys.executable, "-c", impatient, made.addresses["n2"]],
@@ -137,20 +137,20 @@ def test_a_call_that_is_cut_is_answered_by_nobody(made: Wires, talk: Talk) -> No
     assert "TimeoutError" in call.stderr
 
 
-def test_cuts_of_several_add_up(made: Wires, talk: Talk) -> None:
-    made.disturb("me", [Rule("n1", "n2", hold=True)])
-    made.disturb("you", [Rule("n1", "n2", hold=True)])
-    made.calm("me")
+def test_cuts_of_several_add_up(made: Namespaces, talk: Talk) -> None:
+    made.apply_rules("me", [Rule("n1", "n2", hold=True)])
+    made.apply_rules("you", [Rule("n1", "n2", hold=True)])
+    made.heal("me")
     talk.say("held")
     assert talk.line(talk.there, 0.3) == ""
-    made.calm("you")
+    made.heal("you")
     assert talk.line(talk.there) == "held"
 
 
-def test_nothing_is_left_behind_however_the_runner_ends(tmp_path: Path, made: Wires) -> None:
+def test_nothing_is_left_behind_however_the_runner_ends(tmp_path: Path, made: Namespaces) -> None:
     code = (
-        "import sys; from pathlib import Path; from chaos.nemesis.wires import Wires\n"
-        "w = Wires(('n1', 'n2'), Path(sys.argv[1])); w.start()\n"
+        "import sys; from pathlib import Path; from chaos.nemesis.wires import Namespaces\n"
+        "w = Namespaces(('n1', 'n2'), Path(sys.argv[1])); w.start()\n"
         "print(w._outer, *(h.pid for h in w._holders.values()), flush=True)\n"
         "sys.stdin.read()\n"
     )

@@ -58,7 +58,7 @@ def test_the_line_is_not_rewritten_all_the_time_and_never_wraps() -> None:
     assert screen(out.getvalue()) == ["0:00  fault other"]
 
 
-def test_elsewhere_a_plain_line_comes_now_and_then() -> None:
+def test_periodic_lines_without_a_terminal() -> None:
     out, clock = io.StringIO(), Clock()
     live = Live(out, 120.0, clock)
     for second in range(int(PLAIN * 2) + 1):

@@ -14,7 +14,7 @@ from chaos.history import SECOND, History
 from chaos.report import page, report
 from chaos.report.series import MOST, measure, percentile
 from chaos.report.spans import CLIENTS, CLUSTER, LINKS, lanes, levels, spans
-from tests.chaos.report_world import NODES, at, fault, load, operation, story
+from tests.chaos.report_world import NODES, at, fault, load, operation, scenario
 
 FAULTS = (
     fault(1.0, "kill", "leader", "n1"),
@@ -61,7 +61,7 @@ class Outline(HTMLParser):
         return [text for name, text in self.text if name == tag]
 
 
-def judged(history: History, **violations: list[Violation]) -> Verdict:
+def verdict_of(history: History, **violations: list[Violation]) -> Verdict:
     return Verdict(violations, history.counts(), [])
 
 
@@ -72,10 +72,10 @@ def numbers(markup: str) -> dict[str, list[list[float]]]:
     return shown
 
 
-def test_a_page_says_what_was_run_and_how_it_went(tmp_path: Path) -> None:
-    history = story(*load(8.0, 50), faults=FAULTS)
+def test_page_shows_parameters_and_verdict(tmp_path: Path) -> None:
+    history = scenario(*load(8.0, 50), faults=FAULTS)
     file = tmp_path / "report.html"
-    page.write(file, history, judged(history, locks=[], reads=[]), {"command": "chaos run <x>"})
+    page.write(file, history, verdict_of(history, locks=[], reads=[]), {"command": "chaos run <x>"})
     shown = Outline(file.read_text(encoding="utf-8"))
     assert shown.all("h1") == ["No violation"]
     assert shown.all("li")[:2] == ["locks", "reads"]
@@ -90,8 +90,8 @@ def test_a_page_says_what_was_run_and_how_it_went(tmp_path: Path) -> None:
 def test_a_violation_comes_first_with_its_piece_of_history() -> None:
     ops = [operation(0.9, 1.2, number=1), operation(1.1, 1.5, number=2)]
     broken = Violation("two holders", "a & b hold <lock/1>", tuple(ops))
-    history = story(*ops, faults=FAULTS)
-    shown = Outline(page.page(history, judged(history, locks=[broken], reads=[]), {}))
+    history = scenario(*ops, faults=FAULTS)
+    shown = Outline(page.page(history, verdict_of(history, locks=[broken], reads=[]), {}))
     assert shown.all("h1") == ["1 violation"]
     assert shown.all("h2")[0] == "Violations"
     assert "two holders" in shown.all("h3")
@@ -102,8 +102,8 @@ def test_a_violation_comes_first_with_its_piece_of_history() -> None:
     ]
 
 
-def test_what_a_judge_could_not_tell_is_neither_good_nor_bad() -> None:
-    history = story(*load(2.0, 50))
+def test_undecided_verdict_is_shown_as_unknown() -> None:
+    history = scenario(*load(2.0, 50))
     unknown = {"reads": [Undecided("lock/1", "too many orders are possible")]}
     verdict = Verdict({"locks": [], "reads": []}, history.counts(), [], unknown)
     markup = page.page(history, verdict, {})
@@ -114,22 +114,22 @@ def test_what_a_judge_could_not_tell_is_neither_good_nor_bad() -> None:
     assert any("UNDECIDED (reads) lock/1" in line for line in report(history, verdict))
 
 
-def test_hostile_words_stay_words() -> None:
-    history = story(operation(0, 1), faults=(fault(0.5, "begin", "</script><b>", "<n9>"),))
-    markup = page.page(history, judged(history), {"<i>": "</style><b>"})
+def test_markup_in_input_is_escaped() -> None:
+    history = scenario(operation(0, 1), faults=(fault(0.5, "begin", "</script><b>", "<n9>"),))
+    markup = page.page(history, verdict_of(history), {"<i>": "</style><b>"})
     Outline(markup)
     assert "<b>" not in markup.replace("<b>1</b>", "").partition("<dl>")[2].partition("</dl>")[0]
     assert "</script><b>" not in markup
 
 
 def test_an_empty_history_has_a_page() -> None:
-    history = story()
-    assert Outline(page.page(history, judged(history), {})).all("h1") == ["No violation"]
+    history = scenario()
+    assert Outline(page.page(history, verdict_of(history), {})).all("h1") == ["No violation"]
 
 
 def test_each_operation_counts_in_the_bucket_in_which_it_ended() -> None:
     ops = [operation(0.0, 0.1), operation(0.2, 0.3), operation(0.2, 0.9, "unknown")]
-    series = measure(story(*ops))
+    series = measure(scenario(*ops))
     assert series.width == SECOND // 4
     assert series.counts["ok"] == [1, 1, 0, 0]
     assert series.counts["unknown"] == [0, 0, 0, 1]
@@ -137,16 +137,16 @@ def test_each_operation_counts_in_the_bucket_in_which_it_ended() -> None:
     assert series.rate("ok", 0) == 4.0
 
 
-def test_who_asked_to_wait_is_not_slow() -> None:
+def test_waits_are_excluded_from_latency() -> None:
     waited = operation(0.0, 0.2)
     waited.arguments["wait"] = 2.0
-    series = measure(story(waited, operation(0.0, 0.1)))
+    series = measure(scenario(waited, operation(0.0, 0.1)))
     assert series.longest == [0.1]
 
 
 def test_the_shown_numbers_are_those_measured() -> None:
-    history = story(*load(8.0, 50), faults=FAULTS)
-    shown = numbers(page.page(history, judged(history), {}))
+    history = scenario(*load(8.0, 50), faults=FAULTS)
+    shown = numbers(page.page(history, verdict_of(history), {}))
     counts = history.counts()["lock.acquire"]
     assert [sum(row) for row in shown["counts"]] == [counts[one] for one in
         ("ok", "refused", "unknown", "never-sent")]  # fmt: skip
@@ -160,10 +160,10 @@ def test_percentiles_are_of_the_nearest_rank(share: int, expected: float) -> Non
     assert percentile([SECOND * n for n in (1, 2, 3, 4)], share) == expected
 
 
-def test_spans_pair_what_begins_with_what_ends() -> None:
-    history = story(faults=FAULTS)
+def test_spans_pair_start_and_end_events() -> None:
+    history = scenario(faults=FAULTS)
     found = spans(history)
-    shown = [(one.lane, one.name, one.sort, one.begin, one.end) for one in found]
+    shown = [(one.lane, one.name, one.category, one.begin, one.end) for one in found]
     assert shown == [
         ("n1", "kill-leader", "kill", at(1.0), at(1.4)),
         ("n1", "start", "start", at(1.4), at(2.0)),
@@ -175,9 +175,9 @@ def test_spans_pair_what_begins_with_what_ends() -> None:
     assert lanes(history, found) == [*NODES, LINKS, CLIENTS]
 
 
-def test_what_hits_no_node_has_a_lane() -> None:
-    found = spans(story(faults=(fault(1, "begin", "odd"), fault(2, "end", "odd"))))
-    assert [(one.lane, one.sort) for one in found] == [(CLUSTER, "other")]
+def test_fault_without_nodes_uses_the_cluster_lane() -> None:
+    found = spans(scenario(faults=(fault(1, "begin", "odd"), fault(2, "end", "odd"))))
+    assert [(one.lane, one.category) for one in found] == [(CLUSTER, "other")]
 
 
 def test_spans_over_each_other_share_their_lane() -> None:
@@ -189,7 +189,7 @@ def test_spans_over_each_other_share_their_lane() -> None:
         fault(5, "begin", "cut-pair"),
         fault(6, "end", "cut-pair"),
     )
-    assert levels(spans(story(faults=faults))) == {0: (0, 2), 1: (1, 2), 2: (0, 1)}
+    assert levels(spans(scenario(faults=faults))) == {0: (0, 2), 1: (1, 2), 2: (0, 1)}
 
 
 def test_a_long_history_gives_a_small_page() -> None:
@@ -198,7 +198,7 @@ def test_a_long_history_gives_a_small_page() -> None:
         for number, start in enumerate(range(2, 7200, 8))
         for more, what in ((0, "begin"), (3, "end"))
     )
-    history = story(*load(7200.0, 10), faults=faults)
+    history = scenario(*load(7200.0, 10), faults=faults)
     series = measure(history)
     assert 0.4 * MOST < series.size <= MOST
-    assert len(page.page(history, judged(history), {})) < 1_500_000
+    assert len(page.page(history, verdict_of(history), {})) < 1_500_000

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from chaos import checkers
 from chaos.report import report
-from tests.chaos.report_world import fault, operation, story
+from tests.chaos.report_world import fault, operation, scenario
 
 
-def test_the_text_says_for_each_kind_of_fault_how_long_nothing_was_accepted() -> None:
+def test_text_lists_recovery_times_by_fault() -> None:
     faults = (
         fault(1.0, "begin", "pause-leader", "n1"),
         fault(2.0, "end", "pause-leader", "n1"),
@@ -17,8 +17,8 @@ def test_the_text_says_for_each_kind_of_fault_how_long_nothing_was_accepted() ->
         fault(21.0, "end", "halves"),
     )
     ops = [operation(1.1, 1.3, number=1), operation(5.0, 5.1, number=2), operation(9.0, 9.5)]
-    history = story(*ops, faults=faults)
-    lines = list(report(history, checkers.judge(history)))
+    history = scenario(*ops, faults=faults)
+    lines = list(report(history, checkers.check_history(history)))
     shown = [line.split() for line in lines if line.startswith(("pause-leader", "halves"))]
     assert [row[:4] for row in shown] == [
         ["halves", "1", "-", "-"],

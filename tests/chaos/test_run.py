@@ -10,7 +10,7 @@ from cluster.places import free_port
 from tests.chaos.fake_runs import KILLS, processes_of, run, scheduled
 
 
-def test_a_correct_cluster_is_found_correct_and_judged_so_again(tmp_path: Path) -> None:
+def test_correct_cluster_passes_and_its_saved_history_too(tmp_path: Path) -> None:
     file = tmp_path / "saved.jsonl"
     ended = run(tmp_path, *scheduled(tmp_path), "--history", str(file))
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -31,7 +31,7 @@ def test_a_correct_cluster_is_found_correct_and_judged_so_again(tmp_path: Path) 
     assert main.main(["judge", str(file)]) == 0
 
 
-def test_a_cluster_that_forgets_is_found_out(tmp_path: Path) -> None:
+def test_lost_locks_are_detected(tmp_path: Path) -> None:
     ended = run(tmp_path, *scheduled(tmp_path), fault="amnesia")
     assert ended.returncode == 1, ended.stdout + ended.stderr
     shown = [line for line in ended.stdout.splitlines() if "VIOLATION" in line]
@@ -77,7 +77,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     assert f"port {port + 1}" in ended.stderr
 
 
-def test_a_workload_that_breaks_ends_the_run_with_its_words(tmp_path: Path) -> None:
+def test_workload_crash_ends_the_run_with_its_error(tmp_path: Path) -> None:
     ended = run(tmp_path, "--rounds", "3", "--workloads", "tests.chaos.broken_load:Broken")
     assert ended.returncode == main.UNAVAILABLE, ended.stdout + ended.stderr
     assert "ValueError: this load is broken" in ended.stderr

@@ -17,8 +17,8 @@ from chaos import history
 from chaos.history import Invoke, Line, Result
 from chaos.main import INTERRUPTED, UNAVAILABLE, UNREADABLE, USAGE, main
 from chaos.running.foreign import address_of
-from chaos.running.ours import only_ours
-from chaos.running.own import Own
+from chaos.running.ours import filter_own_objects
+from chaos.running.own import LocalCluster
 from chaos.running.settings import Settings
 from cluster.environment import ROOT
 from cluster.folder import held
@@ -39,11 +39,11 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.fixture(scope="module")
-def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Own]:
+def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Yield a cluster of fake nodes."""
     folder = tmp_path_factory.mktemp("theirs")
     with held(Places(folder), make=True) as data:
-        own = Own(Settings([], {}, 1, folder, folder / "h", program=FAKE), data)
+        own = LocalCluster(Settings([], {}, 1, folder, folder / "h", program=FAKE), data)
         try:
             own.start()
             while not own.members.ready():
@@ -54,7 +54,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Own]:
 
 
 @pytest.fixture
-def urls(theirs: Own) -> str:
+def urls(theirs: LocalCluster) -> str:
     return ",".join(f"http://{address}" for address in theirs.members.addresses.values())
 
 
@@ -73,8 +73,8 @@ def test_without_consent_it_refuses_and_says_why(capsys: pytest.CaptureFixture[s
     assert CONSENT in said
 
 
-def test_it_is_loaded_and_judged_and_no_process_of_it_is_touched(
-    theirs: Own, urls: str, tmp_path: Path
+def test_external_cluster_is_checked_without_touching_its_processes(
+    theirs: LocalCluster, urls: str, tmp_path: Path
 ) -> None:
     before = {node: theirs.nodes.pid(node) for node in theirs.nodes.ids}
     saved = tmp_path / "history"
@@ -93,7 +93,7 @@ def test_it_is_loaded_and_judged_and_no_process_of_it_is_touched(
 
 
 @pytest.mark.slow
-def test_a_second_run_bears_what_the_first_left(urls: str, tmp_path: Path) -> None:
+def test_second_run_tolerates_leftover_state(urls: str, tmp_path: Path) -> None:
     for name in ("one", "two"):
         words = ("--cluster", urls, CONSENT, "--data", str(tmp_path / name), "--rounds", "1")
         ended = run(*words, "--kinds", "kill-client")
@@ -164,7 +164,7 @@ def test_faults_that_touch_processes_are_refused(
     assert f"{file}, line 1" in said
 
 
-def test_how_another_cluster_speaks_is_said_by_its_addresses(
+def test_url_scheme_selects_tls(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     code, said = refused(capsys, "--cluster", "https://a:1,http://b:1", CONSENT)
@@ -173,14 +173,14 @@ def test_how_another_cluster_speaks_is_said_by_its_addresses(
     assert (code, "--secure cannot be combined" in said) == (USAGE, True)
 
 
-def test_who_does_not_answer_as_a_node_is_named() -> None:
+def test_unresponsive_address_is_reported() -> None:
     ended = run("--cluster", "http://127.0.0.1:1", CONSENT)
     assert ended.returncode == UNAVAILABLE
     assert "127.0.0.1:1 does not respond" in ended.stderr
 
 
 @pytest.mark.parametrize("words", [(CONSENT,), ("--inject", "true")])
-def test_what_goes_with_another_cluster_goes_only_with_it(
+def test_external_options_require_cluster(
     words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     code, said = refused(capsys, *words)
@@ -188,7 +188,7 @@ def test_what_goes_with_another_cluster_goes_only_with_it(
     assert "--cluster" in said
 
 
-def test_what_others_made_is_left_out_of_the_history() -> None:
+def test_objects_of_other_clients_are_filtered_out() -> None:
     def asked(number: int, kind: str, answer: dict[str, Any], **arguments: Any) -> list[Line]:
         return [
             Invoke(number, str(number), "c1", "n1", kind, arguments),
@@ -206,7 +206,7 @@ def test_what_others_made_is_left_out_of_the_history() -> None:
         *asked(8, "locks.list", {"locks": [{"name": "ours/a"}, {"name": "a"}]}),
         *asked(9, "rings.list", {"rings": [{"name": "a"}]}),
     ]
-    kept = list(only_ours(lines, "ours/"))
+    kept = list(filter_own_objects(lines, "ours/"))
     assert [line.id for line in kept if isinstance(line, Invoke)] == list("12346789")
     answers = {line.id: line.answer for line in kept if isinstance(line, Result)}
     assert answers["6"] == {"transactions": [{"id": 7}, {"id": 9}]}

@@ -14,7 +14,7 @@ import pytest
 
 from chaos import checkers, history, main
 from chaos.clients import Clients
-from chaos.doors import Door
+from chaos.doors import ConnectOptions
 from chaos.history import FORMAT, Fault, Header, Invoke, Result, Unreadable, Writer
 from chaos.report import report
 from chaos.workloads import WORKLOADS, Probe, Workload, requests
@@ -55,10 +55,10 @@ def test_a_history_comes_back_as_it_was_written(tmp_path: Path) -> None:
     assert loaded.faults == (kill,)
     assert loaded.nodes == ("n1", "n2", "n3")
     assert loaded.run == {"seed": 3}
-    never, answered, unheard = loaded.operations
-    assert (never.outcome, never.why, never.sent) == ("never-sent", "no", False)
+    never, answered, unacked = loaded.operations
+    assert (never.outcome, never.why, never.may_have_run) == ("never-sent", "no", False)
     assert (answered.revision, answered.answer, answered.ok) == (7, {"holders": []}, True)
-    assert (unheard.outcome, unheard.end) == ("unknown", history.FOREVER)
+    assert (unacked.outcome, unacked.end) == ("unknown", history.FOREVER)
     merged = tmp_path / "merged"
     history.save(merged, history.read_lines(one) + history.read_lines(two), HEADER)
     assert history.load(merged) == loaded
@@ -131,17 +131,19 @@ def test_a_line_that_a_killed_client_did_not_finish_is_cut(tmp_path: Path) -> No
     whole = file.read_bytes()
     clients = Clients(tmp_path)
     clients.files += [file, tmp_path / "never-begun.jsonl"]
-    clients.lines_whole()
+    clients.trim_partial_lines()
     assert file.read_bytes() == whole
     file.write_bytes(whole + b'{"line":"invoke","at"')
-    clients.lines_whole()
+    clients.trim_partial_lines()
     assert file.read_bytes() == whole
     file.write_bytes(b'{"line":"his')
-    clients.lines_whole()
+    clients.trim_partial_lines()
     assert file.read_bytes() == b""
 
 
-def test_a_bad_history_is_judged_bad(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_is_printed_with_evidence(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     asked = {"name": "L", "owner": "a", "ttl": 10.0}
     file = write(
         tmp_path / "bad",
@@ -161,8 +163,8 @@ def test_a_bad_history_is_judged_bad(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 def test_the_report_says_how_soon_writes_were_accepted() -> None:
     kill = Fault(10**9, "kill", 1, ("n1",), "leader")
-    story = made(acquire(1.5, 2, "a", 1), faults=[kill])
-    lines = list(report(story, checkers.judge(story)))
+    scenario = made(acquire(1.5, 2, "a", 1), faults=[kill])
+    lines = list(report(scenario, checkers.check_history(scenario)))
     assert any(
         "kill of the leader: median 1.000 s, max 1.000 s (1 kills)" in line for line in lines
     )
@@ -189,7 +191,7 @@ SPELLED = {
 
 
 @pytest.mark.parametrize("asked", SPELLED)
-def test_requests_are_spelled_as_the_api_says(asked: tuple[Any, ...]) -> None:
+def test_request_encoding(asked: tuple[Any, ...]) -> None:
     kind, *arguments = asked
     assert request_for(kind, dict(arguments)) == SPELLED[asked]
 
@@ -252,7 +254,7 @@ GET = Request("GET", "/v1/locks/L")
         (b"", "unknown", None, None),
     ],
 )
-def test_what_an_answer_says(
+def test_response_classification(
     peer: Peer, answer: bytes, outcome: str, slug: str | None, revision: int | None
 ) -> None:
     peer.replies = [answer]
@@ -310,8 +312,8 @@ def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = threading.Thread(target=serve, args=(listener,))
         server.start()
-        door = Door(secure=True, ca=str(office.ca), credential="known.secret")
-        connections = Connections({"n1": listener.getsockname()[1]}, door)
+        connect = ConnectOptions(secure=True, ca=str(office.ca), credential="known.secret")
+        connections = Connections({"n1": listener.getsockname()[1]}, connect)
         for _ in range(2):
             assert [connections.ask("n1", GET, 60).outcome for _ in range(2)] == ["ok", "ok"]
             assert ended.acquire(timeout=60)
@@ -324,7 +326,7 @@ def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "kind", [*(kind for kind in WORKLOADS.values() if kind is not Native), Probe]
 )
-def test_a_workload_asks_what_can_be_asked_and_follows_from_its_seed(
+def test_workload_is_deterministic_and_uses_known_operations(
     tmp_path: Path, kind: type[Workload]
 ) -> None:
     def run(name: str) -> list[tuple[str, dict[str, object]]]:

@@ -43,7 +43,7 @@ def test_a_schedule_that_cannot_be_read_is_refused_with_its_line(
 
 
 @pytest.mark.parametrize("word", ["--kinds", "--rounds", "--minutes"])
-def test_a_schedule_says_all_that_is_done(
+def test_schedule_excludes_other_fault_options(
     tmp_path: Path, word: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     value = "kill-all" if word == "--kinds" else "1"
@@ -53,7 +53,7 @@ def test_a_schedule_says_all_that_is_done(
 
 
 @pytest.mark.parametrize("word", ["--report", "--history"])
-def test_what_cannot_be_written_is_refused_before_the_run(
+def test_unwritable_output_is_rejected_before_the_run(
     tmp_path: Path, word: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     code, said = refused(tmp_path, capsys, word, str(tmp_path / "no" / "file"))

@@ -11,11 +11,11 @@ from chaos.history import Unreadable
 from chaos.nemesis import schedule
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
-from chaos.nemesis.table import FAULTS, chosen, usual
+from chaos.nemesis.table import FAULTS, default_faults, parse_kinds
 
 
 def drawn(seed: int, count: int, kinds: dict[str, type[Fault]] | None = None) -> list[Step]:
-    return list(islice(schedule.draw(seed, kinds or usual()), count))
+    return list(islice(schedule.draw(seed, kinds or default_faults()), count))
 
 
 def test_a_schedule_follows_from_its_seed() -> None:
@@ -24,7 +24,7 @@ def test_a_schedule_follows_from_its_seed() -> None:
 
 
 def test_every_kind_has_its_turn_before_any_has_a_second() -> None:
-    kinds = usual()
+    kinds = default_faults()
     for seed in range(20):
         first = [step.fault for step in drawn(seed, len(kinds))]
         assert sorted(first) == sorted(kinds)
@@ -35,7 +35,7 @@ def test_every_kind_has_its_turn_before_any_has_a_second() -> None:
 
 def test_a_fault_lasts_as_long_as_its_kind_allows() -> None:
     for step in drawn(3, 500):
-        assert any(low <= step.lasts <= high for low, high in FAULTS[step.fault].spans), step
+        assert any(low <= step.lasts <= high for low, high in FAULTS[step.fault].durations), step
         assert 0 <= step.pick <= 1
 
 
@@ -46,12 +46,12 @@ def test_at_most_two_overlap_and_never_two_that_take_a_node() -> None:
     for one, other in pairs:
         kinds = FAULTS[one.fault], FAULTS[other.fault]
         assert not one.overlaps
-        assert not any(kind.alone for kind in kinds)
-        assert not all(kind.takes for kind in kinds)
+        assert not any(kind.exclusive for kind in kinds)
+        assert not all(kind.disables_node for kind in kinds)
 
 
 def test_of_220_rounds_that_kill_20_hit_all_and_200_one_node() -> None:
-    kinds = chosen("kill-leader,kill-follower,kill-all", FAULTS)
+    kinds = parse_kinds("kill-leader,kill-follower,kill-all", FAULTS)
     faults = [step.fault for step in drawn(1, 220, kinds)]
     every = [number for number, fault in enumerate(faults, 1) if fault == "kill-all"]
     assert every == list(range(11, 221, 11))
@@ -99,22 +99,24 @@ def test_kinds_that_are_not_known_or_not_possible_are_named(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with pytest.raises(ValueError, match="unknown fault kill-bill; choose from kill-leader"):
-        chosen("kill-leader,kill-bill", FAULTS)
+        parse_kinds("kill-leader,kill-bill", FAULTS)
     with pytest.raises(ValueError, match="no kind"):
-        chosen(",", FAULTS)
-    monkeypatch.setattr(FAULTS["halves"], "missing", classmethod(lambda cls: "no links today"))
+        parse_kinds(",", FAULTS)
+    monkeypatch.setattr(
+        FAULTS["halves"], "unsupported_reason", classmethod(lambda cls: "no links today")
+    )
     with pytest.raises(ValueError, match="halves is not supported here: no links today"):
-        chosen("halves", FAULTS)
-    assert "halves" not in chosen("all", FAULTS)
-    assert "halves" not in usual()
+        parse_kinds("halves", FAULTS)
+    assert "halves" not in parse_kinds("all", FAULTS)
+    assert "halves" not in default_faults()
     file = tmp_path / "schedule"
     file.write_text(KILL.replace("kill-leader", "halves"))
     with pytest.raises(Unreadable, match="no links today"):
         schedule.read(file, FAULTS)
 
 
-def test_every_kind_says_what_it_is() -> None:
+def test_every_fault_has_a_name_description_and_durations() -> None:
     for name, kind in FAULTS.items():
         assert name == kind.name
-        assert kind.about, name
-        assert all(0 <= low <= high for low, high in kind.spans), name
+        assert kind.description, name
+        assert all(0 <= low <= high for low, high in kind.durations), name

@@ -61,7 +61,7 @@ os.register_at_fork(after_in_parent=interrupt)
     assert processes_of(tmp_path) == []
 
 
-def test_who_waits_for_a_paused_cluster_is_not_waited_for(tmp_path: Path) -> None:
+def test_interrupt_does_not_wait_for_blocked_clients(tmp_path: Path) -> None:
     file = '{"fault": "pause-all", "before": 0.1, "lasts": 600}\n'
     with begun(tmp_path, *scheduled(tmp_path, file)) as process:
         wait_for(lambda: len(stopped_by(process.pid)) == 3, "the nodes are stopped")
@@ -98,7 +98,7 @@ def test_a_client_that_a_fault_has_stopped_does_not_outlive_a_killed_runner(
     wait_for(lambda: not any(map(birth, stopped)), "the stopped client ends")
 
 
-def test_a_signal_before_the_load_has_begun_says_nothing_of_the_cluster(tmp_path: Path) -> None:
+def test_signal_before_the_workload_gives_no_verdict(tmp_path: Path) -> None:
     (tmp_path / "fault").write_text("asleep")  # keeps the workload from starting first
     with begun(tmp_path, *KILLS, "--rounds", "1") as process:
         read_until(process, "starting ")

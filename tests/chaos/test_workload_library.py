@@ -9,7 +9,7 @@ import pytest
 
 from chaos.history import Operation, Outcome
 from chaos.workloads.agent import drive
-from chaos.workloads.library import AgentPeer, Library, LoadOver
+from chaos.workloads.library import AgentPeer, Library, WorkloadStopped
 from raftcoord.errors import LockHeld, NotReady, OutcomeUnknown
 from raftcoord.simple.retries import LockRetries, TransactionRetries
 
@@ -109,7 +109,7 @@ def test_answers_are_the_errors_that_they_name() -> None:
 
 def test_a_load_that_is_over_ends_a_client_that_would_rest() -> None:
     caller: Any = Scripted(*[HELD] * 5, stops=True)
-    with pytest.raises(LoadOver):
+    with pytest.raises(WorkloadStopped):
         drive(lock(caller).acquire(1.0))
     drive(Library(Scripted(*[HELD] * 5, stops=True)).step())  # type: ignore[arg-type]
 

@@ -20,7 +20,7 @@ def test_a_coroutine_that_waits_for_something_else_is_refused() -> None:
         drive(lost())
 
 
-def test_an_agent_blocks_and_hands_back_what_it_heard(tmp_path: Path) -> None:
+def test_agent_returns_the_recorded_operation(tmp_path: Path) -> None:
     agent = Agent("c1.x", {"n1": 1}, Writer(tmp_path / "h", Header(FORMAT)), Random(5))
     asked = drive(agent.ask("lock.read", name="a", wait=None))
     assert (asked.outcome, asked.node, asked.arguments) == ("never-sent", "n1", {"name": "a"})

@@ -18,78 +18,80 @@ from typing import TypeVar
 
 from chaos.checkers.linear import deals, locks, rings, transactions
 from chaos.checkers.linear.search import find_order
-from chaos.checkers.linear.steps import Found, Model, Step
-from chaos.checkers.passing import calm_time
-from chaos.checkers.violation import Undecided, Violation, shown
+from chaos.checkers.linear.steps import Model, SearchResult, Step
+from chaos.checkers.passing import fault_free_time
+from chaos.checkers.violation import Undecided, Violation, evidence
 from chaos.history import History
 
 S = TypeVar("S", bound=Hashable)
 Object = tuple[str, Model[S], list[Step[S]]]
 SHOWN_STATES = 3
-HELD = 15.0
+UNKNOWN_OUTCOME_LIMIT = 15.0
 """Seconds of fault-free operation after which a request with an unknown outcome has taken effect or
 never will. A gateway gives up after 5.
 """
 
 
-def judge_locks(history: History) -> Iterator[Violation | Undecided]:
+def check_locks(history: History) -> Iterator[Violation | Undecided]:
     """Check each lock of /v1 and of the simple protocol."""
-    return _judge(history, locks.objects_of(history))
+    return _check(history, locks.objects_of(history))
 
 
-def judge_rings(history: History) -> Iterator[Violation | Undecided]:
-    return _judge(history, rings.objects_of(history))
+def check_rings(history: History) -> Iterator[Violation | Undecided]:
+    return _check(history, rings.objects_of(history))
 
 
-def judge_transactions(history: History) -> Iterator[Violation | Undecided]:
+def check_transactions(history: History) -> Iterator[Violation | Undecided]:
     """Check each transaction with an acknowledged begin."""
-    return _judge(history, transactions.objects_of(history))
+    return _check(history, transactions.objects_of(history))
 
 
-def judge_deals(history: History) -> Iterator[Violation | Undecided]:
+def check_simple(history: History) -> Iterator[Violation | Undecided]:
     """Check each transaction key of the simple protocol."""
-    return _judge(history, deals.objects_of(history))
+    return _check(history, deals.objects_of(history))
 
 
-JUDGES: dict[str, Callable[[History], Iterable[Violation | Undecided]]] = {
-    "linear locks": judge_locks,
-    "linear rings": judge_rings,
-    "linear transactions": judge_transactions,
-    "linear simple transactions": judge_deals,
+CHECKERS: dict[str, Callable[[History], Iterable[Violation | Undecided]]] = {
+    "linear locks": check_locks,
+    "linear rings": check_rings,
+    "linear transactions": check_transactions,
+    "linear simple transactions": check_simple,
 }
 
 
-def _judge(history: History, objects: Iterable[Object[S]]) -> Iterator[Violation | Undecided]:
-    calm = calm_time(history)
+def _check(history: History, objects: Iterable[Object[S]]) -> Iterator[Violation | Undecided]:
+    calm = fault_free_time(history)
     for name, model, steps in objects:
         for step in steps:
             if step.optional:
-                step.until = calm.after(step.begin, HELD)
-        said = _by_revision(name, model, steps)
-        if said is not None:
-            yield said
+                step.until = calm.after(step.begin, UNKNOWN_OUTCOME_LIMIT)
+        reported = _by_revision(name, model, steps)
+        if reported is not None:
+            yield reported
 
 
 def _by_revision(name: str, model: Model[S], steps: list[Step[S]]) -> Violation | Undecided | None:
-    strict: Found[S] | None = None
+    strict: SearchResult[S] | None = None
     if all(step.optional or step.operation.revision is not None for step in steps):
         strict = find_order(model, steps, "revision")
-        if strict.word == "linearizable":
+        if strict.validity == "linearizable":
             return None
     found = find_order(model, steps)
-    if found.word == "not linearizable":
+    if found.validity == "not linearizable":
         return _violation("not linearizable", "order", name, model, found)
-    if strict is not None and strict.word == "not linearizable":
+    if strict is not None and strict.validity == "not linearizable":
         return _violation("not in the order of revisions", "order by revision", name, model, strict)
-    if found.word == "linearizable":
+    if found.validity == "linearizable":
         return None
     return Undecided(name, f"{name}: undecided after {found.visited} configurations")
 
 
-def _violation(rule: str, order: str, name: str, model: Model[S], found: Found[S]) -> Violation:
+def _violation(
+    rule: str, order: str, name: str, model: Model[S], found: SearchResult[S]
+) -> Violation:
     at = found.at
     assert at is not None
-    states = "; or ".join(sorted(map(model.words, found.states))[:SHOWN_STATES])
-    said = at.slug or at.outcome
-    text = f"{name}: no {order} allows {at.kind} to return {said}; previous state: {states}"
-    return Violation(rule, text, shown(*found.before, at))
+    states = "; or ".join(sorted(map(model.describe, found.states))[:SHOWN_STATES])
+    reported = at.slug or at.outcome
+    text = f"{name}: no {order} allows {at.kind} to return {reported}; previous state: {states}"
+    return Violation(rule, text, evidence(*found.before, at))

@@ -14,7 +14,7 @@ from chaos.checkers.linear.steps import Model
 PREPARED, COMMITTED, ABORTED = "prepared", "committed", "aborted"
 
 
-class Deal(NamedTuple):
+class KeyState(NamedTuple):
     """State of one key.
 
     Args:
@@ -31,31 +31,35 @@ class Deal(NamedTuple):
     state: str | None = None
     number: int = 0
     until: int = 0
-    olds: frozenset[tuple[str, str]] = frozenset()
+    earlier: frozenset[tuple[str, str]] = frozenset()
 
 
-States = tuple[Deal, ...]
-NOTHING: States = ()
+States = tuple[KeyState, ...]
+IMPOSSIBLE: States = ()
 
 
-def alone(deal: Deal) -> Iterable[tuple[int, Deal]]:
+def spontaneous(current: KeyState) -> Iterable[tuple[int, KeyState]]:
     """Return the abort of a prepared value at its expiry."""
-    return ((deal.until, deal._replace(state=ABORTED, until=0)),) if deal.state == PREPARED else ()
+    return (
+        ((current.until, current._replace(state=ABORTED, until=0)),)
+        if current.state == PREPARED
+        else ()
+    )
 
 
-def last_number(deal: Deal) -> int:
+def last_number(current: KeyState) -> int:
     """Return the model's level: transaction ids never decrease."""
-    return deal.last
+    return current.last
 
 
-def words(deal: Deal) -> str:
-    if deal.state is None:
+def describe(current: KeyState) -> str:
+    if current.state is None:
         return "nothing prepared"
-    number = f" (transaction {deal.number})" if deal.number else ""
-    return f"{deal.value} {deal.state}{number}"
+    number = f" (transaction {current.number})" if current.number else ""
+    return f"{current.value} {current.state}{number}"
 
 
-MODEL: Model[Deal] = Model(Deal(0), alone, last_number, words)
+MODEL: Model[KeyState] = Model(KeyState(0), spontaneous, last_number, describe)
 
 
 class Prepare(NamedTuple):
@@ -70,38 +74,38 @@ class Prepare(NamedTuple):
     value: str
     until: int
     begin: int
-    asked: Mapping[str, int]
+    last_queried: Mapping[str, int]
 
     def keeps(self, value: str) -> bool:
         """Return whether a later response depends on the decision about `value`."""
-        return value != self.value and self.asked.get(value, 0) >= self.begin
+        return value != self.value and self.last_queried.get(value, 0) >= self.begin
 
 
-def prepared(prepare: Prepare, number: int, deal: Deal) -> States:
+def prepared(prepare: Prepare, number: int, current: KeyState) -> States:
     """Apply a prepare; `number` is 0 if it was not acknowledged."""
-    if deal.state == PREPARED or (number and number <= deal.last):
-        return NOTHING
-    olds = deal.olds
-    if deal.value is not None and deal.state is not None:
-        every = {*olds, (deal.value, deal.state)}
-        olds = frozenset(old for old in every if prepare.keeps(old[0]))
-    last = number or deal.last
-    return (Deal(last, prepare.value, PREPARED, number, prepare.until, olds),)
+    if current.state == PREPARED or (number and number <= current.last):
+        return IMPOSSIBLE
+    earlier = current.earlier
+    if current.value is not None and current.state is not None:
+        every = {*earlier, (current.value, current.state)}
+        earlier = frozenset(old for old in every if prepare.keeps(old[0]))
+    last = number or current.last
+    return (KeyState(last, prepare.value, PREPARED, number, prepare.until, earlier),)
 
 
-def _known(number: int, deal: Deal) -> Deal | None:
+def _known(number: int, current: KeyState) -> KeyState | None:
     """Return the state with `number` as the id of its latest prepare, or None if impossible."""
-    if deal.number == number:
-        return deal if number else None
-    if deal.number == 0 and deal.value is not None and number > deal.last:
-        return deal._replace(number=number, last=number)
+    if current.number == number:
+        return current if number else None
+    if current.number == 0 and current.value is not None and number > current.last:
+        return current._replace(number=number, last=number)
     return None
 
 
-def already_prepared(number: int | None, deal: Deal) -> States:
+def already_prepared(number: int | None, current: KeyState) -> States:
     """Apply a prepare that was rejected because transaction `number` is undecided."""
-    known = deal if number is None else _known(number, deal)
-    return (known,) if known is not None and known.state == PREPARED else NOTHING
+    known = current if number is None else _known(number, current)
+    return (known,) if known is not None and known.state == PREPARED else IMPOSSIBLE
 
 
 class Decide(NamedTuple):
@@ -111,39 +115,39 @@ class Decide(NamedTuple):
     state: str
 
 
-def _state_of(value: str | None, deal: Deal) -> str | None:
-    if value is None or value == deal.value:
-        return deal.state
-    return next((state for old, state in deal.olds if old == value), None)
+def _state_of(value: str | None, current: KeyState) -> str | None:
+    if value is None or value == current.value:
+        return current.state
+    return next((state for old, state in current.earlier if old == value), None)
 
 
-def decided(decide: Decide, number: int | None, deal: Deal) -> States:
+def decided(decide: Decide, number: int | None, current: KeyState) -> States:
     """Apply an acknowledged decision, which may be a repetition."""
-    state = _state_of(decide.value, deal)
-    latest = decide.value is None or decide.value == deal.value
+    state = _state_of(decide.value, current)
+    latest = decide.value is None or decide.value == current.value
     if state is None:
-        return NOTHING
+        return IMPOSSIBLE
     if latest and number is not None:
-        known = _known(number, deal)
+        known = _known(number, current)
         if known is None:
-            return NOTHING
-        deal = known
+            return IMPOSSIBLE
+        current = known
     if state == PREPARED:
-        return (deal._replace(state=decide.state, until=0),)
-    return (deal,) if state == decide.state else NOTHING
+        return (current._replace(state=decide.state, until=0),)
+    return (current,) if state == decide.state else IMPOSSIBLE
 
 
-def may_be_decided(decide: Decide, deal: Deal) -> States:
+def may_be_decided(decide: Decide, current: KeyState) -> States:
     """Apply a decision with an unknown outcome."""
-    if _state_of(decide.value, deal) != PREPARED:
-        return NOTHING
-    return (deal._replace(state=decide.state, until=0),)
+    if _state_of(decide.value, current) != PREPARED:
+        return IMPOSSIBLE
+    return (current._replace(state=decide.state, until=0),)
 
 
-def contrary(decide: Decide, deal: Deal) -> States:
+def contrary(decide: Decide, current: KeyState) -> States:
     """Apply a decision that was rejected because the opposite was decided."""
     other = COMMITTED if decide.state == ABORTED else ABORTED
-    return (deal,) if _state_of(decide.value, deal) == other else NOTHING
+    return (current,) if _state_of(decide.value, current) == other else IMPOSSIBLE
 
 
 class NotPrepared(NamedTuple):
@@ -165,46 +169,46 @@ class NotPrepared(NamedTuple):
         return value is None or self.kept.get(value, 0) <= self.at
 
 
-def not_prepared(refusal: NotPrepared, deal: Deal) -> States:
+def not_prepared(refusal: NotPrepared, current: KeyState) -> States:
     """Apply a decision that was rejected because its value is unknown."""
     value = refusal.decide.value
-    state = _state_of(value, deal)
-    asked = deal.value if value is None else value
-    if state == PREPARED or (state is not None and not refusal.forgotten(asked)):
-        return NOTHING
-    if refusal.shown in (None, deal.state or "none"):
-        return (deal,)
-    gone = refusal.shown == "none" and refusal.forgotten(deal.value)
-    return (deal,) if gone else NOTHING
+    state = _state_of(value, current)
+    target = current.value if value is None else value
+    if state == PREPARED or (state is not None and not refusal.forgotten(target)):
+        return IMPOSSIBLE
+    if refusal.shown in (None, current.state or "none"):
+        return (current,)
+    gone = refusal.shown == "none" and refusal.forgotten(current.value)
+    return (current,) if gone else IMPOSSIBLE
 
 
-def decided_by_number(number: int, state: str, deal: Deal) -> States:
+def decided_by_number(number: int, state: str, current: KeyState) -> States:
     """Apply an acknowledged /v1 decision about a transaction of this key."""
-    known = _known(number, deal)
+    known = _known(number, current)
     if known is None:
         # Either an earlier prepare or one that has not happened yet.
-        return (deal,) if number <= deal.last else NOTHING
+        return (current,) if number <= current.last else IMPOSSIBLE
     if known.state == PREPARED:
         return (known._replace(state=state, until=0),)
-    return (known,) if known.state == state else NOTHING
+    return (known,) if known.state == state else IMPOSSIBLE
 
 
-def contrary_by_number(number: int, state: str, deal: Deal) -> States:
+def contrary_by_number(number: int, state: str, current: KeyState) -> States:
     """Apply a /v1 decision that was rejected because the opposite was decided."""
-    known = _known(number, deal)
+    known = _known(number, current)
     if known is None:
-        return (deal,) if number <= deal.last else NOTHING
-    return NOTHING if known.state in (PREPARED, state) else (known,)
+        return (current,) if number <= current.last else IMPOSSIBLE
+    return IMPOSSIBLE if known.state in (PREPARED, state) else (known,)
 
 
-def may_be_decided_by_number(number: int, state: str, deal: Deal) -> States:
+def may_be_decided_by_number(number: int, state: str, current: KeyState) -> States:
     """Apply a /v1 decision with an unknown outcome or an unknown key."""
-    known = _known(number, deal)
+    known = _known(number, current)
     if known is None or known.state != PREPARED:
-        return NOTHING
+        return IMPOSSIBLE
     return (known._replace(state=state, until=0),)
 
 
-def never(deal: Deal) -> States:
+def never(current: KeyState) -> States:
     """Reject a response that is impossible in any state."""
-    return NOTHING
+    return IMPOSSIBLE

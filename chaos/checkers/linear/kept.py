@@ -7,7 +7,7 @@ from typing import Generic
 
 from chaos.checkers.linear.steps import S
 
-SIMILAR = 6
+MERGE_THRESHOLD = 6
 """Maximum number of configurations with the same state before they are merged."""
 Ahead = frozenset[int]
 """Indexes of the steps linearized ahead of their position."""
@@ -16,7 +16,7 @@ NONE: Ahead = frozenset()
 
 
 @dataclass(slots=True)
-class Kept(Generic[S]):
+class Configurations(Generic[S]):
     """Set of configurations, grouped by state, that omits dominated ones.
 
     Args:
@@ -35,7 +35,7 @@ class Kept(Generic[S]):
             self.count += 1
             return True
         for other, _ in there:
-            if other == ahead or self._stands_for(other, ahead):
+            if other == ahead or self._dominates(other, ahead):
                 return False
         there.append((ahead, trail))
         self.count += 1
@@ -49,7 +49,7 @@ class Kept(Generic[S]):
         """
         before = sum(map(len, self.by_state.values()))
         for state, there in self.by_state.items():
-            if len(there) > SIMILAR:
+            if len(there) > MERGE_THRESHOLD:
                 self.by_state[state] = self._merged(there)
         self.count = sum(map(len, self.by_state.values()))
         return self.count < before
@@ -68,7 +68,7 @@ class Kept(Generic[S]):
             for changed, (still, helped, trail) in groups.items()
         ]
 
-    def _stands_for(self, one: Ahead, other: Ahead) -> bool:
+    def _dominates(self, one: Ahead, other: Ahead) -> bool:
         """Return whether `one` differs only by fewer optional steps and more passive steps."""
         count, passive = len(self.passive), self.passive
         return all(number >= count for number in other - one) and all(

@@ -41,12 +41,12 @@ class Lock(NamedTuple):
     token: int = 0
     until: int = 0
     ttl: float | None = None
-    loose: bool = False
+    revocable: bool = False
 
 
 States = tuple[Lock, ...]
 FREE = Lock(0)
-NOTHING: States = ()
+IMPOSSIBLE: States = ()
 
 
 def ends(lock: Lock) -> Iterable[tuple[int, Lock]]:
@@ -59,7 +59,7 @@ def last_token(lock: Lock) -> int:
     return lock.last
 
 
-def words(lock: Lock) -> str:
+def describe(lock: Lock) -> str:
     if lock.owner is None:
         return f"free after token {lock.last}" if lock.last else "free"
     session = "" if lock.session is None else f" of session {lock.session}"
@@ -67,7 +67,7 @@ def words(lock: Lock) -> str:
     return f"held by {lock.owner.replace(chr(0), ', value ')}{session} with {token}"
 
 
-MODEL: Model[Lock] = Model(FREE, ends, last_token, words)
+MODEL: Model[Lock] = Model(FREE, ends, last_token, describe)
 
 
 # Transitions. Each returns the possible next states, or none if the response is impossible.
@@ -89,35 +89,37 @@ def granted(
 ) -> States:
     """Apply a grant that lasts at least until `until`."""
     if lock.owner is None:
-        return (Lock(token, owner, session, token, until, ttl),) if token > lock.last else NOTHING
+        return (
+            (Lock(token, owner, session, token, until, ttl),) if token > lock.last else IMPOSSIBLE
+        )
     # Concurrent waiting requests of one holder share a grant.
     same = (lock.owner, lock.session, lock.token) == (owner, session, token)
-    return (lock,) if same else NOTHING
+    return (lock,) if same else IMPOSSIBLE
 
 
 def may_be_granted(owner: str, session: int | None, lock: Lock) -> States:
     """Apply an acquire with an unknown outcome."""
     if lock.owner is not None:
-        return NOTHING
-    return (Lock(lock.last, owner, session, loose=True),)
+        return IMPOSSIBLE
+    return (Lock(lock.last, owner, session, revocable=True),)
 
 
 def released(owner: str, session: int | None, token: int, lock: Lock) -> States:
     """Apply a release by the holder."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
-        return NOTHING
+        return IMPOSSIBLE
     return (Lock(held.last),)
 
 
 def unlocked(owner: str, lock: Lock) -> States:
     """Apply an unlock of the simple protocol."""
-    return (Lock(lock.last),) if lock.owner == owner else NOTHING
+    return (Lock(lock.last),) if lock.owner == owner else IMPOSSIBLE
 
 
 def not_unlocked(owner: str, lock: Lock) -> States:
     """Apply a rejected unlock of the simple protocol."""
-    return NOTHING if lock.owner == owner else (lock,)
+    return IMPOSSIBLE if lock.owner == owner else (lock,)
 
 
 class Lease(NamedTuple):
@@ -137,7 +139,7 @@ class Lease(NamedTuple):
 
 
 def _extended(lease: Lease, lock: Lock) -> Lock:
-    if lock.loose:
+    if lock.revocable:
         return lock
     ttl = lock.ttl if lease.ttl is None else lease.ttl
     if ttl is not None and lease.shown is not None:
@@ -145,7 +147,7 @@ def _extended(lease: Lease, lock: Lock) -> Lock:
         ttl = min(ttl, max(lease.shown, 0.0))
     until = lease.session_ends
     if ttl is not None:
-        until = min(until, lease.clocks.surely_until(lease.begin, ttl))
+        until = min(until, lease.clocks.earliest_expiry(lease.begin, ttl))
     return lock._replace(until=until, ttl=ttl)
 
 
@@ -153,7 +155,7 @@ def refreshed(owner: str, session: int | None, token: int, lease: Lease, lock: L
     """Apply an acknowledged refresh."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
-        return NOTHING
+        return IMPOSSIBLE
     return (_extended(lease, held),)
 
 
@@ -163,32 +165,32 @@ def may_be_refreshed(
     """Apply a refresh with an unknown outcome."""
     held = _known(lock, token)
     if held is None or (held.owner, held.session) != (owner, session):
-        return NOTHING
+        return IMPOSSIBLE
     after = _extended(lease, held)
     # A longer lease allows no additional histories, so only a shorter one matters.
-    return (after,) if after.until < held.until else NOTHING
+    return (after,) if after.until < held.until else IMPOSSIBLE
 
 
 def not_holder(owner: str, session: int | None, token: int, lock: Lock) -> States:
     """Apply a `not-holder` rejection."""
     held = (lock.owner, lock.session, lock.token) == (owner, session, token)
-    return NOTHING if held else (lock,)
+    return IMPOSSIBLE if held else (lock,)
 
 
 def session_gone(session: int | None, lock: Lock) -> States:
     """Apply a `session-gone` rejection."""
-    return NOTHING if lock.owner is not None and lock.session == session else (lock,)
+    return IMPOSSIBLE if lock.owner is not None and lock.session == session else (lock,)
 
 
 def held(token: int, lock: Lock) -> States:
     """Require that the token is valid."""
     known = _known(lock, token)
-    return NOTHING if known is None else (known,)
+    return IMPOSSIBLE if known is None else (known,)
 
 
 def not_held(token: int, lock: Lock) -> States:
     """Require that the token is not valid."""
-    return NOTHING if lock.owner is not None and lock.token == token else (lock,)
+    return IMPOSSIBLE if lock.owner is not None and lock.token == token else (lock,)
 
 
 def _is(lock: Lock, holder: Holder) -> bool:
@@ -201,7 +203,7 @@ def _is(lock: Lock, holder: Holder) -> bool:
 def shown(holder: Holder, lock: Lock) -> States:
     """Require this holder."""
     if not _is(lock, holder):
-        return NOTHING
+        return IMPOSSIBLE
     if holder.token is None:
         return (lock,)
     return held(holder.token, lock)
@@ -209,9 +211,9 @@ def shown(holder: Holder, lock: Lock) -> States:
 
 def shown_free(lock: Lock) -> States:
     """Require that the lock is free."""
-    return (lock,) if lock.owner is None else NOTHING
+    return (lock,) if lock.owner is None else IMPOSSIBLE
 
 
 def never(lock: Lock) -> States:
     """Reject a response that is impossible in any state."""
-    return NOTHING
+    return IMPOSSIBLE

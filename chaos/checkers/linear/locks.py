@@ -9,7 +9,7 @@ from functools import partial
 from chaos.checkers.clocks import clocks_of
 from chaos.checkers.facts import (
     Holder,
-    check_says,
+    check_result,
     lock_states,
     may_have_held,
     session_of,
@@ -21,19 +21,19 @@ from chaos.checkers.linear.sessions import session_ends
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 
-May = Callable[[Lock], States]
+Transition = Callable[[Lock], States]
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[Lock]]]]:
     """Yield the name, model and steps of each lock."""
-    reader = _Reader(history)
+    converter = _Converter(history)
     found: dict[str, list[Step[Lock]]] = defaultdict(list)
     lists: list[Operation] = []
     for item in history.operations:
-        read = _READERS.get(item.kind)
+        read = _CONVERTERS.get(item.kind)
         if read is not None and item.outcome != "never-sent":
             name = str(item.arguments["key" if item.kind.startswith("simple.") else "name"])
-            step = read(reader, name, item)
+            step = read(converter, name, item)
             if step is not None:
                 found[name].append(step)
         elif item.kind == "locks.list" and item.ok:
@@ -42,35 +42,35 @@ def objects_of(history: History) -> Iterator[tuple[str, Model[Lock], list[Step[L
         states = dict(lock_states(item))
         for name in {*found, *states}:
             if name in states:
-                found[name].append(reader.shown(item, states[name]))
-            elif _is_whole(item):
-                found[name].append(reader.shown(item, []))
+                found[name].append(converter.shown(item, states[name]))
+            elif _is_complete(item):
+                found[name].append(converter.shown(item, []))
     for name, steps in found.items():
         yield f"lock {name}", model.MODEL, steps
 
 
-def _is_whole(item: Operation) -> bool:
+def _is_complete(item: Operation) -> bool:
     """Return whether a listing is complete, so that unlisted locks are free."""
-    asked, answer = item.arguments, item.answer
-    from_first = not asked.get("after") and not asked.get("prefix")
+    requested, answer = item.arguments, item.answer
+    from_first = not requested.get("after") and not requested.get("prefix")
     return from_first and "next" in answer and answer["next"] is None
 
 
-class _Reader:
+class _Converter:
     """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
         self._clocks = clocks_of(history)
         self._sessions = session_ends(history)
         self._waiting: dict[str, list[Operation]] = defaultdict(list)
-        self._unheard: dict[tuple[str, str, int | None], int] = {}
+        self._unacked: dict[tuple[str, str, int | None], int] = {}
         for item in history.of("lock.acquire"):
             name = str(item.arguments["name"])
             if item.arguments.get("wait") and item.outcome != "never-sent":
                 self._waiting[name].append(item)
             if not item.ok and may_have_held(item):
                 holder = (name, str(item.arguments["owner"]), session_of(item))
-                self._unheard.setdefault(holder, item.begin)
+                self._unacked.setdefault(holder, item.begin)
 
     def acquire(self, name: str, item: Operation) -> Step[Lock] | None:
         owner, session, token = str(item.arguments["owner"]), session_of(item), token_of(item)
@@ -83,9 +83,9 @@ class _Reader:
         ttl = self._own_lease(name, owner, session, item)
         until = self._sessions.earliest(session)
         if ttl is not None:
-            until = min(until, self._clocks.surely_until(item.begin, ttl))
-        may: May = partial(model.granted, owner, session, token, until, ttl)
-        return Step(item, self._alive(item, session, may), limit=token)
+            until = min(until, self._clocks.earliest_expiry(item.begin, ttl))
+        transition: Transition = partial(model.granted, owner, session, token, until, ttl)
+        return Step(item, self._alive(item, session, transition), limit=token)
 
     def _own_lease(
         self, name: str, owner: str, session: int | None, item: Operation
@@ -95,9 +95,9 @@ class _Reader:
         A request that joins the queue entry of an unacknowledged request inherits that request's
         lease.
         """
-        asked, shown = item.arguments.get("ttl"), item.answer.get("expires_in")
-        joined = self._unheard.get((name, owner, session), FOREVER) <= item.end
-        known = [] if asked is None else [float(asked)]
+        requested, shown = item.arguments.get("ttl"), item.answer.get("expires_in")
+        joined = self._unacked.get((name, owner, session), FOREVER) <= item.end
+        known = [] if requested is None else [float(requested)]
         if shown is not None and (known or joined):
             known.append(float(shown))
         return min(known, default=None)
@@ -133,8 +133,8 @@ class _Reader:
 
     def release(self, name: str, item: Operation) -> Step[Lock] | None:
         holder = str(item.arguments["owner"]), session_of(item), int(item.arguments["token"])
-        may: May = partial(model.released, *holder)
-        return self._of_holder(item, holder, may, may)
+        transition: Transition = partial(model.released, *holder)
+        return self._of_holder(item, holder, transition, transition)
 
     def refresh(self, name: str, item: Operation) -> Step[Lock] | None:
         owner, session = str(item.arguments["owner"]), session_of(item)
@@ -144,23 +144,27 @@ class _Reader:
         ends = self._sessions.earliest(session)
         lease = Lease(self._clocks, item.begin, ttl, left, ends)
         holder = owner, session, token
-        unheard: May = partial(model.may_be_refreshed, *holder, lease)
-        return self._of_holder(item, holder, partial(model.refreshed, *holder, lease), unheard)
+        unacked: Transition = partial(model.may_be_refreshed, *holder, lease)
+        return self._of_holder(item, holder, partial(model.refreshed, *holder, lease), unacked)
 
     def _of_holder(
-        self, item: Operation, holder: tuple[str, int | None, int], may: May, unheard: May
+        self,
+        item: Operation,
+        holder: tuple[str, int | None, int],
+        transition: Transition,
+        unacked: Transition,
     ) -> Step[Lock] | None:
         owner, session, token = holder
         if item.outcome == "unknown":
-            return Step(item, unheard, optional=True, limit=token)
+            return Step(item, unacked, optional=True, limit=token)
         if item.ok:
-            return Step(item, self._alive(item, session, may), limit=token)
+            return Step(item, self._alive(item, session, transition), limit=token)
         if item.slug == "not-holder":
             return Step(item, partial(model.not_holder, owner, session, token))
         return self._session_gone(item, session)
 
     def check(self, name: str, item: Operation) -> Step[Lock] | None:
-        token, says = int(item.arguments["token"]), check_says(item)
+        token, says = int(item.arguments["token"]), check_result(item)
         if says is None:
             return None
         if not says:
@@ -188,12 +192,12 @@ class _Reader:
             return Step(item, model.never, read=read)
         holder = holders[0]
         limit = FOREVER if holder.token is None else holder.token
-        may = self._alive(item, holder.session, partial(model.shown, holder))
-        return Step(item, may, read=read, limit=limit)
+        transition = self._alive(item, holder.session, partial(model.shown, holder))
+        return Step(item, transition, read=read, limit=limit)
 
-    def _alive(self, item: Operation, session: int | None, may: May) -> May:
+    def _alive(self, item: Operation, session: int | None, transition: Transition) -> Transition:
         """Return the transition, or an impossible one if the session had already ended."""
-        return model.never if self._sessions.gone(session) < item.begin else may
+        return model.never if self._sessions.gone(session) < item.begin else transition
 
     def simple_lock(self, name: str, item: Operation) -> Step[Lock] | None:
         owner, token = SIMPLE + str(item.arguments["value"]), token_of(item)
@@ -204,35 +208,35 @@ class _Reader:
             return self._refused(name, item, Holder("", None, None))
         if token is None:
             return None
-        until = self._clocks.surely_until(item.begin, ttl)
+        until = self._clocks.earliest_expiry(item.begin, ttl)
         return Step(item, partial(model.granted, owner, None, token, until, ttl), limit=token)
 
     def simple_unlock(self, name: str, item: Operation) -> Step[Lock] | None:
-        may: May = partial(model.unlocked, SIMPLE + str(item.arguments["value"]))
+        transition: Transition = partial(model.unlocked, SIMPLE + str(item.arguments["value"]))
         if item.outcome == "unknown":
-            return Step(item, may, optional=True)
+            return Step(item, transition, optional=True)
         if item.ok:
-            return Step(item, may)
+            return Step(item, transition)
         if item.slug == "not-holder":
             return Step(item, partial(model.not_unlocked, SIMPLE + str(item.arguments["value"])))
         return None
 
 
 def _maybe_granted(item: Operation, owner: str, session: int | None) -> Step[Lock]:
-    may: May = partial(model.may_be_granted, owner, session)
-    return Step(item, may, optional=True, alike=(owner, session))
+    transition: Transition = partial(model.may_be_granted, owner, session)
+    return Step(item, transition, optional=True, equivalence=(owner, session))
 
 
 def _waits_until(item: Operation) -> int:
     return FOREVER if item.outcome == "unknown" else item.end
 
 
-_READERS: dict[str, Callable[[_Reader, str, Operation], Step[Lock] | None]] = {
-    "lock.acquire": _Reader.acquire,
-    "lock.release": _Reader.release,
-    "lock.refresh": _Reader.refresh,
-    "lock.check": _Reader.check,
-    "lock.read": _Reader.read,
-    "simple.lock": _Reader.simple_lock,
-    "simple.unlock": _Reader.simple_unlock,
+_CONVERTERS: dict[str, Callable[[_Converter, str, Operation], Step[Lock] | None]] = {
+    "lock.acquire": _Converter.acquire,
+    "lock.release": _Converter.release,
+    "lock.refresh": _Converter.refresh,
+    "lock.check": _Converter.check,
+    "lock.read": _Converter.read,
+    "simple.lock": _Converter.simple_lock,
+    "simple.unlock": _Converter.simple_unlock,
 }

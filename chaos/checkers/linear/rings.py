@@ -37,9 +37,9 @@ class Ring(NamedTuple):
 
 
 States = tuple[Ring, ...]
-NOTHING: States = ()
+IMPOSSIBLE: States = ()
 ABSENT = Ring(0)
-May = Callable[[Ring], States]
+Transition = Callable[[Ring], States]
 
 
 def version(ring: Ring) -> int:
@@ -47,7 +47,7 @@ def version(ring: Ring) -> int:
     return ring.version
 
 
-def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
+def spontaneous(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
     """Yield the state after each session's end."""
     for session in {member.session for member in ring.members if member.session is not None}:
         rest = frozenset(member for member in ring.members if member.session != session)
@@ -55,7 +55,7 @@ def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
         yield sessions.earliest(session), Ring(ring.version + left, rest)
 
 
-def words(ring: Ring) -> str:
+def describe(ring: Ring) -> str:
     if ring.version == 0:
         return "absent"
     members = ", ".join(
@@ -77,72 +77,72 @@ def _is_in(name: str, ring: Ring) -> bool:
     return any(member.id == name for member in ring.members)
 
 
-def join(member: Member, said: int, changed: bool | None, ring: Ring) -> States:
+def join(member: Member, reported: int, changed: bool | None, ring: Ring) -> States:
     """Apply a join, possibly a no-op, that returned version `reported`."""
     if member in ring.members:
-        return (ring,) if changed is not True and ring.version == said else NOTHING
+        return (ring,) if changed is not True and ring.version == reported else IMPOSSIBLE
     after = _joined(member, ring)
-    return (after,) if changed is not False and after.version == said else NOTHING
+    return (after,) if changed is not False and after.version == reported else IMPOSSIBLE
 
 
-def leave(name: str, said: int, changed: bool | None, ring: Ring) -> States:
+def leave(name: str, reported: int, changed: bool | None, ring: Ring) -> States:
     """Apply a leave, possibly a no-op, that returned version `reported`."""
     if ring.version == 0:
-        return NOTHING
+        return IMPOSSIBLE
     if not _is_in(name, ring):
-        return (ring,) if changed is not True and ring.version == said else NOTHING
+        return (ring,) if changed is not True and ring.version == reported else IMPOSSIBLE
     after = _left(name, ring)
-    return (after,) if changed is not False and after.version == said else NOTHING
+    return (after,) if changed is not False and after.version == reported else IMPOSSIBLE
 
 
 def may_join(member: Member, ring: Ring) -> States:
     """Apply a join with an unknown outcome."""
-    return NOTHING if member in ring.members else (_joined(member, ring),)
+    return IMPOSSIBLE if member in ring.members else (_joined(member, ring),)
 
 
 def may_leave(name: str, ring: Ring) -> States:
     """Apply a leave with an unknown outcome."""
-    return (_left(name, ring),) if _is_in(name, ring) else NOTHING
+    return (_left(name, ring),) if _is_in(name, ring) else IMPOSSIBLE
 
 
-def shown(said: int, members: frozenset[Member], ring: Ring) -> States:
+def shown(reported: int, members: frozenset[Member], ring: Ring) -> States:
     """Require this version and these members."""
-    return (ring,) if (ring.version, ring.members) == (said, members) else NOTHING
+    return (ring,) if (ring.version, ring.members) == (reported, members) else IMPOSSIBLE
 
 
-def leads_to(said: int, members: frozenset[Member], ring: Ring) -> bool:
+def can_reach(reported: int, members: frozenset[Member], ring: Ring) -> bool:
     """Return whether the ring can reach these members, changing one member per version."""
-    if ring.version > said:
+    if ring.version > reported:
         return False
     different = ring.members ^ members
-    if len(different) <= said - ring.version:
+    if len(different) <= reported - ring.version:
         return True
-    return len({member.id for member in different}) <= said - ring.version
+    return len({member.id for member in different}) <= reported - ring.version
 
 
-def at_version(said: int, ring: Ring) -> States:
+def at_version(reported: int, ring: Ring) -> States:
     """Require this version."""
-    return (ring,) if ring.version == said else NOTHING
+    return (ring,) if ring.version == reported else IMPOSSIBLE
 
 
 def looked_up(
-    said: int, nodes: int, key: str, count: int, found: tuple[str, ...], ring: Ring
+    reported: int, nodes: int, key: str, count: int, found: tuple[str, ...], ring: Ring
 ) -> States:
     """Require this version and lookup result."""
-    if ring.version != said:
-        return NOTHING
+    if ring.version != reported:
+        return IMPOSSIBLE
     content = ((member.id, member.weight) for member in ring.members)
-    return (ring,) if owners(content, nodes, key, count) == list(found) else NOTHING
+    return (ring,) if owners(content, nodes, key, count) == list(found) else IMPOSSIBLE
 
 
 def absent(ring: Ring) -> States:
     """Require that the ring does not exist."""
-    return (ring,) if ring.version == 0 else NOTHING
+    return (ring,) if ring.version == 0 else IMPOSSIBLE
 
 
 def never(ring: Ring) -> States:
     """Reject a response that is impossible in any state."""
-    return NOTHING
+    return IMPOSSIBLE
 
 
 # Reading the history.
@@ -150,23 +150,23 @@ def never(ring: Ring) -> States:
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Ring], list[Step[Ring]]]]:
     """Yield the name, model and steps of each ring."""
-    reader = _Reader(history)
+    converter = _Converter(history)
     steps: dict[str, list[Step[Ring]]] = defaultdict(list)
     for item in history.operations:
         if item.kind == "rings.list" and item.ok:
             for listed in item.answer.get("rings") or ():
-                said = int(listed["version"])
-                step = Step(item, partial(at_version, said), read=True, limit=said)
+                reported = int(listed["version"])
+                step = Step(item, partial(at_version, reported), read=True, limit=reported)
                 steps[str(listed["name"])].append(step)
-        read = _READERS.get(item.kind)
+        read = _CONVERTERS.get(item.kind)
         if read is not None and item.outcome != "never-sent":
-            made = read(reader, item)
-            if made is not None:
-                steps[str(item.arguments["ring"])].append(made)
-    model = Model(ABSENT, partial(alone, reader.sessions), version, words)
+            created = read(converter, item)
+            if created is not None:
+                steps[str(item.arguments["ring"])].append(created)
+    model = Model(ABSENT, partial(spontaneous, converter.sessions), version, describe)
     remade = _remade(history)
     for name, of_ring in steps.items():
-        if name in remade or (remade and name not in reader.from_the_first):
+        if name in remade or (remade and name not in converter.from_the_first):
             continue
         yield f"ring {name}", model, of_ring
 
@@ -178,10 +178,10 @@ def _remade(history: History) -> frozenset[str]:
     `chaos.checkers.rings` checks both.
     """
     named = history.of("ring.put", "ring.delete")
-    return frozenset(str(item.arguments["ring"]) for item in named if item.sent)
+    return frozenset(str(item.arguments["ring"]) for item in named if item.may_have_run)
 
 
-class _Reader:
+class _Converter:
     """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
@@ -201,29 +201,33 @@ class _Reader:
         weight = float(item.arguments.get("weight", 1))
         member = Member(str(item.arguments["member"]), weight, session)
         if item.outcome == "unknown":
-            return Step(item, partial(may_join, member), optional=True, alike=member)
-        said = version_of(item)
-        if not item.ok or said is None:
+            return Step(item, partial(may_join, member), optional=True, equivalence=member)
+        reported = version_of(item)
+        if not item.ok or reported is None:
             return None
         late = self.sessions.gone(session) < item.begin
-        may: May = never if late else partial(join, member, said, item.answer.get("changed"))
-        return Step(item, may, limit=said)
+        transition: Transition = (
+            never if late else partial(join, member, reported, item.answer.get("changed"))
+        )
+        return Step(item, transition, limit=reported)
 
     def leave(self, item: Operation) -> Step[Ring] | None:
-        name, said = str(item.arguments["member"]), version_of(item)
+        name, reported = str(item.arguments["member"]), version_of(item)
         if item.outcome == "unknown":
-            return Step(item, partial(may_leave, name), optional=True, alike=name)
+            return Step(item, partial(may_leave, name), optional=True, equivalence=name)
         if item.slug == "unknown-ring":
             return Step(item, absent)
-        if not item.ok or said is None:
+        if not item.ok or reported is None:
             return None
-        return Step(item, partial(leave, name, said, item.answer.get("changed")), limit=said)
+        return Step(
+            item, partial(leave, name, reported, item.answer.get("changed")), limit=reported
+        )
 
     def read(self, item: Operation) -> Step[Ring] | None:
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
-        content, said = ring_members(item.answer), version_of(item)
-        if not item.ok or content is None or said is None:
+        content, reported = ring_members(item.answer), version_of(item)
+        if not item.ok or content is None or reported is None:
             return None
         sessions = {
             str(entry["id"]): entry.get("session")
@@ -233,28 +237,30 @@ class _Reader:
         closed = min(map(self.sessions.closed, sessions.values()), default=FOREVER)
         if closed < item.begin:
             # A session's members leave in the log entry that closes it.
-            return Step(item, never, read=True, limit=said)
+            return Step(item, never, read=True, limit=reported)
         members = frozenset(
             Member(name, weight, sessions.get(name)) for name, weight in content.items()
         )
-        leads = partial(leads_to, said, members)
-        return Step(item, partial(shown, said, members), read=True, limit=said, leads=leads)
+        reachable = partial(can_reach, reported, members)
+        return Step(
+            item, partial(shown, reported, members), read=True, limit=reported, reachable=reachable
+        )
 
     def lookup(self, item: Operation) -> Step[Ring] | None:
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
-        said, found = version_of(item), item.answer.get("members")
-        if not item.ok or said is None or not isinstance(found, list):
+        reported, found = version_of(item), item.answer.get("members")
+        if not item.ok or reported is None or not isinstance(found, list):
             return None
         nodes = self._nodes.get(str(item.arguments["ring"]), VIRTUAL_NODES)
         key, count = str(item.arguments["key"]), int(item.arguments.get("n", 1))
-        may: May = partial(looked_up, said, nodes, key, count, tuple(found))
-        return Step(item, may, read=True, limit=said)
+        transition: Transition = partial(looked_up, reported, nodes, key, count, tuple(found))
+        return Step(item, transition, read=True, limit=reported)
 
 
-_READERS: dict[str, Callable[[_Reader, Operation], Step[Ring] | None]] = {
-    "ring.join": _Reader.join,
-    "ring.leave": _Reader.leave,
-    "ring.read": _Reader.read,
-    "ring.lookup": _Reader.lookup,
+_CONVERTERS: dict[str, Callable[[_Converter, Operation], Step[Ring] | None]] = {
+    "ring.join": _Converter.join,
+    "ring.leave": _Converter.leave,
+    "ring.read": _Converter.read,
+    "ring.lookup": _Converter.lookup,
 }

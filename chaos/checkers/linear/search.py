@@ -35,15 +35,15 @@ from collections import deque
 from collections.abc import Hashable, Iterable
 from typing import Generic, Literal
 
-from chaos.checkers.linear.kept import NONE, Ahead, Kept, Trail
+from chaos.checkers.linear.kept import NONE, Ahead, Configurations, Trail
 from chaos.checkers.linear.steps import (
-    Found,
     Model,
     S,
+    SearchResult,
     Step,
-    Word,
-    place_by_revision,
-    place_by_time,
+    Validity,
+    position_by_revision,
+    position_by_time,
 )
 from chaos.history import FOREVER
 
@@ -51,16 +51,16 @@ By = Literal["time", "revision"]
 
 VISITS = 400_000
 """Maximum configurations visited per object, in addition to one per operation."""
-AT_ONCE = 20_000
+VISITS_PER_STEP = 20_000
 """Maximum configurations visited per operation."""
 KEPT = 128
 """Maximum configurations kept after an operation."""
 KEPT_UNMERGED = 8
 """The same limit without merging: following a few to the end finds a linearization fastest."""
-AGAIN = 4
+REPEAT_FACTOR = 4
 """The repeated search may visit this multiple of the first one's count, plus `VISITS_PER_STEP`."""
 TRAIL = 3
-TIDIED_EVERY = 64
+PRUNE_INTERVAL = 64
 
 
 class _Exhausted(Exception):
@@ -69,13 +69,13 @@ class _Exhausted(Exception):
 
 def find_order(
     model: Model[S], steps: Iterable[Step[S]], by: By = "time", visits: int = VISITS
-) -> Found[S]:
+) -> SearchResult[S]:
     """Search for a linearization. With `by="revision"`, every required step needs a revision."""
     given = list(steps)
     quick = _Search(model, given, by, visits)
     found = quick.run()
-    if found.word == "linearizable" and quick.merged:
-        again = min(visits, AGAIN * found.visited + AT_ONCE)
+    if found.validity == "linearizable" and quick.merged:
+        again = min(visits, REPEAT_FACTOR * found.visited + VISITS_PER_STEP)
         return _Search(model, given, by, again, merging=False).run()
     return found
 
@@ -93,87 +93,87 @@ class _Search(Generic[S]):
     def __init__(
         self, model: Model[S], given: list[Step[S]], by: By, visits: int, *, merging: bool = True
     ) -> None:
-        place = place_by_time if by == "time" else place_by_revision
-        sure = sorted((step for step in given if not step.optional), key=place)
-        unheard = sorted((step for step in given if step.optional), key=lambda step: step.begin)
+        position = position_by_time if by == "time" else position_by_revision
+        required = sorted((step for step in given if not step.optional), key=position)
+        unacked = sorted((step for step in given if step.optional), key=lambda step: step.begin)
         self._model = model
-        self._count = len(sure)
-        self._steps = sure + unheard
+        self._count = len(required)
+        self._steps = required + unacked
         self._begins = [step.begin for step in self._steps]
-        self._ends = [step.end for step in sure]
-        self._by_end = sorted(range(len(sure)), key=self._ends.__getitem__)
-        floating = (at for at, step in enumerate(sure) if by == "time" or not step.read)
+        self._ends = [step.end for step in required]
+        self._by_end = sorted(range(len(required)), key=self._ends.__getitem__)
+        floating = (at for at, step in enumerate(required) if by == "time" or not step.read)
         self._by_begin = sorted(floating, key=self._begins.__getitem__)
         self._left = visits + len(given)
         self._visits = self._left
-        self._passive = bytes(step.read or not step.operation.ok for step in sure)
-        self._passed = bytearray(len(sure))
+        self._passive = bytes(step.read or not step.operation.ok for step in required)
+        self._passed = bytearray(len(required))
         self._first_end = 0
         self._next_begin = 0
-        self._next_unheard = len(sure)
+        self._next_unacked = len(required)
         self._begun: list[int] = []
-        self._unheard: list[int] = []
+        self._unacked: list[int] = []
         self._spent: set[int] = set()
-        self._older = self._alike()
-        self._goals = [at for at, step in enumerate(sure) if step.leads is not None]
+        self._older = self._equivalents()
+        self._goals = [at for at, step in enumerate(required) if step.reachable is not None]
         self._next_goal = 0
         self._latest = 0
         self._narrowed = False
         self._merging = merging
         self.merged = False
 
-    def _alike(self) -> dict[int, int]:
+    def _equivalents(self) -> dict[int, int]:
         """Map each optional step to the previous equivalent one."""
         older: dict[int, int] = {}
         last: dict[Hashable, int] = {}
         for number in range(self._count, len(self._steps)):
-            alike = self._steps[number].alike
-            if alike is not None:
-                if alike in last:
-                    older[number] = last[alike]
-                last[alike] = number
+            equivalence = self._steps[number].equivalence
+            if equivalence is not None:
+                if equivalence in last:
+                    older[number] = last[equivalence]
+                last[equivalence] = number
         return older
 
-    def run(self) -> Found[S]:
-        kept: Kept[S] = Kept(self._passive)
+    def run(self) -> SearchResult[S]:
+        kept: Configurations[S] = Configurations(self._passive)
         kept.add(self._model.initial, NONE, ())
         for number in range(self._count):
             try:
-                following = self._pass(kept, number)
+                following = self._advance(kept, number)
             except _Exhausted:
                 return self._found("undecided", number, kept)
             if not following.count:
-                word: Word = "undecided" if self._narrowed else "not linearizable"
-                return self._found(word, number, kept)
+                validity: Validity = "undecided" if self._narrowed else "not linearizable"
+                return self._found(validity, number, kept)
             self._passed[number] = 1
             self._latest = max(self._latest, self._begins[number])
             while self._first_end < self._count and self._passed[self._by_end[self._first_end]]:
                 self._first_end += 1
-            if number % TIDIED_EVERY == 0:
-                following = self._tidied(following)
+            if number % PRUNE_INTERVAL == 0:
+                following = self._pruned(following)
             kept = following
-        return Found("linearizable", visited=self._visits - self._left)
+        return SearchResult("linearizable", visited=self._visits - self._left)
 
-    def _found(self, word: Word, number: int, kept: Kept[S]) -> Found[S]:
+    def _found(self, validity: Validity, number: int, kept: Configurations[S]) -> SearchResult[S]:
         states = tuple(kept.by_state)
         trail = kept.by_state[states[0]][0][1]
         before = tuple(self._steps[at].operation for at in trail)
         visited = self._visits - self._left
-        return Found(word, self._steps[number].operation, states, before, visited)
+        return SearchResult(validity, self._steps[number].operation, states, before, visited)
 
-    def _pass(self, kept: Kept[S], number: int) -> Kept[S]:
+    def _advance(self, kept: Configurations[S], number: int) -> Configurations[S]:
         """Return the configurations in which step `number`, the next by position, has taken
         effect."""
-        may, begin = self._steps[number].may, self._begins[number]
+        transition, begin = self._steps[number].transition, self._begins[number]
         while self._next_goal < len(self._goals) and self._goals[self._next_goal] < number:
             self._next_goal += 1
-        following: Kept[S] = Kept(self._passive)
+        following: Configurations[S] = Configurations(self._passive)
         for state, configurations in kept.by_state.items():
             for ahead, trail in configurations:
                 if number in ahead:
                     following.add(state, ahead - {number}, trail)
                     continue
-                reached = may(state)
+                reached = transition(state)
                 still = len(reached) == 1 and reached[0] == state
                 if still and begin <= self._bound(ahead):
                     following.add(state, ahead, trail)
@@ -187,11 +187,11 @@ class _Search(Generic[S]):
             return self._first(following, most)
         return following
 
-    def _first(self, kept: Kept[S], most: int) -> Kept[S]:
+    def _first(self, kept: Configurations[S], most: int) -> Configurations[S]:
         """Return the `most` configurations that used the fewest optional steps."""
         every = [(state, *rest) for state, several in kept.by_state.items() for rest in several]
         every.sort(key=lambda item: sum(number >= self._count for number in item[1]))
-        few: Kept[S] = Kept(self._passive)
+        few: Configurations[S] = Configurations(self._passive)
         for state, ahead, trail in every[:most]:
             few.add(state, ahead, trail)
         return few
@@ -207,37 +207,37 @@ class _Search(Generic[S]):
         return FOREVER
 
     def _explore(
-        self, state: S, ahead: Ahead, trail: Trail, number: int, following: Kept[S]
+        self, state: S, ahead: Ahead, trail: Trail, number: int, following: Configurations[S]
     ) -> None:
         """Add every way to apply other steps and then step `number` to `following`."""
         step = self._steps[number]
-        seen: Kept[S] = Kept(self._passive)
+        seen: Configurations[S] = Configurations(self._passive)
         seen.add(state, ahead, trail)
         waiting = deque([(state, ahead, trail)])
-        least = self._left - AT_ONCE
+        least = self._left - VISITS_PER_STEP
         while waiting:
             state, ahead, trail = waiting.popleft()
             self._left -= 1
             if self._left < 0 or self._left < least:
                 raise _Exhausted
-            ahead, bound, moves = self._settled(state, ahead, number)
+            ahead, bound, moves = self._apply_passive(state, ahead, number)
             if self._begins[number] <= bound:
-                reached = step.may(state)
+                reached = step.transition(state)
                 for after in reached:
                     behind = trail if after == state else (*trail, number)[-TRAIL:]
-                    if self._leads(after, ahead, number):
+                    if self._viable(after, ahead, number):
                         following.add(after, ahead, behind)
                 if len(reached) == 1 and reached[0] == state:
                     continue
-            made = [(after, ahead | {other}, (*trail, other)[-TRAIL:]) for other, after in moves]
-            for moment, after in self._model.alone(state):
+            created = [(after, ahead | {other}, (*trail, other)[-TRAIL:]) for other, after in moves]
+            for moment, after in self._model.spontaneous(state):
                 if moment <= bound:
-                    made.append((after, ahead, trail))
-            for item in made:
-                if self._leads(item[0], item[1], -1, step.limit) and seen.add(*item):
+                    created.append((after, ahead, trail))
+            for item in created:
+                if self._viable(item[0], item[1], -1, step.limit) and seen.add(*item):
                     waiting.append(item)
 
-    def _leads(self, state: S, ahead: Ahead, number: int, limit: int = FOREVER) -> bool:
+    def _viable(self, state: S, ahead: Ahead, number: int, limit: int = FOREVER) -> bool:
         """Return whether the state is within `limit` and can still satisfy the next goal step.
 
         The goal is ignored if it is step `number`.
@@ -247,10 +247,10 @@ class _Search(Generic[S]):
         if self._next_goal == len(self._goals):
             return True
         goal = self._goals[self._next_goal]
-        leads = self._steps[goal].leads
-        return goal == number or goal in ahead or leads is None or leads(state)
+        reachable = self._steps[goal].reachable
+        return goal == number or goal in ahead or reachable is None or reachable(state)
 
-    def _settled(
+    def _apply_passive(
         self, state: S, ahead: Ahead, number: int
     ) -> tuple[Ahead, int, list[tuple[int, S]]]:
         """Apply all steps that leave the state unchanged.
@@ -269,7 +269,7 @@ class _Search(Generic[S]):
                 older = self._older.get(other)
                 if older is not None and older not in ahead and older not in self._spent:
                     continue
-                reached = self._steps[other].may(state)
+                reached = self._steps[other].transition(state)
                 if other < self._count and len(reached) == 1 and reached[0] == state:
                     still.append(other)
                     continue
@@ -287,29 +287,29 @@ class _Search(Generic[S]):
             self._next_begin += 1
             self._begun.append(number)
         self._begun = [number for number in self._begun if not self._passed[number]]
-        while self._next_unheard < len(self._steps):
-            if self._begins[self._next_unheard] > bound:
+        while self._next_unacked < len(self._steps):
+            if self._begins[self._next_unacked] > bound:
                 break
-            if self._steps[self._next_unheard].until >= self._latest:
-                self._unheard.append(self._next_unheard)
+            if self._steps[self._next_unacked].until >= self._latest:
+                self._unacked.append(self._next_unacked)
             else:
-                self._spent.add(self._next_unheard)
-            self._next_unheard += 1
-        return self._begun + self._unheard
+                self._spent.add(self._next_unacked)
+            self._next_unacked += 1
+        return self._begun + self._unacked
 
-    def _tidied(self, kept: Kept[S]) -> Kept[S]:
+    def _pruned(self, kept: Configurations[S]) -> Configurations[S]:
         """Drop the optional steps that cannot take effect any more."""
         lowest = min(map(self._model.level, kept.by_state))
         spent = {
             number
-            for number in self._unheard
+            for number in self._unacked
             if self._steps[number].limit < lowest or self._steps[number].until < self._latest
         }
         if not spent:
             return kept
         self._spent |= spent
-        self._unheard = [number for number in self._unheard if number not in spent]
-        tidy: Kept[S] = Kept(self._passive)
+        self._unacked = [number for number in self._unacked if number not in spent]
+        tidy: Configurations[S] = Configurations(self._passive)
         for state, configurations in kept.by_state.items():
             for ahead, trail in configurations:
                 tidy.add(state, ahead - spent, trail)

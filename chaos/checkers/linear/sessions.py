@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chaos.checkers.once import once
-from chaos.checkers.sessions import session_lives
+from chaos.checkers.once import per_history
+from chaos.checkers.sessions import session_lifetimes
 from chaos.history import FOREVER, History
 
 
@@ -14,10 +14,12 @@ class SessionEnds:
         self._earliest: dict[int, int] = {}
         self._gone: dict[int, int] = {}
         self._closed: dict[int, int] = {}
-        for session, life in session_lives(history).items():
-            self._earliest[session] = life.last()
-            self._gone[session] = min((item.end for item in life.gone), default=FOREVER)
-            closes = (item.end for item in life.gone if item.kind == "session.close" and item.ok)
+        for session, lifetime in session_lifetimes(history).items():
+            self._earliest[session] = lifetime.last()
+            self._gone[session] = min((item.end for item in lifetime.gone), default=FOREVER)
+            closes = (
+                item.end for item in lifetime.gone if item.kind == "session.close" and item.ok
+            )
             self._closed[session] = min(closes, default=FOREVER)
 
     def earliest(self, session: int | None) -> int:
@@ -33,4 +35,4 @@ class SessionEnds:
         return FOREVER if session is None else self._closed.get(session, FOREVER)
 
 
-session_ends = once(SessionEnds)
+session_ends = per_history(SessionEnds)

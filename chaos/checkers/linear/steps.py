@@ -9,7 +9,7 @@ from typing import Generic, Literal, TypeVar
 from chaos.history import FOREVER, Operation
 
 S = TypeVar("S", bound=Hashable)
-Word = Literal["linearizable", "not linearizable", "undecided"]
+Validity = Literal["linearizable", "not linearizable", "undecided"]
 
 
 @dataclass(slots=True, eq=False)
@@ -28,12 +28,12 @@ class Step(Generic[S]):
     """
 
     operation: Operation
-    may: Callable[[S], Sequence[S]]
+    transition: Callable[[S], Sequence[S]]
     optional: bool = False
     read: bool = False
     limit: int = FOREVER
-    leads: Callable[[S], bool] | None = None
-    alike: Hashable = None
+    reachable: Callable[[S], bool] | None = None
+    equivalence: Hashable = None
     until: int = FOREVER
 
     @property
@@ -59,13 +59,13 @@ class Model(Generic[S]):
     """
 
     initial: S
-    alone: Callable[[S], Iterable[tuple[int, S]]] = lambda state: ()
+    spontaneous: Callable[[S], Iterable[tuple[int, S]]] = lambda state: ()
     level: Callable[[S], int] = lambda state: 0
-    words: Callable[[S], str] = repr
+    describe: Callable[[S], str] = repr
 
 
 @dataclass(frozen=True)
-class Found(Generic[S]):
+class SearchResult(Generic[S]):
     """Result of a search.
 
     Args:
@@ -75,19 +75,19 @@ class Found(Generic[S]):
         visited: number of configurations visited.
     """
 
-    word: Word
+    validity: Validity
     at: Operation | None = None
     states: tuple[S, ...] = ()
     before: tuple[Operation, ...] = ()
     visited: int = 0
 
 
-def place_by_time(step: Step[S]) -> tuple[int, ...]:
+def position_by_time(step: Step[S]) -> tuple[int, ...]:
     """Return the sort key for real-time order."""
     return step.end, step.begin
 
 
-def place_by_revision(step: Step[S]) -> tuple[int, ...]:
+def position_by_revision(step: Step[S]) -> tuple[int, ...]:
     """Return the sort key for revision order; within a revision the write comes first."""
     revision = step.operation.revision
     assert revision is not None

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from chaos.nemesis.fault import CannotInject, Site
-from chaos.nemesis.faulty_nodes import FaultyFault, add_flags
+from chaos.nemesis.fault import CannotInject, FaultContext
+from chaos.nemesis.faulty_nodes import WrappedNodeFault, add_flags
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.recovery import recover
@@ -53,32 +53,32 @@ def synced_bytes(journal: Path) -> dict[Path, int]:
     return {file: end for file, end in ends.items() if end}
 
 
-class FlippedJournal(FaultyFault):
+class FlippedJournal(WrappedNodeFault):
     """A flipped bit in synced journal data: the node must refuse to start, then rejoin."""
 
     name = "flipped-journal"
-    about = "flip a bit in a stopped node's journal; it refuses to start, then rejoins"
-    takes = alone = True
-    spans = ((0.1, 0.5),)
+    description = "flip a bit in a stopped node's journal; it refuses to start, then rejoins"
+    disables_node = exclusive = True
+    durations = ((0.1, 0.5),)
 
     def start(self) -> None:
         node = self.choose(leader=0.3)
-        self.site.nodes.kill(node)
-        self.detail = self.damage(self.site.nodes.place(node).data)
-        self.site.nodes.start(node)
-        self.site.nodes.expect_end(node)
-        self.until_ended(" at byte ")
+        self.context.nodes.kill(node)
+        self.detail = self.damage(self.context.nodes.place(node).data)
+        self.context.nodes.start(node)
+        self.context.nodes.expect_exit(node)
+        self.wait_for_exit(" at byte ")
 
     def stop(self) -> None:
         """Rejoin the node without its data."""
         if not self.nodes:
             return  # never started
-        self.site.leader()
-        self.site.nodes.kill(self.node)
-        self.site.nodes.set_aside(self.node)
-        self.site.nodes.start(self.node)
-        joined = self.site.nodes.note_joined
-        self.site.wait(lambda: joined(self.node), f"{self.node} did not become a voter again")
+        self.context.leader()
+        self.context.nodes.kill(self.node)
+        self.context.nodes.wipe(self.node)
+        self.context.nodes.start(self.node)
+        joined = self.context.nodes.note_joined
+        self.context.wait(lambda: joined(self.node), f"{self.node} did not become a voter again")
 
     def damage(self, data: Path) -> str:
         """Flip a bit of the journal and describe its location. Raises CannotInject."""
@@ -95,13 +95,13 @@ class FlippedSnapshot(FlippedJournal):
     """A flipped bit in a snapshot: the node must refuse to start, then rejoin."""
 
     name = "flipped-snapshot"
-    about = "flip a bit in a stopped node's snapshot; it refuses to start, then rejoins"
+    description = "flip a bit in a stopped node's snapshot; it refuses to start, then rejoins"
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
+    def prepare(cls, context: FaultContext) -> None:
         """Configure frequent snapshots."""
-        super().prepare(site)
-        add_flags(site, raft_snapshot_bytes=SNAPSHOT_EVERY, raft_keep_entries=FEW_ENTRIES)
+        super().prepare(context)
+        add_flags(context, raft_snapshot_bytes=SNAPSHOT_EVERY, raft_keep_entries=FEW_ENTRIES)
 
     def damage(self, data: Path) -> str:
         """Flip a bit of the newest snapshot, or of the journal if there is none."""

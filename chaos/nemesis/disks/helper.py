@@ -17,7 +17,7 @@ from chaos.nemesis.fault import CannotInject
 from cluster.environment import ROOT
 from cluster.member import last_line
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """Seconds for the helper to respond or exit."""
 
 
@@ -43,7 +43,7 @@ class Helper:
                 # Ctrl-C must reach only the runner, which then closes stdin.
                 start_new_session=True,
             )
-        if self._heard() != "ready":
+        if self._read_line() != "ready":
             self.close()
             raise CannotInject(f"{folder} could not be mounted: {last_line(self._log)}")
 
@@ -54,15 +54,15 @@ class Helper:
             with contextlib.suppress(OSError):
                 stream.close()
         try:
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT
         while self.folder in mounting.mounts() and time.monotonic() < until:
             time.sleep(0.01)
 
-    def _heard(self) -> str:
+    def _read_line(self) -> str:
         assert self._process.stdout is not None
-        heard = select.select([self._process.stdout], [], [], PATIENCE)[0]
-        return self._process.stdout.readline().decode().strip() if heard else ""
+        readable = select.select([self._process.stdout], [], [], TIMEOUT)[0]
+        return self._process.stdout.readline().decode().strip() if readable else ""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 
-from chaos.nemesis.fault import Site
+from chaos.nemesis.fault import FaultContext
 from chaos.nemesis.faulty_control import JOURNAL
-from chaos.nemesis.faulty_nodes import FaultyFault, control_of
+from chaos.nemesis.faulty_nodes import WrappedNodeFault, control_of
 from chaos.nemesis.unsynced import UnsyncedChanges
 
 SYNC_TIMEOUT = 0.5
@@ -14,7 +14,7 @@ SYNC_TIMEOUT = 0.5
 TRACK = "--track-unsynced"
 
 
-class PowerCut(FaultyFault):
+class PowerCut(WrappedNodeFault):
     """Power cut of one node.
 
     The node is killed during a stalled sync, so it has data to lose that it must not have
@@ -22,32 +22,32 @@ class PowerCut(FaultyFault):
     """
 
     name = "power-cut"
-    about = "kill one node and drop its unsynced writes"
+    description = "kill one node and drop its unsynced writes"
     default = False
-    takes = True
-    spans = ((0.1, 1.0),)
+    disables_node = True
+    durations = ((0.1, 1.0),)
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
-        super().prepare(site)
-        for node, launch in site.nodes.launch.items():
+    def prepare(cls, context: FaultContext) -> None:
+        super().prepare(context)
+        for node, launch in context.nodes.launch.items():
             if launch.data is None and TRACK not in launch.program:
-                launch.program[-1:-1] = [TRACK, str(site.nodes.place(node).data)]
+                launch.program[-1:-1] = [TRACK, str(context.nodes.place(node).data)]
 
     def start(self) -> None:
-        tracked = self._tracked(self.site.nodes.ids)
+        tracked = self._tracked(self.context.nodes.ids)
         if self.choose(leader=0.5) not in tracked:
             self.nodes = (self.random.choice(tracked),)
         self._cut()
 
     def stop(self) -> None:
-        self.site.nodes.start(*self.nodes)
+        self.context.nodes.start(*self.nodes)
 
     def _tracked(self, nodes: tuple[str, ...]) -> list[str]:
-        return [node for node in nodes if self.site.nodes.launch[node].data is None]
+        return [node for node in nodes if self.context.nodes.launch[node].data is None]
 
     def _cut(self) -> None:
-        controls = {node: control_of(self.site, node) for node in self._tracked(self.nodes)}
+        controls = {node: control_of(self.context, node) for node in self._tracked(self.nodes)}
         deadline = time.monotonic() + SYNC_TIMEOUT
         for control in controls.values():
             control.stall_syncs(where=JOURNAL)
@@ -55,11 +55,11 @@ class PowerCut(FaultyFault):
         def stalled() -> bool:
             return time.monotonic() > deadline or all(each.hits for each in controls.values())
 
-        self.site.wait(stalled, "no sync was stalled")
-        self.at = self.site.nodes.kill(*self.nodes)
+        self.context.wait(stalled, "no sync was stalled")
+        self.at = self.context.nodes.kill(*self.nodes)
         details = []
         for node, control in controls.items():
-            lost = UnsyncedChanges(self.site.nodes.place(node).data).drop(self.random)
+            lost = UnsyncedChanges(self.context.nodes.place(node).data).drop(self.random)
             details.append(f"{node} lost {lost} pages or names")
             control.clear()
         self.detail = ", ".join(details)
@@ -69,9 +69,9 @@ class PowerCutAll(PowerCut):
     """Simultaneous power cut of all nodes, once the cluster has a leader."""
 
     name = "power-cut-all"
-    about = "kill all nodes at once and drop their unsynced writes"
+    description = "kill all nodes at once and drop their unsynced writes"
 
     def start(self) -> None:
         self.leader()
-        self.nodes = self.site.nodes.ids
+        self.nodes = self.context.nodes.ids
         self._cut()

@@ -3,39 +3,39 @@
 from __future__ import annotations
 
 from chaos.nemesis.faulty_control import JOURNAL
-from chaos.nemesis.faulty_nodes import FaultyFault
+from chaos.nemesis.faulty_nodes import WrappedNodeFault
 
 
-class ReadError(FaultyFault):
+class ReadError(WrappedNodeFault):
     """Read errors during startup: the node must not start with incomplete data."""
 
     name = "read-error"
-    about = "a node is killed and cannot read its journal at its first restart (EIO)"
-    takes = alone = ends = True
-    spans = ((0.1, 0.5),)
+    description = "a node is killed and cannot read its journal at its first restart (EIO)"
+    disables_node = exclusive = fatal = True
+    durations = ((0.1, 0.5),)
 
     def start(self) -> None:
         node = self.choose(leader=0.3)
-        self.site.nodes.kill(node)
+        self.context.nodes.kill(node)
         self.control.fail_reads(where=JOURNAL)
-        self.site.nodes.start(node)
-        self.site.nodes.expect_end(node)
-        self.until_ended("cannot go on")
+        self.context.nodes.start(node)
+        self.context.nodes.expect_exit(node)
+        self.wait_for_exit("cannot go on")
 
 
-class FlippedRead(FaultyFault):
+class FlippedRead(WrappedNodeFault):
     """A flipped bit in data read during startup, which the node must detect. Files stay intact."""
 
     name = "flipped-read"
-    about = "a node is killed and reads a flipped bit of its journal at the start"
-    takes = alone = ends = True
-    spans = ((0.1, 0.5),)
+    description = "a node is killed and reads a flipped bit of its journal at the start"
+    disables_node = exclusive = fatal = True
+    durations = ((0.1, 0.5),)
 
     def start(self) -> None:
         node = self.choose(leader=0.3)
-        self.site.nodes.kill(node)
+        self.context.nodes.kill(node)
         # Hit the header, which every file has in its first bytes.
         self.control.flip_reads(self.random.randrange(64 * 8), where=JOURNAL)
-        self.site.nodes.start(node)
-        self.site.nodes.expect_end(node)
-        self.until_ended(" at byte ")
+        self.context.nodes.start(node)
+        self.context.nodes.expect_exit(node)
+        self.wait_for_exit(" at byte ")

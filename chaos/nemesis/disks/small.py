@@ -16,7 +16,7 @@ from chaos.nemesis.disks import mounting
 from chaos.nemesis.disks.damage import FEW_ENTRIES, SNAPSHOT_EVERY
 from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.disks.syncs import SEGMENT
-from chaos.nemesis.fault import Fault, Site
+from chaos.nemesis.fault import Fault, FaultContext
 from chaos.nemesis.faulty_nodes import add_flags, other_program
 
 SIZE = 64 << 20
@@ -40,22 +40,22 @@ class FullTmpfs(Fault):
     """A ballast file that fills the small tmpfs holding the last node's data."""
 
     name = "full-tmpfs"
-    about = "the last node's file system, a small tmpfs, is temporarily full"
+    description = "the last node's file system, a small tmpfs, is temporarily full"
     needs = "root"
-    takes = True
-    spans = ((1.0, 2.5), (2.5, 6.0))
+    disables_node = True
+    durations = ((1.0, 2.5), (2.5, 6.0))
 
     @classmethod
-    def missing(cls) -> str | None:
-        return other_program() or super().missing()
+    def unsupported_reason(cls) -> str | None:
+        return other_program() or super().unsupported_reason()
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
+    def prepare(cls, context: FaultContext) -> None:
         """Mount the tmpfs and place the last node's data on it."""
-        node = site.nodes.ids[-1]
-        folder = site.folder / "tmpfs"
+        node = context.nodes.ids[-1]
+        folder = context.folder / "tmpfs"
         add_flags(
-            site,
+            context,
             raft_segment_bytes=SEGMENT,
             raft_snapshot_bytes=SNAPSHOT_EVERY,
             raft_keep_entries=FEW_ENTRIES,
@@ -63,24 +63,24 @@ class FullTmpfs(Fault):
         _helpers[folder] = Helper("chaos.nemesis.disks.small", folder, str(SIZE))
         data = folder / node
         data.mkdir(mode=0o700)
-        site.nodes.launch[node].data = data
+        context.nodes.launch[node].data = data
 
     @classmethod
-    def clear(cls, site: Site) -> None:
+    def clear(cls, context: FaultContext) -> None:
         """Save the data and unmount the tmpfs."""
-        folder = site.folder / "tmpfs"
+        folder = context.folder / "tmpfs"
         helper = _helpers.pop(folder, None)
         if helper is not None:
             (folder / "ballast").unlink(missing_ok=True)
-            save(folder, site.folder / "data-of-tmpfs")
+            save(folder, context.folder / "data-of-tmpfs")
             helper.close()
 
     def start(self) -> None:
-        self.nodes = (self.site.nodes.ids[-1],)
-        self.detail = f"{fill(self.site.folder / 'tmpfs' / 'ballast') >> 20} MiB of ballast"
+        self.nodes = (self.context.nodes.ids[-1],)
+        self.detail = f"{fill(self.context.folder / 'tmpfs' / 'ballast') >> 20} MiB of ballast"
 
     def stop(self) -> None:
-        (self.site.folder / "tmpfs" / "ballast").unlink(missing_ok=True)
+        (self.context.folder / "tmpfs" / "ballast").unlink(missing_ok=True)
 
 
 def save(folder: Path, to: Path) -> None:

@@ -5,9 +5,9 @@ A node reads its data at startup, so read faults restart it.
 
 from __future__ import annotations
 
-from chaos.nemesis.fault import Site
+from chaos.nemesis.fault import FaultContext
 from chaos.nemesis.faulty_control import JOURNAL
-from chaos.nemesis.faulty_nodes import FaultyFault, add_flags
+from chaos.nemesis.faulty_nodes import WrappedNodeFault, add_flags
 
 SEGMENT = 64 << 10
 """Size of a journal file in bytes, small enough to run into a full disk quickly."""
@@ -15,26 +15,26 @@ SLOW = (0.005, 0.15)
 """Range of the added sync latency in seconds."""
 
 
-class FailedSync(FaultyFault):
+class FailedSync(WrappedNodeFault):
     """One failed sync. The disk's content is then unknown, so the node must exit with a reason."""
 
     name = "failed-sync"
-    about = "a sync of one node's journal fails; the node exits and is restarted"
-    takes = alone = ends = True
-    spans = ((0.1, 1.0),)
+    description = "a sync of one node's journal fails; the node exits and is restarted"
+    disables_node = exclusive = fatal = True
+    durations = ((0.1, 1.0),)
 
     def start(self) -> None:
-        self.site.nodes.expect_end(self.choose(leader=0.5))
+        self.context.nodes.expect_exit(self.choose(leader=0.5))
         self.control.fail_syncs(times=1, where=JOURNAL)
-        self.until_ended("the journal cannot be synced", "a journal file cannot be made")
+        self.wait_for_exit("the journal cannot be synced", "a journal file cannot be made")
 
 
-class SlowSync(FaultyFault):
+class SlowSync(WrappedNodeFault):
     """Added latency for every sync of one node."""
 
     name = "slow-sync"
-    about = "syncs of one node take 5 to 150 ms longer"
-    spans = ((0.5, 2.0), (2.0, 6.0))
+    description = "syncs of one node take 5 to 150 ms longer"
+    durations = ((0.5, 2.0), (2.0, 6.0))
 
     def start(self) -> None:
         self.choose(leader=0.6)
@@ -43,33 +43,33 @@ class SlowSync(FaultyFault):
         self.detail = f"{seconds * 1000:.0f} ms"
 
 
-class StalledSync(FaultyFault):
+class StalledSync(WrappedNodeFault):
     """Hanging syncs: the node must neither acknowledge entries nor count its own copy."""
 
     name = "stalled-disk"
-    about = "syncs of one node hang until the fault ends"
-    takes = True
-    spans = ((0.3, 1.5), (1.5, 6.0))
+    description = "syncs of one node hang until the fault ends"
+    disables_node = True
+    durations = ((0.3, 1.5), (1.5, 6.0))
 
     def start(self) -> None:
         self.choose(leader=0.6)
         self.control.stall_syncs()
 
 
-class FullDisk(FaultyFault):
+class FullDisk(WrappedNodeFault):
     """A full disk: a leader hands over, a follower stops acknowledging, and both recover."""
 
     name = "full-disk"
-    about = "files of one node temporarily cannot grow (ENOSPC)"
-    takes = True
-    spans = ((1.0, 2.5), (2.5, 6.0))
+    description = "files of one node temporarily cannot grow (ENOSPC)"
+    disables_node = True
+    durations = ((1.0, 2.5), (2.5, 6.0))
 
     @classmethod
-    def prepare(cls, site: Site) -> None:
+    def prepare(cls, context: FaultContext) -> None:
         """Configure small journal files, so that nodes allocate space often."""
-        super().prepare(site)
-        add_flags(site, raft_segment_bytes=SEGMENT)
+        super().prepare(context)
+        add_flags(context, raft_segment_bytes=SEGMENT)
 
     def start(self) -> None:
         self.choose(leader=0.6)
-        self.control.limit_room(0)
+        self.control.limit_space(0)
