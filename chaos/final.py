@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 
 from chaos.nemesis.members import Members
-from chaos.workloads import everything
-from chaos.workloads.agent import Agent, drive
+from chaos.workloads.driver import final_reads as everything
+from chaos.workloads.driver.agent import Agent, drive
 
 QUIET = 0.5
 """Seconds without a new revision after which the cluster counts as idle."""

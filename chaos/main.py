@@ -86,7 +86,7 @@ def _mutate(commands: Any) -> None:
 
 
 def _judge(commands: Any) -> None:
-    from chaos import judging
+    from chaos import judge_command as judging
 
     judging.register(commands)
 

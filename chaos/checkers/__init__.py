@@ -17,26 +17,23 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from chaos.checkers import (
-    counters,
-    coverage,
+from chaos.checkers import counters, coverage, linear, recovery
+from chaos.checkers import idempotency as keyed
+from chaos.checkers import revisions as reads
+from chaos.checkers.recovery import Recovery, Window, windows
+from chaos.checkers.resources import (
     elections,
     guards,
     handoff,
-    keyed,
-    late,
-    linear,
     locks,
     queues,
-    reads,
-    recovery,
     rings,
     sessions,
-    sharing,
     transactions,
     watches,
 )
-from chaos.checkers.recovery import Recovery, Window, windows
+from chaos.checkers.resources import expiry as late
+from chaos.checkers.resources import shared_locks as sharing
 from chaos.checkers.violation import Undecided, Violation
 from chaos.history import History, Outcome
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 
-from chaos.checkers.facts import may_have_held
+from chaos.checkers.common.responses import may_have_held
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 

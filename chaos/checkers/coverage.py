@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from chaos.checkers.facts import is_write
+from chaos.checkers.common.responses import is_write
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History
 from raftcoord.errors import ERRORS

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checkers.clocks import CLOCKS_HONEST, is_leap
+from chaos.checkers.common.clocks import CLOCKS_HONEST, is_leap
 from chaos.checkers.recovery import windows
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from chaos.checkers.facts import is_write
+from chaos.checkers.common.responses import is_write
 from chaos.checkers.violation import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 

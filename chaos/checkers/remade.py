@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checkers.facts import version_of
+from chaos.checkers.common.responses import version_of
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 

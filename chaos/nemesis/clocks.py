@@ -1,7 +1,7 @@
 """Clock faults.
 
 A node uses only its monotonic clock for decisions, never the wall clock. The checkers allow 1% of
-drift (`chaos.checkers.clocks`). A forward jump, as after a suspend, must not make a follower
+drift (`chaos.checkers.common.clocks`). A forward jump, as after a suspend, must not make a follower
 leader.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 
-from chaos.nemesis.faulty_nodes import WrappedNodeFault, control_of
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault, control_of
 
 RATE = (0.004, 0.008)
 """Range of the drift; below the checkers' limit to leave a margin for rounding."""
@@ -50,7 +50,7 @@ class ClockJump(WrappedNodeFault):
     """A forward jump of one node's monotonic clock.
 
     A follower must not start an election. On a leader, cluster time gains at most half a second
-    (`raftcoord.consensus.rules.clock`), which the checkers allow for (`chaos.checkers.clocks`).
+    (`raftcoord.consensus.rules.clock`), which the checkers allow for (`chaos.checkers.common.clocks`).
     """
 
     name = "clock-jump"

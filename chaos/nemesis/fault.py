@@ -4,7 +4,7 @@
 `context.sleep`, so that the runner keeps monitoring clients and nodes. All randomness derives from
 `pick`, a number in the schedule step.
 
-`chaos.nemesis.table` lists all faults.
+`chaos.nemesis.registry` lists all faults.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
 
-from chaos.nemesis.relay import Rule
+from chaos.nemesis.network.relay import Rule
 
 if TYPE_CHECKING:
     from chaos.nemesis.members import Members

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from chaos.doors import PLAINTEXT, ConnectOptions
+from chaos.connect import PLAINTEXT, ConnectOptions
 
 
 @dataclass(frozen=True)

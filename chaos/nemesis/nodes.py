@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from chaos.doors import PLAINTEXT, ConnectOptions
+from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.nemesis.members import Members
 from cluster.environment import ROOT
 from cluster.folder import DataFolder

@@ -8,7 +8,7 @@ from pathlib import Path
 from chaos.checkers import Verdict
 from chaos.checkers.recovery import Window, windows
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import document, escaped, number, resource, seconds, tag
+from chaos.report.markup import document, escaped, number, resource, seconds, tag
 from chaos.report.series import Series, measure
 from chaos.report.spans import Span, spans
 from chaos.report.tables import counts_table, parameter_list, table, windows_table

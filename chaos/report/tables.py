@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from chaos.history import OUTCOMES, Outcome
-from chaos.report.paper import escaped, number, seconds, tag
+from chaos.report.markup import escaped, number, seconds, tag
 from chaos.report.spans import category_of
 from chaos.report.windows import Summary
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import data, escaped, seconds, short, tag
+from chaos.report.markup import data, escaped, seconds, short, tag
 from chaos.report.series import Series
 from chaos.report.spans import Span, lanes, levels
 

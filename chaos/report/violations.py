@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from chaos.checkers import Verdict, Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
-from chaos.report.paper import escaped, tag
+from chaos.report.markup import escaped, tag
 from chaos.report.piece import excerpt, time_of
 from chaos.report.spans import category_of
 from chaos.report.tables import table

@@ -16,17 +16,18 @@ from pathlib import Path
 from typing import Any
 
 from chaos import history
-from chaos.doors import PLAINTEXT, ConnectOptions
+from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.inputs import reading
-from chaos.judging import exit_code, verdict
-from chaos.nemesis import schedule, wires
+from chaos.judge_command import exit_code, verdict
+from chaos.nemesis import schedule
 from chaos.nemesis.fault import Fault
+from chaos.nemesis.network import namespaces as wires
+from chaos.nemesis.registry import FAULTS, default_faults, parse_kinds
 from chaos.nemesis.schedule import Step
-from chaos.nemesis.table import FAULTS, default_faults, parse_kinds
 from chaos.report import page
 from chaos.report.live import Live
-from chaos.running.foreign import ExternalCluster, address_of, injected
-from chaos.running.own import LocalCluster
+from chaos.running.external_cluster import ExternalCluster, address_of, injected
+from chaos.running.local_cluster import LocalCluster
 from chaos.running.run import Run
 from chaos.running.settings import CannotRun, Settings
 from chaos.workloads import DEFAULT_WORKLOADS, workload

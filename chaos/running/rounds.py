@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from chaos import history
-from chaos.clients import Clients
 from chaos.history import Fault as Note
 from chaos.nemesis.fault import Fault, FaultContext, NotReached
 from chaos.nemesis.schedule import Step
-from chaos.running.watch import Monitor
+from chaos.running.clients import Clients
+from chaos.running.monitor import Monitor
 
 
 @dataclass

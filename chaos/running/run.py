@@ -20,24 +20,24 @@ from types import FrameType
 
 from chaos import history
 from chaos.checkers.counters import FRESH
-from chaos.checkers.reads import FINAL
-from chaos.clients import ClientDied, Clients
+from chaos.checkers.revisions import FINAL
 from chaos.final import read_everything, wait_until_idle
 from chaos.history import FORMAT, Header, Line, Writer
 from chaos.nemesis import schedule
 from chaos.nemesis.fault import CannotInject, Fault, FaultContext, NotReached
-from chaos.nemesis.links import LinksFailed
+from chaos.nemesis.network.links import LinksFailed
 from chaos.nemesis.schedule import Step
 from chaos.report.live import Live
-from chaos.running.foreign import ExternalCluster
+from chaos.running.client_process import Plan
+from chaos.running.clients import ClientDied, Clients
+from chaos.running.external_cluster import ExternalCluster
+from chaos.running.local_cluster import LocalCluster
+from chaos.running.monitor import Monitor
 from chaos.running.ours import filter_own_objects
-from chaos.running.own import LocalCluster
 from chaos.running.rounds import Rounds
 from chaos.running.settings import CannotRun, RunResult, Settings
-from chaos.running.watch import Monitor
-from chaos.workloads.agent import Agent
+from chaos.workloads.driver.agent import Agent
 from chaos.workloads.native import Native
-from chaos.workloads.process import Plan
 
 START_TIMEOUT = 60.0
 """Seconds for a new cluster to come up."""

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from chaos.doors import PLAINTEXT, ConnectOptions
+from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
 from chaos.workloads import DEFAULT_WORKLOADS
@@ -30,8 +30,8 @@ class Settings:
         program: command that runs a node, without `serve --config …`.
         patience: seconds within which a write must succeed and all nodes must be ready again.
         secure: use TLS between all processes and require credentials.
-        namespaces: cut links in the kernel (`chaos.nemesis.wires`) instead of a proxy.
-        name_prefix: see `chaos.workloads.caller.Caller`.
+        namespaces: cut links in the kernel (`chaos.nemesis.network.namespaces`) instead of a proxy.
+        name_prefix: see `chaos.workloads.driver.caller.Caller`.
         addresses: "host:port" of each node of an external cluster.
         connect: connection options for the external cluster.
     """

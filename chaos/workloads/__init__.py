@@ -11,7 +11,7 @@ import importlib
 from chaos.workloads.elections import Elections
 from chaos.workloads.guarded import Guarded
 from chaos.workloads.handoff import Handoff
-from chaos.workloads.keyed import IdempotencyKeys
+from chaos.workloads.idempotency import IdempotencyKeys
 from chaos.workloads.leaving import Disconnects
 from chaos.workloads.library import Library
 from chaos.workloads.locks import Locks
@@ -24,7 +24,7 @@ from chaos.workloads.sharing import Sharing
 from chaos.workloads.simple import Simple
 from chaos.workloads.told import Callbacks
 from chaos.workloads.transactions import Transactions
-from chaos.workloads.watching import Watching
+from chaos.workloads.watches import Watching
 from chaos.workloads.workload import Workload
 
 WORKLOADS: dict[str, type[Workload]] = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 LOCKS = ("guard/1", "guard/2")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from chaos.history import Operation
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 NAMES = ("lock/1", "lock/2", "lock/3")

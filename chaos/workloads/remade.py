@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.history import Operation
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 RINGS = ("brief/1", "brief/2")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 RINGS = ("ring/1", "ring/2")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 NAMES = ("held/1", "held/2", "held/3", "held/4")

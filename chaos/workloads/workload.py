@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import ClassVar
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 
 
 class Workload(ABC):

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from chaos.history import FORMAT, Header, Writer
-from chaos.workloads.agent import Agent, drive
+from chaos.workloads.driver.agent import Agent, drive
 
 
 def test_a_coroutine_that_waits_for_something_else_is_refused() -> None:

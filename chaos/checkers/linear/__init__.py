@@ -16,10 +16,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TypeVar
 
-from chaos.checkers.linear import deals, locks, rings, transactions
+from chaos.checkers.common.cluster_time import fault_free_time
+from chaos.checkers.linear import locks, rings, transactions
+from chaos.checkers.linear import simple as deals
 from chaos.checkers.linear.search import find_order
 from chaos.checkers.linear.steps import Model, SearchResult, Step
-from chaos.checkers.passing import fault_free_time
 from chaos.checkers.violation import Undecided, Violation, evidence
 from chaos.history import History
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from chaos.checkers.clocks import Clocks
-from chaos.checkers.facts import SIMPLE_OWNER, Holder
+from chaos.checkers.common.clocks import Clocks
+from chaos.checkers.common.responses import SIMPLE_OWNER, Holder
 from chaos.checkers.linear.steps import Model
 
 SIMPLE = SIMPLE_OWNER + "\0"

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from chaos.checkers.clocks import clocks_of
-from chaos.checkers.facts import (
+from chaos.checkers.common.clocks import clocks_of
+from chaos.checkers.common.responses import (
     Holder,
     check_result,
     lock_states,

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from chaos.checkers.facts import ring_members, session_of, version_of
+from chaos.checkers.common.responses import ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
 from chaos.checkers.linear.sessions import SessionEnds, session_ends
 from chaos.checkers.linear.steps import Model, Step
@@ -175,7 +175,7 @@ def _remade(history: History) -> frozenset[str]:
     """Return the rings that were explicitly created or deleted, which the model does not cover.
 
     It also misses rings created after a deletion, which do not start at version 1.
-    `chaos.checkers.rings` checks both.
+    `chaos.checkers.resources.rings` checks both.
     """
     named = history.of("ring.put", "ring.delete")
     return frozenset(str(item.arguments["ring"]) for item in named if item.may_have_run)

@@ -35,7 +35,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable
 from typing import Generic, Literal
 
-from chaos.checkers.linear.kept import NONE, Ahead, Configurations, Trail
+from chaos.checkers.linear.configurations import NONE, Ahead, Configurations, Trail
 from chaos.checkers.linear.steps import (
     Model,
     S,

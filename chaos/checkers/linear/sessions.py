@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chaos.checkers.once import per_history
-from chaos.checkers.sessions import session_lifetimes
+from chaos.checkers.common.cache import per_history
+from chaos.checkers.resources.sessions import session_lifetimes
 from chaos.history import FOREVER, History
 
 

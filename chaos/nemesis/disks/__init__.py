@@ -8,11 +8,11 @@
 
 from __future__ import annotations
 
-from chaos.nemesis.disks.damage import FlippedJournal, FlippedSnapshot
+from chaos.nemesis.disks.corruption import FlippedJournal, FlippedSnapshot
+from chaos.nemesis.disks.io import FailedSync, FullDisk, SlowSync, StalledSync
 from chaos.nemesis.disks.power import PowerCut, PowerCutAll
 from chaos.nemesis.disks.reads import FlippedRead, ReadError
-from chaos.nemesis.disks.small import FullTmpfs
-from chaos.nemesis.disks.syncs import FailedSync, FullDisk, SlowSync, StalledSync
+from chaos.nemesis.disks.tmpfs import FullTmpfs
 from chaos.nemesis.fault import Fault
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 
 from chaos.nemesis.fault import FaultContext
-from chaos.nemesis.faulty_control import JOURNAL
-from chaos.nemesis.faulty_nodes import WrappedNodeFault, control_of
-from chaos.nemesis.unsynced import UnsyncedChanges
+from chaos.nemesis.faulty.control import JOURNAL
+from chaos.nemesis.faulty.unsynced import UnsyncedChanges
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault, control_of
 
 SYNC_TIMEOUT = 0.5
 """Seconds within which a node under load starts a sync."""

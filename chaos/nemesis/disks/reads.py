@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chaos.nemesis.faulty_control import JOURNAL
-from chaos.nemesis.faulty_nodes import WrappedNodeFault
+from chaos.nemesis.faulty.control import JOURNAL
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault
 
 
 class ReadError(WrappedNodeFault):

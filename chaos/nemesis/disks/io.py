@@ -1,0 +1,75 @@
+"""I/O faults: failing or slow syncs, full disks, and failing or corrupt reads.
+
+A node reads its data at startup, so read faults restart it.
+"""
+
+from __future__ import annotations
+
+from chaos.nemesis.fault import FaultContext
+from chaos.nemesis.faulty.control import JOURNAL
+from chaos.nemesis.faulty.wrapping import WrappedNodeFault, add_flags
+
+SEGMENT = 64 << 10
+"""Size of a journal file in bytes, small enough to run into a full disk quickly."""
+SLOW = (0.005, 0.15)
+"""Range of the added sync latency in seconds."""
+
+
+class FailedSync(WrappedNodeFault):
+    """One failed sync. The disk's content is then unknown, so the node must exit with a reason."""
+
+    name = "failed-sync"
+    description = "a sync of one node's journal fails; the node exits and is restarted"
+    disables_node = exclusive = fatal = True
+    durations = ((0.1, 1.0),)
+
+    def start(self) -> None:
+        self.context.nodes.expect_exit(self.choose(leader=0.5))
+        self.control.fail_syncs(times=1, where=JOURNAL)
+        self.wait_for_exit("the journal cannot be synced", "a journal file cannot be made")
+
+
+class SlowSync(WrappedNodeFault):
+    """Added latency for every sync of one node."""
+
+    name = "slow-sync"
+    description = "syncs of one node take 5 to 150 ms longer"
+    durations = ((0.5, 2.0), (2.0, 6.0))
+
+    def start(self) -> None:
+        self.choose(leader=0.6)
+        seconds = self.random.uniform(*SLOW)
+        self.control.slow_syncs(seconds)
+        self.detail = f"{seconds * 1000:.0f} ms"
+
+
+class StalledSync(WrappedNodeFault):
+    """Hanging syncs: the node must neither acknowledge entries nor count its own copy."""
+
+    name = "stalled-disk"
+    description = "syncs of one node hang until the fault ends"
+    disables_node = True
+    durations = ((0.3, 1.5), (1.5, 6.0))
+
+    def start(self) -> None:
+        self.choose(leader=0.6)
+        self.control.stall_syncs()
+
+
+class FullDisk(WrappedNodeFault):
+    """A full disk: a leader hands over, a follower stops acknowledging, and both recover."""
+
+    name = "full-disk"
+    description = "files of one node temporarily cannot grow (ENOSPC)"
+    disables_node = True
+    durations = ((1.0, 2.5), (2.5, 6.0))
+
+    @classmethod
+    def prepare(cls, context: FaultContext) -> None:
+        """Configure small journal files, so that nodes allocate space often."""
+        super().prepare(context)
+        add_flags(context, raft_segment_bytes=SEGMENT)
+
+    def start(self) -> None:
+        self.choose(leader=0.6)
+        self.control.limit_space(0)

@@ -1,0 +1,122 @@
+"""Support for testing a cluster that the run did not start.
+
+The run never touches its processes. Only the user's `--inject` command injects node faults.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Iterable
+from typing import ClassVar
+from urllib.parse import urlsplit
+
+from chaos.connect import ConnectOptions
+from chaos.nemesis.fault import CannotInject, Fault
+from chaos.nemesis.members import Members, status_of
+from chaos.running.settings import CannotRun
+
+COMMAND_TIMEOUT = 120.0
+"""Seconds that the user's command may take."""
+
+
+class ExternalCluster:
+    """An already running cluster. Raises CannotRun if a node does not respond.
+
+    Args:
+        addresses: "host:port" of each node.
+        connect: connection options.
+    """
+
+    fresh = False
+    nodes = None
+    links = None
+
+    def __init__(self, addresses: Iterable[str], connect: ConnectOptions) -> None:
+        found: dict[str, str] = {}
+        for address in addresses:
+            status = status_of(address, 5.0, connect)
+            node = status.get("node")
+            if not isinstance(node, str):
+                raise CannotRun(f"{address} does not respond as a raftcoord node")
+            if node in found:
+                raise CannotRun(f"{address} and {found[node]} are the same node, {node}")
+            found[node] = address
+        self.connect = connect
+        self.members = Members(found, connect)
+        self.ports: dict[str, int | str] = dict(found)
+        self.shown = ", ".join(f"{node} at {address}" for node, address in found.items())
+
+    def start(self) -> None:
+        """Do nothing: the cluster is already running."""
+
+    def require_credentials(self) -> None:
+        """Do nothing: the operator controls authentication."""
+
+    def ended(self) -> str | None:
+        """Return None: the processes are not monitored."""
+        return None
+
+    def stop(self, timeout: float = 0.0) -> None:
+        """Leave the cluster running."""
+
+    def kill_now(self) -> None:
+        """Leave the cluster running."""
+
+
+class Injected(Fault):
+    """A user-defined fault: runs `COMMAND start NAME` and later `COMMAND stop NAME`."""
+
+    description = "the command given with --inject"
+    durations = ((1.0, 3.0), (3.0, 8.0))
+    external = True
+    command: ClassVar[tuple[str, ...]] = ()
+
+    def start(self) -> None:
+        self._call("start")
+
+    def stop(self) -> None:
+        self._call("stop")
+
+    def abort(self) -> None:
+        """Undo the fault, which would otherwise outlast the run."""
+        with contextlib.suppress(CannotInject):
+            self.stop()
+
+    def _call(self, word: str) -> None:
+        command = [*self.command, word, self.name]
+        try:
+            ended = subprocess.run(
+                command, stdin=subprocess.DEVNULL, timeout=COMMAND_TIMEOUT, check=False
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise CannotInject(f"{' '.join(command)}: {error}") from error
+        if ended.returncode != 0:
+            raise CannotInject(f"{' '.join(command)} ended with {ended.returncode}")
+
+
+def injected(name: str, command: Iterable[str]) -> type[Fault]:
+    """Create a user-defined fault. Raises ValueError for an invalid name."""
+    if not name.replace("-", "").isalnum() or not name.isascii():
+        raise ValueError(f"{name!r} is not a valid fault name; use letters, digits and dashes")
+    return type("Injected", (Injected,), {"name": name, "command": tuple(command)})
+
+
+def address_of(url: str) -> tuple[str, bool]:
+    """Return a URL's "host:port" and whether it uses HTTPS. Raises ValueError if invalid."""
+    parts = urlsplit(url if "//" in url else f"http://{url}")
+    try:
+        port = parts.port
+    except ValueError:
+        port = None
+    if (
+        parts.scheme not in ("http", "https")
+        or not parts.hostname
+        or parts.path.strip("/")
+        or port is None
+    ):
+        raise ValueError(
+            f"{url!r} is not a node address; use http://host:port or https://host:port"
+        )
+    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+    return f"{host}:{port}", parts.scheme == "https"

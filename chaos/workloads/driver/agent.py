@@ -1,0 +1,117 @@
+"""The `Caller` for real runs: one thread with real connections."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Coroutine, Mapping
+from contextlib import suppress
+from random import Random
+from typing import Any, TypeVar
+
+from chaos.connect import PLAINTEXT, ConnectOptions
+from chaos.history import Invoke, Result, Writer
+from chaos.workloads.driver.caller import REQUEST_TIMEOUT, Caller, LibraryLock
+from chaos.workloads.driver.connections import Connections
+from chaos.workloads.driver.requests import Request
+from chaos.workloads.driver.responses import ObservedResult
+from raftcoord.client import Client, Grant
+from raftcoord.errors import RaftcoordError
+
+_T = TypeVar("_T")
+
+
+def drive(coroutine: Coroutine[Any, Any, _T]) -> _T:
+    """Run a workload coroutine in this thread and return its result.
+
+    An agent blocks instead of suspending. Raises RuntimeError if the coroutine suspends, which
+    means that it awaited something other than its agent.
+    """
+    try:
+        coroutine.send(None)
+    except StopIteration as ended:
+        return ended.value  # type: ignore[no-any-return]
+    coroutine.close()
+    raise RuntimeError("a workload may only wait with `await self.agent.ask(…)` and `.pause(…)`")
+
+
+class Agent(Caller):
+    """A blocking caller with its own connections.
+
+    Args:
+        ports: each node's local port or "host:port".
+        pause: minimum seconds between invocations.
+        connect: connection options.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        ports: Mapping[str, int | str],
+        writer: Writer,
+        random: Random,
+        pause: float = 0.0,
+        connect: ConnectOptions = PLAINTEXT,
+    ) -> None:
+        super().__init__(name, ports, random)
+        self.stopping = threading.Event()
+        self._connections = Connections(ports, connect)
+        self._connect = connect
+        self._ports = tuple(ports.values())
+        self._client: Client | None = None
+        self._writer = writer
+        self._pause = pause
+        self._next = 0.0
+
+    async def pause(self, seconds: float) -> None:
+        self.stopping.wait(seconds)
+
+    async def library_lock(self, name: str, *, ttl: float, wait: float) -> LibraryLock | None:
+        if self._client is None:
+            hosts = [node if isinstance(node, str) else f"127.0.0.1:{node}" for node in self._ports]
+            connect = self._connect
+            self._client = Client(
+                [connect.url(host) for host in hosts],
+                patience=REQUEST_TIMEOUT,
+                ca=connect.ca or None,
+                credential=connect.credential or None,
+            )
+        try:
+            return _LibraryLock(
+                self._client.lock(self.name_prefix + name, ttl=ttl, wait=wait).acquire()
+            )
+        except RaftcoordError:
+            return None
+
+    def close(self) -> None:
+        self._connections.close()
+        if self._client is not None:
+            self._client.close()
+
+    def _now(self) -> int:
+        return time.monotonic_ns()
+
+    def _write(self, line: Invoke | Result) -> None:
+        self._writer.write(line)
+
+    async def _keep_pace(self) -> None:
+        now = time.monotonic()
+        if now < self._next:
+            self.stopping.wait(self._next - now)
+        self._next = max(now, self._next) + self._pause
+
+    async def _exchange(self, node: str, request: Request, timeout: float) -> ObservedResult:
+        return self._connections.ask(node, request, timeout)
+
+
+class _LibraryLock:
+    """Adapter from the blocking client's `Grant` to `LibraryLock`."""
+
+    def __init__(self, grant: Grant) -> None:
+        self._grant = grant
+        self.token = grant.token
+        self.remaining = grant.remaining
+
+    async def release(self) -> None:
+        with suppress(RaftcoordError):
+            self._grant.release()
