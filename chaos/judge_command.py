@@ -28,10 +28,10 @@ MALFORMED = (
 
 def register(commands: Any) -> None:
     """Add the command to the sub-parsers of an argument parser."""
-    judge = commands.add_parser("judge", help="check saved histories, merged into one")
-    judge.add_argument("file", type=Path, nargs="+")
-    judge.add_argument("--report", type=Path, help="also write the report as an HTML page")
-    judge.set_defaults(go=_judge)
+    parser = commands.add_parser("judge", help="check saved histories, merged into one")
+    parser.add_argument("file", type=Path, nargs="+")
+    parser.add_argument("--report", type=Path, help="also write the report as an HTML page")
+    parser.set_defaults(go=_judge)
 
 
 def verdict(found: History, files: Sequence[Path]) -> Verdict:
@@ -69,17 +69,17 @@ def _judge(options: argparse.Namespace) -> int:
 
 def _locate_error(found: History, files: Sequence[Path], error: Exception) -> Unreadable:
     """Locate the malformed operation: the end of the shortest prefix that crashes a checker."""
-    for name, judge in checkers.CHECKERS.items():
-        if _crash(judge, found) is None:
+    for name, checker in checkers.CHECKERS.items():
+        if _crash(checker, found) is None:
             continue
         low, high = -1, len(found.operations)  # the first `high` operations crash it
         while high - low > 1:
             middle = (low + high) // 2
-            if _crash(judge, _prefix(found, middle)) is None:
+            if _crash(checker, _prefix(found, middle)) is None:
                 low = middle
             else:
                 high = middle
-        why = _crash(judge, _prefix(found, high)) or error
+        why = _crash(checker, _prefix(found, high)) or error
         result = f"the {name} checker cannot interpret it ({type(why).__name__}: {why})"
         if high == 0:
             return Unreadable(str(files[0]), 1, result)
@@ -94,10 +94,10 @@ def _prefix(found: History, operations: int) -> History:
     return replace(found, operations=found.operations[:operations])
 
 
-def _crash(judge: Checker, found: History) -> Exception | None:
+def _crash(checker: Checker, found: History) -> Exception | None:
     """Return the exception that the checker raises, if any."""
     try:
-        for _ in judge(found):
+        for _ in checker(found):
             continue
     except MALFORMED as error:
         return error

@@ -86,9 +86,9 @@ def _mutate(commands: Any) -> None:
 
 
 def _judge(commands: Any) -> None:
-    from chaos import judge_command as judging
+    from chaos import judge_command
 
-    judging.register(commands)
+    judge_command.register(commands)
 
 
 REGISTERS: dict[str, Callable[[Any], None]] = {

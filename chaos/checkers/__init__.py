@@ -17,23 +17,21 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from chaos.checkers import counters, coverage, linear, recovery
-from chaos.checkers import idempotency as keyed
-from chaos.checkers import revisions as reads
+from chaos.checkers import counters, coverage, idempotency, linear, recovery, revisions
 from chaos.checkers.recovery import Recovery, Window, windows
 from chaos.checkers.resources import (
     elections,
+    expiry,
     guards,
     handoff,
     locks,
     queues,
     rings,
     sessions,
+    shared_locks,
     transactions,
     watches,
 )
-from chaos.checkers.resources import expiry as late
-from chaos.checkers.resources import shared_locks as sharing
 from chaos.checkers.violation import Undecided, Violation
 from chaos.history import History, Outcome
 
@@ -47,16 +45,16 @@ CHECKERS: dict[str, Checker] = {
     "handoff": handoff.check,
     "transactions": transactions.check,
     "guards": guards.check,
-    "lateness": late.check,
+    "lateness": expiry.check,
     "queues": queues.check,
     "elections": elections.check,
     "watches": watches.check,
-    "keys": keyed.check,
-    "sharing": sharing.check,
+    "keys": idempotency.check,
+    "sharing": shared_locks.check,
     "native": locks.check_client_library,
     **linear.CHECKERS,
     "counters": counters.check,
-    "reads": reads.check,
+    "reads": revisions.check,
     "recovery": recovery.check,
     "answers": coverage.check_responses,
     "coverage": coverage.check_coverage,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 
+from chaos.nemesis.fault import Fault
 from chaos.nemesis.faulty.wrapping import WrappedNodeFault, control_of
 
 RATE = (0.004, 0.008)
@@ -50,7 +51,7 @@ class ClockJump(WrappedNodeFault):
     """A forward jump of one node's monotonic clock.
 
     A follower must not start an election. On a leader, cluster time gains at most half a second
-    (`raftcoord.consensus.rules.clock`), which the checkers allow for (`chaos.checkers.common.clocks`).
+    (`raftcoord.consensus.rules.clock`), which the checkers allow for.
     """
 
     name = "clock-jump"
@@ -91,4 +92,4 @@ class WallClock(WrappedNodeFault):
             control_of(self.context, node).set_wall(0.0)
 
 
-CLOCKS = (FastClock, SlowClock, ClockJump, WallClock)
+CLOCKS: tuple[type[Fault], ...] = (FastClock, SlowClock, ClockJump, WallClock)

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
 
-from chaos.nemesis.network.relay import Rule
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from chaos.nemesis.members import Members
@@ -43,6 +43,28 @@ class Waiting(Protocol):
 
     def sleep(self, seconds: float) -> None:
         """Sleep while monitoring the nodes."""
+
+
+class Rule(Struct, frozen=True):
+    """Treatment of traffic from `source` to `target`, whichever side dialled.
+
+    Args:
+        hold: deliver nothing until the rule is removed.
+        delay: added latency in seconds.
+        jitter: maximum additional random latency in seconds.
+        loss: fraction of chunks that are lost and retransmitted; later data waits, as in TCP.
+        reset: fraction of chunks that reset the connection.
+        storm: seconds between resets of all connections of the pair; 0 disables this.
+    """
+
+    source: str
+    target: str
+    hold: bool = False
+    delay: float = 0.0
+    jitter: float = 0.0
+    loss: float = 0.0
+    reset: float = 0.0
+    storm: float = 0.0
 
 
 class Network(Protocol):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from chaos.nemesis.fault import Fault
+import time
+from typing import ClassVar
+
+from chaos.nemesis.fault import Fault, Span
 
 
 class _Kill(Fault):
@@ -98,3 +101,92 @@ class WipedNode(Fault):
         self.context.wait(
             lambda: self.context.nodes.note_joined(node), f"{node} did not become a voter again"
         )
+
+
+BRIEF: Span = (0.05, 0.4)
+"""Shorter than an election timeout (0.5 to 1 s)."""
+ELECTION: Span = (1.2, 2.5)
+"""Longer than an election timeout, so another node becomes leader."""
+LEASES: Span = (5.0, 7.0)
+"""Longer than the workloads' lock and session leases."""
+
+
+class _Pause(Fault):
+    disables_node = True
+    durations: ClassVar[tuple[Span, ...]] = (ELECTION, BRIEF, LEASES)
+
+    def start(self) -> None:
+        self.nodes = self.victims()
+        self.context.nodes.pause(*self.nodes)
+        self.at = time.monotonic_ns()
+
+    def stop(self) -> None:
+        self.context.nodes.resume(*self.nodes)
+
+    def victims(self) -> tuple[str, ...]:
+        """Return the nodes to pause."""
+        raise AssertionError
+
+
+class PauseLeader(_Pause):
+    """Pause of the leader, which resumes believing that it still leads."""
+
+    name = "pause-leader"
+    description = "SIGSTOP to the leader, for less or more than an election timeout, or than leases"
+
+    def victims(self) -> tuple[str, ...]:
+        return (self.leader(),)
+
+
+class PauseFollower(_Pause):
+    name = "pause-follower"
+    description = "SIGSTOP to a follower, for the same durations as pause-leader"
+
+    def victims(self) -> tuple[str, ...]:
+        return (self.follower(),)
+
+
+class PauseAll(_Pause):
+    """Pause of all nodes, which also stops cluster time."""
+
+    name = "pause-all"
+    description = "SIGSTOP to all nodes"
+    durations = (BRIEF, ELECTION)
+
+    def victims(self) -> tuple[str, ...]:
+        """Return all nodes, once there is a leader."""
+        self.leader()
+        return self.context.nodes.ids
+
+
+class KillClient(Fault):
+    """Crash of a client with requests in flight; a new client replaces it."""
+
+    name = "kill-client"
+    description = "SIGKILL to a client with requests in flight; its leases expire"
+    durations = ((0.0, 0.2),)
+    external = True
+
+    def start(self) -> None:
+        client = self.random.choice(self.context.clients.working)
+        self.detail = client
+        self.context.clients.kill(client)
+
+    def stop(self) -> None:
+        """Do nothing: the replacement is already running."""
+
+
+class PauseClient(Fault):
+    """Pause of a client, which may resume believing that it holds expired leases."""
+
+    name = "pause-client"
+    description = "SIGSTOP to a client, for less or more than its leases last"
+    durations = ((0.5, 2.0), (4.0, 7.0))
+    external = True
+
+    def start(self) -> None:
+        self.detail = self.random.choice(self.context.clients.working)
+        self.context.clients.pause(self.detail)
+
+    def stop(self) -> None:
+        self.context.clients.resume(self.detail)

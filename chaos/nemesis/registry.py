@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chaos.nemesis.callers import KillClient, PauseClient
 from chaos.nemesis.clocks import CLOCKS
 from chaos.nemesis.disks import DISKS
 from chaos.nemesis.fault import Fault
@@ -19,8 +18,18 @@ from chaos.nemesis.network.faults import (
     ReconnectStorm,
     SlowLinks,
 )
-from chaos.nemesis.pauses import PauseAll, PauseFollower, PauseLeader
-from chaos.nemesis.processes import KillAll, KillFollower, KillLeader, RollingRestart, WipedNode
+from chaos.nemesis.processes import (
+    KillAll,
+    KillClient,
+    KillFollower,
+    KillLeader,
+    PauseAll,
+    PauseClient,
+    PauseFollower,
+    PauseLeader,
+    RollingRestart,
+    WipedNode,
+)
 
 FAULTS: dict[str, type[Fault]] = {
     kind.name: kind

@@ -10,7 +10,6 @@ from typing import Any
 from chaos.checkers import Verdict, Violation
 from chaos.checkers.recovery import windows
 from chaos.history import FOREVER, OUTCOMES, SECOND, Fault, History, Operation, Outcome
-from chaos.report.piece import excerpt
 from chaos.report.windows import Summary, summaries
 
 LONGEST = 200
@@ -112,3 +111,26 @@ def brief(shown: dict[str, Any]) -> str:
     hidden = ("type", "title", "status", "detail")
     text = ", ".join(f"{key}={value}" for key, value in shown.items() if key not in hidden)
     return text if len(text) <= LONGEST else text[:LONGEST] + "…"
+
+
+MAX_FAULTS = 12
+"""Maximum number of faults in an excerpt."""
+
+
+def excerpt(history: History, violation: Violation) -> list[Operation | Fault]:
+    """Return a violation's evidence and the surrounding faults, in time order.
+
+    Faults are included from one second before the first operation to the end of the last.
+    """
+    spans = [(item.begin, item.end) for item in violation.operations]
+    near: list[Fault] = list(violation.faults)
+    if spans:
+        first = min(at for at, _ in spans) - SECOND
+        last = max(max(at, end) for at, end in spans if end != FOREVER or at == spans[-1][0])
+        near += [item for item in history.faults if first <= item.at <= last and item not in near]
+    return sorted([*violation.operations, *near[:MAX_FAULTS]], key=time_of)
+
+
+def time_of(item: Operation | Fault) -> int:
+    """Return the start time in nanoseconds."""
+    return item.begin if isinstance(item, Operation) else item.at

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from chaos.checkers import Verdict, Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation
 from chaos.report.markup import escaped, tag
-from chaos.report.piece import excerpt, time_of
 from chaos.report.spans import category_of
 from chaos.report.tables import table
-from chaos.report.text import brief
+from chaos.report.text import brief, excerpt, time_of
 
 SHOWN = 40
 """Number of violations shown with an excerpt; the rest show only their message."""

@@ -21,7 +21,7 @@ from chaos.inputs import reading
 from chaos.judge_command import exit_code, verdict
 from chaos.nemesis import schedule
 from chaos.nemesis.fault import Fault
-from chaos.nemesis.network import namespaces as wires
+from chaos.nemesis.network import namespaces
 from chaos.nemesis.registry import FAULTS, default_faults, parse_kinds
 from chaos.nemesis.schedule import Step
 from chaos.report import page
@@ -280,7 +280,7 @@ def _kinds(options: argparse.Namespace, external: bool) -> dict[str, type[Fault]
     if options.namespaces:
         if external:
             raise ValueError("--namespaces cannot be combined with --cluster")
-        if (reason := wires.unsupported_reason()) is not None:
+        if (reason := namespaces.unsupported_reason()) is not None:
             raise ValueError(f"--namespaces: {reason}")
         known = {name: kind for name, kind in FAULTS.items() if not kind.needs_proxy}
     if external:

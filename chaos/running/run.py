@@ -21,23 +21,23 @@ from types import FrameType
 from chaos import history
 from chaos.checkers.counters import FRESH
 from chaos.checkers.revisions import FINAL
-from chaos.final import read_everything, wait_until_idle
 from chaos.history import FORMAT, Header, Line, Writer
 from chaos.nemesis import schedule
 from chaos.nemesis.fault import CannotInject, Fault, FaultContext, NotReached
+from chaos.nemesis.members import Members
 from chaos.nemesis.network.links import LinksFailed
 from chaos.nemesis.schedule import Step
 from chaos.report.live import Live
 from chaos.running.client_process import Plan
 from chaos.running.clients import ClientDied, Clients
-from chaos.running.external_cluster import ExternalCluster
+from chaos.running.external_cluster import ExternalCluster, filter_own_objects
 from chaos.running.local_cluster import LocalCluster
 from chaos.running.monitor import Monitor
-from chaos.running.ours import filter_own_objects
 from chaos.running.rounds import Rounds
 from chaos.running.settings import CannotRun, RunResult, Settings
-from chaos.workloads.driver.agent import Agent
-from chaos.workloads.native import Native
+from chaos.workloads.driver.agent import Agent, drive
+from chaos.workloads.driver.final_reads import read_everything
+from chaos.workloads.locks import Native
 
 START_TIMEOUT = 60.0
 """Seconds for a new cluster to come up."""
@@ -234,7 +234,7 @@ class Run:
         )
         agent.name_prefix = self._settings.name_prefix
         for _ in range(3):
-            if read_everything(agent):
+            if drive(read_everything(agent)):
                 break
         agent.close()
 
@@ -287,3 +287,28 @@ def _groups(steps: Iterator[Step]) -> Iterator[list[Step]]:
         group.append(step)
     if group:
         yield group
+
+
+QUIET = 0.5
+"""Seconds without a new revision after which the cluster counts as idle."""
+
+
+def wait_until_idle(nodes: Members, seconds: float) -> bool:
+    """Wait until all nodes are ready and stay at the same revision.
+
+    Leases expire meanwhile, and each expiry adds a log entry.
+    """
+    until = time.monotonic() + seconds
+    resting: int | None = None
+    since = 0.0
+    while time.monotonic() < until:
+        status = [nodes.status(node) for node in nodes.ids]
+        revisions = {each.revision for each in status if each is not None and each.ready}
+        ready = all(each is not None and each.ready for each in status)
+        if not ready or len(revisions) != 1 or revisions != {resting}:
+            resting = revisions.pop() if ready and len(revisions) == 1 else None
+            since = time.monotonic()
+        elif time.monotonic() - since >= QUIET:
+            return True
+        time.sleep(0.05)
+    return False

@@ -9,21 +9,14 @@ from __future__ import annotations
 import importlib
 
 from chaos.workloads.elections import Elections
-from chaos.workloads.guarded import Guarded
-from chaos.workloads.handoff import Handoff
 from chaos.workloads.idempotency import IdempotencyKeys
-from chaos.workloads.leaving import Disconnects
 from chaos.workloads.library import Library
-from chaos.workloads.locks import Locks
-from chaos.workloads.native import Native
-from chaos.workloads.probe import Probe
-from chaos.workloads.remade import RecreatedRings
-from chaos.workloads.rings import Rings
+from chaos.workloads.locks import Disconnects, Locks, Native, Probe
+from chaos.workloads.rings import Handoff, RecreatedRings, Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
 from chaos.workloads.simple import Simple
-from chaos.workloads.told import Callbacks
-from chaos.workloads.transactions import Transactions
+from chaos.workloads.transactions import Callbacks, Guarded, Transactions
 from chaos.workloads.watches import Watching
 from chaos.workloads.workload import Workload
 

@@ -1,4 +1,4 @@
-"""The simple protocol, as `raftcoord.simple` speaks it: the client's own retries."""
+"""Workload for the simple protocol, sent through `raftcoord.simple`."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ class Library(Workload):
 
 
 def _operation(method: str, fields: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    """The kind of a request of the simple protocol, and its arguments."""
+    """Return the operation kind and arguments of a simple-protocol request."""
     key, value, expire = fields["key"], fields["value"], float(fields["expire"])
     if method == "GET":
         if expire:

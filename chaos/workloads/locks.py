@@ -96,3 +96,123 @@ def _token(result: Operation) -> int | None:
     if result.slug == "already-held":
         return int(result.answer["grant"]["token"])
     return None
+
+
+CONTENDED_NAMES = ("patient/1", "patient/2")
+LONG_LEASE = 8.0
+LONG_WAIT = 6.0
+CONTENDED_HOLD = 0.4
+
+
+class Disconnects(Workload):
+    """Clients that disconnect during an acquire, mixed with long waits on contended locks.
+
+    After disconnecting as a holder or waiter, the agent acquires the same lock as another owner.
+    """
+
+    name = "leaving"
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._steps = 0
+
+    async def step(self) -> None:
+        self._steps += 1
+        if self.agent.chance(0.4):
+            await self._leave(f"{self.agent.name}/{self._steps}")
+        else:
+            await self._wait(self.agent.random.choice(CONTENDED_NAMES))
+
+    async def _leave(self, name: str) -> None:
+        agent = self.agent
+        first, second, third = (f"{name}-{number}" for number in range(1, 4))
+        hasty = agent.chance(0.3)
+        give_up_after = self._soon() if hasty else None
+        held = await agent.ask(
+            "lock.acquire", name=name, owner=first, ttl=LONG_LEASE, give_up_after=give_up_after
+        )
+        await agent.ask(
+            "lock.acquire",
+            name=name,
+            owner=second,
+            ttl=LONG_LEASE,
+            wait=LONG_WAIT,
+            give_up_after=self._soon(),
+        )
+        if held.ok and agent.chance(0.7):
+            token = int(held.answer["token"])
+            await agent.ask("lock.release", name=name, owner=first, token=token)
+        await agent.pause(agent.random.uniform(0, CONTENDED_HOLD))
+        last = await agent.ask("lock.acquire", name=name, owner=third, ttl=LONG_LEASE)
+        if last.ok:
+            token = int(last.answer["token"])
+            await agent.ask("lock.release", name=name, owner=third, token=token)
+
+    async def _wait(self, name: str) -> None:
+        agent = self.agent
+        result = await agent.ask(
+            "lock.acquire", name=name, owner=agent.name, ttl=1.0, wait=LONG_WAIT
+        )
+        grant = result.answer if result.ok else result.answer.get("grant")
+        if grant:
+            await agent.pause(agent.random.uniform(0, CONTENDED_HOLD))
+            token = int(grant["token"])
+            await agent.ask("lock.release", name=name, owner=agent.name, token=token)
+
+    def _soon(self) -> float:
+        """Return a timeout in seconds that is sometimes shorter than the response time."""
+        return 0.001 + 0.3 * self.agent.random.random() ** 2
+
+
+PROBE_LEASE = 30.0
+PROBE_BACKOFF = 0.005
+
+
+class Probe(Workload):
+    """Continuous writes that measure recovery time; one probe per node, on its own lock."""
+
+    name = "probe"
+
+    async def step(self) -> None:
+        agent = self.agent
+        lock = f"probe/{agent.name}"
+        taken = await agent.ask("lock.acquire", name=lock, owner=agent.name, ttl=PROBE_LEASE)
+        grant = taken.answer if taken.ok else taken.answer.get("grant")
+        if grant:
+            await agent.ask("lock.release", name=lock, owner=agent.name, token=int(grant["token"]))
+        elif taken.outcome == "never-sent":
+            await agent.pause(PROBE_BACKOFF)
+
+
+NATIVE_NAMES = ("native/1", "native/2")
+NATIVE_TTLS = (2.0, 3.0)
+NATIVE_WAITS = (0.0, 1.0, 4.0)
+NATIVE_HOLD = 5.0
+POLL_INTERVAL = 0.05
+"""Seconds between checks that the lock is still held."""
+
+
+class Native(Workload):
+    """Locks held through the client library, often for longer than one lease.
+
+    The history records the period during which the library reported the lock as held.
+    """
+
+    name = "native"
+
+    async def step(self) -> None:
+        agent, random = self.agent, self.agent.random
+        name, wait = random.choice(NATIVE_NAMES), random.choice(NATIVE_WAITS)
+        library_lock = await agent.library_lock(name, ttl=random.choice(NATIVE_TTLS), wait=wait)
+        if library_lock is None or library_lock.remaining() <= 0:
+            await agent.pause(random.uniform(0, 0.2))
+            return
+        longest = random.uniform(0, NATIVE_HOLD) if agent.chance(0.3) else random.uniform(0, 0.1)
+        held = agent.record_begin("native.hold", name=name, token=library_lock.token, wait=longest)
+        since, until = -1.0, agent.seconds() + longest
+        # If time does not advance, the workload is stopping and pauses return at once.
+        while library_lock.remaining() > 0 and since < agent.seconds() < until:
+            since = agent.seconds()
+            await agent.pause(min(until - since, library_lock.remaining(), POLL_INTERVAL))
+        agent.record_end(held, lost=library_lock.remaining() <= 0)
+        await library_lock.release()

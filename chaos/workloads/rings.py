@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from chaos.history import Operation
 from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
@@ -50,3 +53,144 @@ class Rings(Workload):
         left = await self.agent.ask("ring.leave", ring=ring, member=member)
         if left.may_have_run and member in self._members[ring]:
             self._members[ring].remove(member)
+
+
+RECREATED_RINGS = ("brief/1", "brief/2")
+POINTS = (16, 32, 64)
+MEMBERS = ("a", "b", "c")
+STALE_READ_RINGS = ("ring/1", "ring/2", "living", *RECREATED_RINGS)
+STALE_READ_LOCKS = ("lock/1", "lock/2", "patient/1")
+FIRST_DELETE = 100
+"""No ring is deleted before this revision. Rings created after a deletion start above the deleted
+versions, so their history does not begin at version 1.
+"""
+
+
+class RecreatedRings(Workload):
+    """Rings that are created, reconfigured, joined and deleted, mixed with stale reads.
+
+    Some stale reads require a revision that the agent has already seen.
+    """
+
+    name = "remade"
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._newest = 0
+
+    async def step(self) -> None:
+        agent = self.agent
+        ring = agent.random.choice(RECREATED_RINGS)
+        draw = agent.random.random()
+        if draw < 0.2:
+            points = agent.random.choice(POINTS)
+            await self._ask("ring.put", ring=ring, virtual_nodes=points)
+        elif draw < 0.35:
+            member = agent.random.choice(MEMBERS)
+            weight = agent.random.choice((0.5, 1.0))
+            await self._ask("ring.join", ring=ring, member=member, weight=weight)
+        elif draw < 0.5 and self._newest > FIRST_DELETE:
+            await self._ask("ring.delete", ring=ring)
+        elif draw < 0.7:
+            await self._ask("ring.read", ring=ring)
+        elif draw < 0.85:
+            await self._stale_read("ring.peek", ring=agent.random.choice(STALE_READ_RINGS))
+        else:
+            await self._stale_read("lock.peek", name=agent.random.choice(STALE_READ_LOCKS))
+
+    async def _ask(self, kind: str, **arguments: Any) -> Operation:
+        result = await self.agent.ask(kind, **arguments)
+        if result.ok and result.revision is not None:
+            self._newest = max(self._newest, result.revision)
+        return result
+
+    async def _stale_read(self, kind: str, **arguments: Any) -> None:
+        """Do a stale read without recording its revision, since the node may be lagging."""
+        agent, wanted = self.agent, None
+        if agent.chance(0.7):
+            wanted = self._newest + agent.random.randint(0, 1)
+        await agent.ask(kind, min_revision=wanted, **arguments)
+
+
+HANDOFF_RING = "handed"
+HANDOFF_POINTS = 8
+KEYS = tuple(f"part-{number}" for number in range(5))
+TTL = 3.0
+
+
+class Handoff(Workload):
+    """One member of a ring with handoff, in which a key moves only after its owner releases it.
+
+    It looks up keys, acknowledges versions, leaves and rejoins, or abandons its session and returns
+    with a new one.
+    """
+
+    name = "handoff"
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._session: int | None = None
+        self._renewed_at = 0.0
+        self._joined = False
+        self._read = 0
+
+    async def step(self) -> None:
+        agent = self.agent
+        if self._session is None:
+            await self._open_session()
+            return
+        session = self._session
+        if agent.seconds() - self._renewed_at > TTL / 5 and not await self._keep_alive(session):
+            return
+        draw = agent.random.random()
+        if not self._joined:
+            await self._join(session)
+        elif draw < 0.6:
+            await agent.ask("ring.lookup", ring=HANDOFF_RING, key=agent.random.choice(KEYS), n=1)
+        elif draw < 0.85:
+            await self._acknowledge(session)
+        elif draw < 0.92:
+            left = await agent.ask("ring.leave", ring=HANDOFF_RING, member=agent.name)
+            self._joined = not left.may_have_run
+        elif draw < 0.96:
+            await agent.ask("session.close", id=session)
+            self._forget()
+        else:
+            self._forget()
+
+    async def _open_session(self) -> None:
+        agent = self.agent
+        await agent.ask("ring.put", ring=HANDOFF_RING, virtual_nodes=HANDOFF_POINTS, handoff=True)
+        opened = await agent.ask("session.open", ttl=TTL)
+        if opened.ok:
+            self._session = int(opened.answer["id"])
+            self._renewed_at = opened.begin / 1e9
+
+    async def _join(self, session: int) -> None:
+        agent = self.agent
+        joined = await agent.ask("ring.join", ring=HANDOFF_RING, member=agent.name, session=session)
+        self._joined = joined.ok
+        if joined.slug == "session-gone":
+            self._forget()
+
+    async def _acknowledge(self, session: int) -> None:
+        """Acknowledge the last version read, then read again, so acknowledgements often lag."""
+        agent, version = self.agent, self._read
+        if version:
+            await agent.ask(
+                "ring.ack", ring=HANDOFF_RING, member=agent.name, version=version, session=session
+            )
+        read = await agent.ask("ring.read", ring=HANDOFF_RING)
+        self._read = int(read.answer["version"]) if read.ok else 0
+
+    async def _keep_alive(self, session: int) -> bool:
+        kept = await self.agent.ask("session.keepalive", id=session)
+        if kept.ok:
+            self._renewed_at = kept.begin / 1e9
+        elif kept.slug == "unknown-session":
+            self._forget()
+        return self._session is not None
+
+    def _forget(self) -> None:
+        self._session = None
+        self._joined = False

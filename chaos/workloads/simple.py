@@ -1,4 +1,4 @@
-"""Workloads for the simple protocol, with raw requests and through `raftcoord.simple`."""
+"""Workload for the simple protocol, with raw requests."""
 
 from __future__ import annotations
 

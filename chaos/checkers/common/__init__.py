@@ -1,0 +1,1 @@
+"""Shared by the checkers: response parsing and reasoning about clocks, lifetimes and order."""

@@ -1,7 +1,7 @@
 """Extracts holders, tokens, versions and decisions from API responses.
 
-`chaos.workloads.driver.requests` lists the operation kinds. A response that lacks an expected field yields
-nothing here; reporting bad responses is up to the `answers` checker.
+`chaos.workloads.driver.requests` lists the operation kinds. A response that lacks an expected
+field yields nothing here; reporting bad responses is up to the `answers` checker.
 """
 
 from __future__ import annotations

@@ -17,8 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TypeVar
 
 from chaos.checkers.common.cluster_time import fault_free_time
-from chaos.checkers.linear import locks, rings, transactions
-from chaos.checkers.linear import simple as deals
+from chaos.checkers.linear import locks, rings, simple, transactions
 from chaos.checkers.linear.search import find_order
 from chaos.checkers.linear.steps import Model, SearchResult, Step
 from chaos.checkers.violation import Undecided, Violation, evidence
@@ -49,7 +48,7 @@ def check_transactions(history: History) -> Iterator[Violation | Undecided]:
 
 def check_simple(history: History) -> Iterator[Violation | Undecided]:
     """Check each transaction key of the simple protocol."""
-    return _check(history, deals.objects_of(history))
+    return _check(history, simple.objects_of(history))
 
 
 CHECKERS: dict[str, Callable[[History], Iterable[Violation | Undecided]]] = {

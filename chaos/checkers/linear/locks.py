@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from chaos.checkers.common.clocks import clocks_of
+from chaos.checkers.common.lifetimes import session_ends
 from chaos.checkers.common.responses import (
     Holder,
     check_result,
@@ -17,7 +18,6 @@ from chaos.checkers.common.responses import (
 )
 from chaos.checkers.linear import lock_model as model
 from chaos.checkers.linear.lock_model import SIMPLE, Lease, Lock, States
-from chaos.checkers.linear.sessions import session_ends
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+from chaos.checkers.common.lifetimes import SessionEnds, session_ends
 from chaos.checkers.common.responses import ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
-from chaos.checkers.linear.sessions import SessionEnds, session_ends
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 

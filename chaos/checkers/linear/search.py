@@ -224,9 +224,9 @@ class _Search(Generic[S]):
             if self._begins[number] <= bound:
                 reached = step.transition(state)
                 for after in reached:
-                    behind = trail if after == state else (*trail, number)[-TRAIL:]
+                    next_trail = trail if after == state else (*trail, number)[-TRAIL:]
                     if self._viable(after, ahead, number):
-                        following.add(after, ahead, behind)
+                        following.add(after, ahead, next_trail)
                 if len(reached) == 1 and reached[0] == state:
                     continue
             created = [(after, ahead | {other}, (*trail, other)[-TRAIL:]) for other, after in moves]

@@ -16,8 +16,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from chaos.checkers.common.clocks import clocks_of
+from chaos.checkers.common.lifetimes import session_ends
 from chaos.checkers.common.responses import retention, session_of, transaction_id
-from chaos.checkers.linear.sessions import session_ends
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import History, Operation
 

@@ -17,8 +17,7 @@ from typing import Any
 
 from chaos.checkers import linear
 from chaos.checkers.common.responses import may_have_held
-from chaos.checkers.resources import expiry as late
-from chaos.checkers.resources import locks, queues
+from chaos.checkers.resources import expiry, locks, queues
 from chaos.checkers.violation import Undecided, Violation, evidence
 from chaos.history import History, Operation
 
@@ -34,7 +33,7 @@ _AS_LOCKS = {
 def check(history: History) -> Iterator[Violation | Undecided]:
     if any(item.kind in _AS_LOCKS for item in history.operations):
         translated = as_locks(history)
-        for checker in (locks.check, queues.check, late.check, linear.check_locks):
+        for checker in (locks.check, queues.check, expiry.check, linear.check_locks):
             yield from checker(translated)
         for values in _values_of(history).values():
             yield from _shown_values(values)
@@ -139,8 +138,8 @@ def _newer(
             return item
         # The campaign's value is the first of its term.
         first = writer is not None and writer.kind == "election.campaign"
-        behind = writer is not None and writer.ok and writer.end < item.begin
-        if term == token and (first or behind):
+        earlier = writer is not None and writer.ok and writer.end < item.begin
+        if term == token and (first or earlier):
             return item
     return None
 

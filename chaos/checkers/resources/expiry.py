@@ -18,9 +18,9 @@ from itertools import chain
 from typing import Any
 
 from chaos.checkers.common.cluster_time import ElapsedTime, cluster_time
+from chaos.checkers.common.lifetimes import session_lifetimes
 from chaos.checkers.common.responses import SIMPLE_OWNER, listed_locks, session_of, token_of
 from chaos.checkers.resources.locks import ROUNDING, Acquires, acquires_of
-from chaos.checkers.resources.sessions import session_lifetimes
 from chaos.checkers.resources.transactions import TransactionOps, transactions_of
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation

@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checkers.common.lifetimes import Lifetime
+from chaos.checkers.common.lifetimes import Lifetime, session_lifetimes
 from chaos.checkers.common.order import Observation, decreases
 from chaos.checkers.common.responses import session_of
-from chaos.checkers.resources.sessions import session_lifetimes
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 

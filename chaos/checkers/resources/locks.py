@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from chaos.checkers.common.cache import per_history
-from chaos.checkers.common.clocks import Clocks, clocks_of
-from chaos.checkers.common.lifetimes import Lifetime, overlaps
+from chaos.checkers.common.clocks import CLOCKS_HONEST, Clocks, clocks_of, is_leap
+from chaos.checkers.common.lifetimes import Lifetime, overlaps, session_lifetimes
 from chaos.checkers.common.responses import (
     SIMPLE_OWNER,
     check_result,
@@ -20,7 +20,7 @@ from chaos.checkers.common.responses import (
     session_of,
     token_of,
 )
-from chaos.checkers.resources.sessions import session_lifetimes
+from chaos.checkers.recovery import windows
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, SECOND, History, Operation
 
@@ -152,3 +152,34 @@ def _lease_as_requested(acquires: Acquires, clocks: Clocks) -> Iterator[Violatio
         if not (kept and item.arguments.get("wait")):
             text = f"a lease of {requested:g} s was requested, but {got:g} s were granted"
             yield Violation("lease too short", text, evidence(item))
+
+
+CALLER_PAUSED = "pause-client"
+
+
+def check_client_library(history: History) -> Iterator[Violation]:
+    """Check that the client library never reports two holders at once, and that tokens increase.
+
+    The library reports a lock as held until its lease may expire by the client's clock. That is
+    reliable while the process runs and clocks drift by at most 1%. Otherwise only tokens order the
+    holders.
+    """
+    held: dict[str, list[Operation]] = defaultdict(list)
+    for item in history.of("native.hold"):
+        held[str(item.arguments["name"])].append(item)
+    honest = history.run.get(CLOCKS_HONEST) is not False
+    excused = [fault.at for fault in history.faults if is_leap(fault)]
+    paused = [window for window in windows(history) if window.kind == CALLER_PAUSED]
+    for name, holds in held.items():
+        last = holds[0]
+        for item in holds[1:]:
+            if item.arguments["token"] <= last.arguments["token"]:
+                text = f"{name} was held with token {item.arguments['token']} after a greater one"
+                yield Violation("tokens decrease", text, evidence(last, item))
+            stopped = any(
+                window.begin <= last.end and window.end >= last.begin for window in paused
+            ) or any(last.begin <= at <= item.begin for at in excused)
+            if last.end != FOREVER and item.begin < last.end and honest and not stopped:
+                text = f"two clients considered {name} held at the same time"
+                yield Violation("two holders in the client library", text, evidence(last, item))
+            last = item

@@ -14,11 +14,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from chaos.checkers.common.lifetimes import Lifetime, lost
+from chaos.checkers.common.lifetimes import Lifetime, lost, session_lifetimes
 from chaos.checkers.common.order import Observation, decreases, repeats
 from chaos.checkers.common.responses import ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
-from chaos.checkers.resources.sessions import session_lifetimes
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
@@ -238,12 +237,83 @@ def _with_their_session(ring: Ring, sessions: dict[int, Lifetime]) -> Iterator[V
         lifetime.parent = session
         # Closing removes members at once; after expiry they stay until collected.
         lifetime.gone += [item for item in session.gone if item.kind == "session.close" and item.ok]
-        first, behind = bisect_left(begins, lifetime.first()), bisect_right(begins, lifetime.last())
+        first, stop = bisect_left(begins, lifetime.first()), bisect_right(begins, lifetime.last())
         lifetime.gone += [
-            item for item, _, content in ring.reads[first:behind] if member not in content
+            item for item, _, content in ring.reads[first:stop] if member not in content
         ]
         for item in lost(lifetime):
             before, last = lifetime.witness()
             text = f"{lifetime.name} did not last exactly as long as session {changes.sessions[0]}"
             yield Violation("member not bound to its session", text, evidence(before, item, last))
             break
+
+
+_CREATES = frozenset(("ring.put", "ring.join"))
+_READS = frozenset(("ring.read", "ring.lookup"))
+
+
+def check_recreated(history: History) -> Iterator[Violation]:
+    """Check creation, deletion and settings of explicitly managed rings.
+
+    A recreated ring continues above all versions of the deleted one, so an older version after a
+    deletion is stale data.
+    """
+    rings: dict[str, list[Operation]] = defaultdict(list)
+    for item in history.of("ring.delete", "ring.leave", *_CREATES, *_READS):
+        rings[str(item.arguments["ring"])].append(item)
+    for name, items in rings.items():
+        if any(item.kind in ("ring.put", "ring.delete") for item in items):
+            yield from _stays_deleted(name, items)
+            yield from _stays_created(name, items)
+            yield from _settings(name, items)
+
+
+def _stays_deleted(name: str, items: list[Operation]) -> Iterator[Violation]:
+    """Check that operations after a deletion only see higher versions."""
+    deletes = [item for item in items if item.kind == "ring.delete" and item.ok]
+    for delete in deletes:
+        last = version_of(delete) or 0
+        for item in items:
+            version = version_of(item) if item.ok else None
+            if item.begin > delete.end and version is not None and version <= last:
+                text = f"ring {name} was deleted at version {last}, and is seen at {version} later"
+                yield Violation("deleted ring seen", text, evidence(delete, item))
+                break
+
+
+def _stays_created(name: str, items: list[Operation]) -> Iterator[Violation]:
+    """Check that a ring exists until it may have been deleted."""
+    deletes = [item for item in items if item.kind == "ring.delete" and item.may_have_run]
+    missed = [item for item in items if item.slug == "unknown-ring"]
+    for created in items:
+        if created.kind not in _CREATES or not created.ok:
+            continue
+        for item in missed:
+            if item.begin <= created.end:
+                continue
+            if not any(
+                delete is not item
+                and delete.begin < item.end
+                and (delete.outcome == "unknown" or delete.end > created.begin)
+                for delete in deletes
+            ):
+                text = f"ring {name} was created and never deleted, but is missing"
+                yield Violation("ring lost", text, evidence(created, item))
+                return
+
+
+def _settings(name: str, items: list[Operation]) -> Iterator[Violation]:
+    """Check that the version created by a put has the requested settings."""
+    puts = {
+        version_of(item): item
+        for item in items
+        if item.kind == "ring.put" and item.ok and item.answer.get("changed") is True
+    }
+    for item in items:
+        put = puts.get(version_of(item)) if item.kind == "ring.read" and item.ok else None
+        if put is None:
+            continue
+        wanted, has = put.arguments.get("virtual_nodes"), item.answer.get("virtual_nodes")
+        if wanted is not None and has != wanted:
+            text = f"ring {name} has {has} virtual nodes instead of the requested {wanted}"
+            yield Violation("wrong ring settings", text, evidence(put, item))

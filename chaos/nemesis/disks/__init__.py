@@ -9,9 +9,15 @@
 from __future__ import annotations
 
 from chaos.nemesis.disks.corruption import FlippedJournal, FlippedSnapshot
-from chaos.nemesis.disks.io import FailedSync, FullDisk, SlowSync, StalledSync
+from chaos.nemesis.disks.io import (
+    FailedSync,
+    FlippedRead,
+    FullDisk,
+    ReadError,
+    SlowSync,
+    StalledSync,
+)
 from chaos.nemesis.disks.power import PowerCut, PowerCutAll
-from chaos.nemesis.disks.reads import FlippedRead, ReadError
 from chaos.nemesis.disks.tmpfs import FullTmpfs
 from chaos.nemesis.fault import Fault
 
@@ -22,7 +28,7 @@ def _fuse_alias(kind: type[Fault]) -> type[Fault]:
     return type(kind.__name__, (kind,), fields)
 
 
-DISKS = (
+DISKS: tuple[type[Fault], ...] = (
     FailedSync,
     SlowSync,
     StalledSync,

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from chaos.nemesis.disks import mounting
 from chaos.nemesis.disks.corruption import FEW_ENTRIES, SNAPSHOT_EVERY
-from chaos.nemesis.disks.helper import Helper
 from chaos.nemesis.disks.io import SEGMENT
+from chaos.nemesis.disks.mounting import Helper
 from chaos.nemesis.fault import Fault, FaultContext
 from chaos.nemesis.faulty.wrapping import add_flags, other_program
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import time
 
-from chaos.nemesis.fault import Fault, Network, Span
-from chaos.nemesis.network.relay import Rule
+from chaos.nemesis.fault import Fault, Network, Rule, Span
 
 CUT: tuple[Span, ...] = ((1.2, 2.5), (0.1, 0.8), (4.0, 7.0))
 """Durations: above an election timeout, below it, and beyond TCP timeouts and leases."""

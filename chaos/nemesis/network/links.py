@@ -11,9 +11,10 @@ from pathlib import Path
 
 import msgspec
 
+from chaos.nemesis.fault import Rule
 from chaos.nemesis.network import proxy
 from chaos.nemesis.network.proxy import Change, ProxyConfig
-from chaos.nemesis.network.relay import Counters, Rule
+from chaos.nemesis.network.relay import Counters
 from cluster.environment import ROOT
 from cluster.member import last_line
 

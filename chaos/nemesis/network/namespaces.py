@@ -24,8 +24,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from random import Random
 
-from chaos.nemesis.fault import CannotInject
-from chaos.nemesis.network.relay import Rule
+from chaos.nemesis.fault import CannotInject, Rule
 from cluster.processes import spawn
 
 TIMEOUT = 10.0

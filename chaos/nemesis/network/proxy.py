@@ -2,9 +2,9 @@
 
     node a ── configured peer address of b ──► proxy ──► port on which b listens
 
-It is a separate process (`python -m chaos.nemesis.network.proxy`), so a busy runner does not slow the
-links. It reads a `ProxyConfig` line from stdin, then `Change` lines, and responds to each with
-`Counters`. It exits when stdin closes.
+It runs as a separate process (`python -m chaos.nemesis.network.proxy`), so a busy runner does not
+slow the links. It reads a `ProxyConfig` line from stdin, then `Change` lines, and responds to each
+with `Counters`. It exits when stdin closes.
 
 The first bytes of the handshake identify the dialling node; with TLS, the proxy finds its process
 in proc(5) instead. It inspects nothing else. A held direction buffers up to LIMIT bytes and then
@@ -15,14 +15,16 @@ late when the link heals. New connections get no response until then.
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
-from chaos.nemesis.network.relay import Counters, Link, Rule, Rules
-from chaos.nemesis.sockets import identify_peer
+from chaos.nemesis.fault import Rule
+from chaos.nemesis.network.relay import Counters, Link, Rules
 from raftcoord.consensus.transport.handshake import Hello, Refused
 
 HOST = "127.0.0.1"
@@ -165,6 +167,52 @@ def program() -> list[str]:
     return [sys.executable, "-m", "chaos.nemesis.network.proxy"]
 
 
+PROC = Path("/proc")
+_LOCAL, _REMOTE, _INODE = 1, 2, 9
+"""Columns of /proc/net/tcp."""
+
+
+def identify_peer(port: int, called: int, markers: Mapping[str, str]) -> str | None:
+    """Return the node that connected from local port `port` to `called`, or None. Linux only.
+
+    Args:
+        markers: for each node, a command-line argument unique to its process.
+    """
+    inode = _inode(port, called)
+    if inode is None:
+        return None
+    wanted = f"socket:[{inode}]"
+    for process in PROC.iterdir():
+        name = _named(process, markers) if process.name.isdigit() else None
+        if name is not None and _has(process, wanted):
+            return name
+    return None
+
+
+def _inode(port: int, called: int) -> str | None:
+    ends = (f":{port:04X}", f":{called:04X}")
+    for line in (PROC / "net/tcp").read_text(encoding="ascii").splitlines()[1:]:
+        columns = line.split()
+        if columns[_LOCAL].endswith(ends[0]) and columns[_REMOTE].endswith(ends[1]):
+            return columns[_INODE]
+    return None
+
+
+def _named(process: Path, markers: Mapping[str, str]) -> str | None:
+    try:
+        arguments = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
+    except OSError:  # the process has exited
+        return None
+    return next((name for name, word in markers.items() if word in arguments), None)
+
+
+def _has(process: Path, wanted: str) -> bool:
+    try:
+        return any(os.readlink(file) == wanted for file in os.scandir(process / "fd"))
+    except OSError:  # the process has exited or closed a file meanwhile
+        return False
+
+
 if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+    sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
     asyncio.run(serve())

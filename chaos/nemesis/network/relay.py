@@ -11,6 +11,8 @@ from random import Random
 
 from msgspec import Struct
 
+from chaos.nemesis.fault import Rule
+
 LIMIT = 1 << 20
 """Bytes buffered per direction before the proxy stops reading."""
 RETRANSMISSION = 0.2
@@ -18,28 +20,6 @@ RETRANSMISSION = 0.2
 MAX_RETRANSMISSION = 2.0
 """Retransmission timeout at which losses stop; more would amount to a partition."""
 _RESET = struct.pack("ii", 1, 0)
-
-
-class Rule(Struct, frozen=True):
-    """Treatment of traffic from `source` to `target`, whichever side dialled.
-
-    Args:
-        hold: deliver nothing until the rule is removed.
-        delay: added latency in seconds.
-        jitter: maximum additional random latency in seconds.
-        loss: fraction of chunks that are lost and retransmitted; later data waits, as in TCP.
-        reset: fraction of chunks that reset the connection.
-        storm: seconds between resets of all connections of the pair; 0 disables this.
-    """
-
-    source: str
-    target: str
-    hold: bool = False
-    delay: float = 0.0
-    jitter: float = 0.0
-    loss: float = 0.0
-    reset: float = 0.0
-    storm: float = 0.0
 
 
 class Counters(Struct):

@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.nemesis.fault import CannotInject
-from chaos.nemesis.network import namespaces as wires
+from chaos.nemesis.fault import CannotInject, Rule
+from chaos.nemesis.network import namespaces
 from chaos.nemesis.network.namespaces import Namespaces
-from chaos.nemesis.network.relay import Rule
 from cluster.environment import ROOT
 from cluster.processes import birth
 
@@ -78,7 +77,7 @@ class Talk:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Namespaces]:
-    if (reason := wires.unsupported_reason()) is not None:
+    if (reason := namespaces.unsupported_reason()) is not None:
         pytest.skip(reason)
     built = Namespaces(("n1", "n2"), tmp_path_factory.mktemp("wires") / "log")
     try:
@@ -149,7 +148,8 @@ def test_cuts_of_several_add_up(made: Namespaces, talk: Talk) -> None:
 
 def test_nothing_is_left_behind_however_the_runner_ends(tmp_path: Path, made: Namespaces) -> None:
     code = (
-        "import sys; from pathlib import Path; from chaos.nemesis.network.namespaces import Namespaces\n"
+        "import sys; from pathlib import Path\n"
+        "from chaos.nemesis.network.namespaces import Namespaces\n"
         "w = Namespaces(('n1', 'n2'), Path(sys.argv[1])); w.start()\n"
         "print(w._outer, *(h.pid for h in w._holders.values()), flush=True)\n"
         "sys.stdin.read()\n"

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from chaos.nemesis.fault import Rule
 from chaos.nemesis.network.links import LinksFailed, ProxiedLinks
 from chaos.nemesis.network.proxy import HOST
-from chaos.nemesis.network.relay import Rule
 from cluster.places import free_port, is_free
 from cluster.processes import birth
 from raftcoord.consensus.transport.handshake import Hello

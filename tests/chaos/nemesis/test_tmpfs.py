@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from chaos.nemesis.disks import mounting
-from chaos.nemesis.disks.helper import Helper
+from chaos.nemesis.disks.mounting import Helper
 from chaos.nemesis.disks.tmpfs import FullTmpfs, fill
 from chaos.nemesis.fault import CannotInject
 from cluster.environment import ROOT
@@ -73,7 +73,7 @@ def test_mount_failure_is_reported(tmp_path: Path) -> None:
 HOLDER = """
 import sys
 from pathlib import Path
-from chaos.nemesis.disks.helper import Helper
+from chaos.nemesis.disks.mounting import Helper
 helper = Helper("chaos.nemesis.disks.tmpfs", Path(sys.argv[1]), str(1 << 20))
 print("attached", helper._process.pid, flush=True)
 sys.stdin.read()

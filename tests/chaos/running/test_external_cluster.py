@@ -16,9 +16,8 @@ import pytest
 from chaos import history
 from chaos.history import Invoke, Line, Result
 from chaos.main import INTERRUPTED, UNAVAILABLE, UNREADABLE, USAGE, main
-from chaos.running.external_cluster import address_of
+from chaos.running.external_cluster import address_of, filter_own_objects
 from chaos.running.local_cluster import LocalCluster
-from chaos.running.ours import filter_own_objects
 from chaos.running.settings import Settings
 from cluster.environment import ROOT
 from cluster.folder import held

@@ -9,8 +9,7 @@ from random import Random
 
 import pytest
 
-from chaos.checkers.linear import configurations as kept
-from chaos.checkers.linear import search
+from chaos.checkers.linear import configurations, search
 from chaos.checkers.linear.search import find_order
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, Operation
@@ -236,14 +235,14 @@ def filled_again_and_again(*values: int) -> list[Step[State]]:
 def test_merged_configurations_use_up_only_what_all_of_them_used(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
+    monkeypatch.setattr(configurations, "MERGE_THRESHOLD", 1)
     assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0)).validity == "linearizable"
 
 
 def test_merging_does_not_invent_a_linearization(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
+    monkeypatch.setattr(configurations, "MERGE_THRESHOLD", 1)
     assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).validity == "not linearizable"
     monkeypatch.setattr(search, "KEPT", 1)
     assert find_order(MODEL, filled_again_and_again(3, 0, 3, 0, 3)).validity == "undecided"
@@ -252,7 +251,7 @@ def test_merging_does_not_invent_a_linearization(
 def test_merged_configurations_find_every_order_that_there_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(kept, "MERGE_THRESHOLD", 1)
+    monkeypatch.setattr(configurations, "MERGE_THRESHOLD", 1)
     for seed in range(600):
         steps = drawn(Random(seed))
         if brute(steps):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.checkers.resources import shared_locks as sharing
+from chaos.checkers.resources import shared_locks
 from chaos.history import Operation
 from tests.chaos.checkers.histories import history, op
 
@@ -35,7 +35,7 @@ def look(begin: float, end: float, *tokens: int) -> Operation:
 
 
 def rules(*operations: Operation) -> list[str]:
-    return [found.rule for found in sharing.check(history(*operations))]
+    return [found.rule for found in shared_locks.check(history(*operations))]
 
 
 def test_shared_holders_may_overlap() -> None:
