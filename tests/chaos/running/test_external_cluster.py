@@ -65,8 +65,10 @@ def refused(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
     return code, said.err
 
 
-def test_without_consent_it_refuses_and_says_why(capsys: pytest.CaptureFixture[str]) -> None:
-    code, said = refused(capsys, "--cluster", "http://127.0.0.1:1")
+def test_without_consent_it_refuses_and_says_why(
+    closed_port: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    code, said = refused(capsys, "--cluster", f"http://127.0.0.1:{closed_port}")
     assert code == USAGE
     assert "is an external cluster" in said
     assert CONSENT in said
@@ -150,9 +152,9 @@ def test_a_command_that_fails_ends_the_run_and_says_so(urls: str, tmp_path: Path
 
 
 def test_faults_that_touch_processes_are_refused(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    closed_port: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    there = ("--cluster", "http://127.0.0.1:1", CONSENT)
+    there = ("--cluster", f"http://127.0.0.1:{closed_port}", CONSENT)
     code, said = refused(capsys, *there, "--kinds", "kill-leader")
     assert code == USAGE
     assert "unknown fault kill-leader" in said
@@ -164,18 +166,26 @@ def test_faults_that_touch_processes_are_refused(
 
 
 def test_url_scheme_selects_tls(
+    closed_port: int,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    code, said = refused(capsys, "--cluster", "https://a:1,http://b:1", CONSENT)
+    code, said = refused(
+        capsys,
+        "--cluster",
+        f"https://127.0.0.1:{closed_port},http://127.0.0.1:{closed_port}",
+        CONSENT,
+    )
     assert (code, "cannot mix http and https" in said) == (USAGE, True)
-    code, said = refused(capsys, "--cluster", "https://a:1", CONSENT, "--secure")
+    code, said = refused(
+        capsys, "--cluster", f"https://127.0.0.1:{closed_port}", CONSENT, "--secure"
+    )
     assert (code, "--secure cannot be combined" in said) == (USAGE, True)
 
 
-def test_unresponsive_address_is_reported() -> None:
-    ended = run("--cluster", "http://127.0.0.1:1", CONSENT)
+def test_unresponsive_address_is_reported(closed_port: int) -> None:
+    ended = run("--cluster", f"http://127.0.0.1:{closed_port}", CONSENT)
     assert ended.returncode == UNAVAILABLE
-    assert "127.0.0.1:1 does not respond" in ended.stderr
+    assert f"127.0.0.1:{closed_port} does not respond" in ended.stderr
 
 
 @pytest.mark.parametrize("words", [(CONSENT,), ("--inject", "true")])

@@ -183,11 +183,11 @@ def test_a_secure_connection_is_kept_and_its_end_is_seen(tmp_path: Path) -> None
     "kind", [*(kind for kind in WORKLOADS.values() if kind is not Native), Probe]
 )
 def test_workload_is_deterministic_and_uses_known_operations(
-    tmp_path: Path, kind: type[Workload]
+    closed_port: int, tmp_path: Path, kind: type[Workload]
 ) -> None:
     def run(name: str) -> list[tuple[str, dict[str, object]]]:
         # No server listens, so only the seed determines the requests.
-        agent = Agent("c1.x", {"n1": 1}, Writer(tmp_path / name, HEADER), Random(5))
+        agent = Agent("c1.x", {"n1": closed_port}, Writer(tmp_path / name, HEADER), Random(5))
         agent.stopping.set()
         load = kind(agent)
         for _ in range(60):
@@ -210,8 +210,8 @@ def test_a_coroutine_that_waits_for_something_else_is_refused() -> None:
         drive(lost())
 
 
-def test_agent_returns_the_recorded_operation(tmp_path: Path) -> None:
-    agent = Agent("c1.x", {"n1": 1}, Writer(tmp_path / "h", Header(FORMAT)), Random(5))
+def test_agent_returns_the_recorded_operation(closed_port: int, tmp_path: Path) -> None:
+    agent = Agent("c1.x", {"n1": closed_port}, Writer(tmp_path / "h", Header(FORMAT)), Random(5))
     asked = drive(agent.ask("lock.read", name="a", wait=None))
     assert (asked.outcome, asked.node, asked.arguments) == ("never-sent", "n1", {"name": "a"})
     assert asked.begin <= asked.end <= agent.seconds() * 1e9
