@@ -31,32 +31,30 @@ from chaos.nemesis.processes import (
     WipedNode,
 )
 
-FAULTS: dict[str, type[Fault]] = {
-    kind.name: kind
-    for kind in (
-        KillLeader,
-        KillFollower,
-        KillAll,
-        PauseLeader,
-        PauseFollower,
-        PauseAll,
-        IsolateLeader,
-        IsolateFollower,
-        Halves,
-        CutPair,
-        MuteLeader,
-        DeafLeader,
-        SlowLinks,
-        LossyLinks,
-        ReconnectStorm,
-        RollingRestart,
-        WipedNode,
-        KillClient,
-        PauseClient,
-        *DISKS,
-        *CLOCKS,
-    )
-}
+_KINDS: tuple[type[Fault], ...] = (
+    KillLeader,
+    KillFollower,
+    KillAll,
+    PauseLeader,
+    PauseFollower,
+    PauseAll,
+    IsolateLeader,
+    IsolateFollower,
+    Halves,
+    CutPair,
+    MuteLeader,
+    DeafLeader,
+    SlowLinks,
+    LossyLinks,
+    ReconnectStorm,
+    RollingRestart,
+    WipedNode,
+    KillClient,
+    PauseClient,
+    *DISKS,
+    *CLOCKS,
+)
+FAULTS = {kind.name: kind for kind in _KINDS}
 ALL = "all"
 
 

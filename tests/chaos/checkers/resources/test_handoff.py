@@ -72,7 +72,7 @@ VALID: list[Scenario] = [
 ]
 
 
-@pytest.mark.parametrize("story", VALID, ids=lambda scenario: scenario.__name__)
+@pytest.mark.parametrize("scenario", VALID, ids=lambda scenario: scenario.__name__)
 def test_valid_history_is_accepted(scenario: Scenario) -> None:
     assert _rules(scenario()) == set()
 
@@ -94,7 +94,7 @@ def after_that_of_another_ring() -> list[Operation]:
 
 
 @pytest.mark.parametrize(
-    "story",
+    "scenario",
     [
         while_the_former_owner_serves,
         before_the_acknowledgement,
