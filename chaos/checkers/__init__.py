@@ -1,12 +1,14 @@
-"""The judges: each is a function from a history to the violations of one set of rules.
+"""Checkers: functions from a history to the violations of one set of rules.
 
-Two things hold for every judge. It is sound: a history that a correct cluster can produce gets no
-violation; a request of unknown outcome may take effect at any time after it was sent, or never.
-And it is not empty: the verdict says how many requests of each kind were acknowledged, and a
-history in which nothing was is a violation itself. What a judge could not tell within its bound it
-says, too.
+- `linear`: the linearizability search, with models of locks, rings and transactions.
+- `resources`: rules about one kind of resource that the search does not cover.
+- `counters`, `idempotency`, `revisions`, `recovery`, `coverage`: rules about the whole history.
+- `common`: response parsing and reasoning about time, shared by the checkers.
 
-`judge(history)` asks all of them.
+Every checker is sound: it accepts any history that a correct cluster can produce. A request with an
+unknown outcome may take effect at any time after it was sent, or never. A check cannot pass
+vacuously: the verdict counts acknowledged requests, a history without any is a violation, and a
+search that reaches its limit is reported as undecided.
 """
 
 from __future__ import annotations
@@ -15,70 +17,61 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from chaos.checkers import (
-    counters,
-    coverage,
+from chaos.checkers import counters, coverage, idempotency, linear, recovery, revisions
+from chaos.checkers.recovery import Recovery, Window, windows
+from chaos.checkers.resources import (
     elections,
+    expiry,
     guards,
     handoff,
-    keyed,
-    late,
-    linear,
     locks,
-    native,
     queues,
-    reads,
-    recovery,
-    remade,
     rings,
     sessions,
-    sharing,
-    simple,
+    shared_locks,
     transactions,
     watches,
 )
-from chaos.checkers.recovery import Recovery, Window, windows
 from chaos.checkers.violation import Undecided, Violation
 from chaos.history import History, Outcome
 
-Judge = Callable[[History], Iterable[Violation | Undecided]]
+Checker = Callable[[History], Iterable[Violation | Undecided]]
 
-JUDGES: dict[str, Judge] = {
-    "locks": locks.judge,
-    "sessions": sessions.judge,
-    "rings": rings.judge,
-    "remade rings": remade.judge,
-    "handoff": handoff.judge,
-    "transactions": transactions.judge,
-    "guards": guards.judge,
-    "simple protocol": simple.judge,
-    "lateness": late.judge,
-    "queues": queues.judge,
-    "elections": elections.judge,
-    "watches": watches.judge,
-    "keys": keyed.judge,
-    "sharing": sharing.judge,
-    "native": native.judge,
-    **linear.JUDGES,
-    "counters": counters.judge,
-    "reads": reads.judge,
-    "recovery": recovery.judge,
-    "answers": coverage.judge_answers,
-    "coverage": coverage.judge_coverage,
+CHECKERS: dict[str, Checker] = {
+    "locks": locks.check,
+    "sessions": sessions.check,
+    "rings": rings.check,
+    "remade rings": rings.check_recreated,
+    "handoff": handoff.check,
+    "transactions": transactions.check,
+    "guards": guards.check,
+    "lateness": expiry.check,
+    "queues": queues.check,
+    "elections": elections.check,
+    "watches": watches.check,
+    "keys": idempotency.check,
+    "sharing": shared_locks.check,
+    "native": locks.check_client_library,
+    **linear.CHECKERS,
+    "counters": counters.check,
+    "reads": revisions.check,
+    "recovery": recovery.check,
+    "answers": coverage.check_responses,
+    "coverage": coverage.check_coverage,
 }
-SHOWN = 20
-"""Violations that a judge names at most: what is broken once is often broken everywhere."""
+MAX_VIOLATIONS = 20
+"""Maximum number of violations per checker; one bug often causes many."""
 
 
 @dataclass(frozen=True)
 class Verdict:
-    """What the judges say.
+    """Combined result of all checkers.
 
     Args:
-        violations: judge → what it found.
-        counts: kind → outcome → how many.
-        recoveries: of each kill.
-        undecided: judge → what it could not tell.
+        violations: violations by checker.
+        counts: number of operations by kind and outcome.
+        recoveries: recovery time after each kill.
+        undecided: objects of unknown validity, by checker.
     """
 
     violations: dict[str, list[Violation]]
@@ -88,34 +81,43 @@ class Verdict:
 
     @property
     def good(self) -> bool:
-        """Whether no rule was broken."""
+        """Whether no violation was found. Objects may still be undecided."""
         return not any(self.violations.values())
 
+    @property
+    def summary(self) -> str:
+        """The verdict in a few words, for headlines."""
+        if count := sum(map(len, self.violations.values())):
+            return f"{count} violation{'s' if count > 1 else ''}"
+        if count := sum(map(len, self.undecided.values())):
+            return f"validity unknown: {count} object{'s' if count > 1 else ''} undecided"
+        return "no violation"
 
-def judge(history: History) -> Verdict:
-    """Ask all judges."""
+
+def check_history(history: History) -> Verdict:
+    """Run all checkers."""
     found: dict[str, list[Violation]] = {}
     undecided: dict[str, list[Undecided]] = {}
-    for name, ask in JUDGES.items():
+    for name, checker in CHECKERS.items():
         found[name] = []
-        for said in ask(history):
-            if isinstance(said, Undecided):
-                undecided.setdefault(name, []).append(said)
+        for finding in checker(history):
+            if isinstance(finding, Undecided):
+                undecided.setdefault(name, []).append(finding)
             else:
-                found[name].append(said)
-            if len(found[name]) >= SHOWN:
+                found[name].append(finding)
+            if len(found[name]) >= MAX_VIOLATIONS:
                 break
     return Verdict(found, history.counts(), recovery.recoveries(history), undecided)
 
 
 __all__ = [
-    "JUDGES",
-    "Judge",
+    "CHECKERS",
+    "Checker",
     "Recovery",
     "Undecided",
     "Verdict",
     "Violation",
     "Window",
-    "judge",
+    "check_history",
     "windows",
 ]

@@ -1,11 +1,9 @@
-"""Nothing is executed twice: ids and tokens are counted on by one, for each thing that was made.
+"""Detects requests that were executed twice, from gaps in ids and tokens.
 
-A number that no answer shows was made by a request of unknown outcome. Where more numbers are
-missing than such requests had been sent by then, one request was executed twice.
-
-Source of the counting: one counter for the cluster's grants, one for its transactions (a prepare
-of the simple protocol is one), one for its sessions. It holds for a cluster that began with the
-history.
+The cluster has one counter each for grants, transactions (including prepares of the simple
+protocol) and sessions. A number that appears in no response must belong to a request with an
+unknown outcome. If more numbers are missing than such requests were sent, one ran twice. This only
+holds for a cluster created at the start of the history.
 """
 
 from __future__ import annotations
@@ -13,13 +11,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 
-from chaos.checkers.facts import may_have_held
-from chaos.checkers.violation import Violation, shown
+from chaos.checkers.common.responses import may_have_held
+from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 
 KEY = "idempotency_key"
 FRESH = "fresh"
-"""Stands in the `run` of a history whose cluster was new."""
+"""Key in `History.run`; true if the cluster was new."""
 
 COUNTERS = {
     "token": {
@@ -38,32 +36,35 @@ COUNTERS = {
     },
     "session id": {"session.open": "id", "keyed.open": "id"},
 }
-"""Counter → kinds that count it on → the field of the answer with the number, or with several."""
+"""Counter → operation kind that increments it → response field with the number or numbers."""
 
 
-def judge(history: History) -> Iterator[Violation]:
-    """No number is missing without a request that may have made it."""
+def check(history: History) -> Iterator[Violation]:
+    """Check that an unacknowledged request can account for every missing number."""
     if not history.run.get(FRESH):
         return
     for counter, kinds in COUNTERS.items():
-        made: dict[int, Operation] = {}
-        unheard: list[Operation] = []
+        created: dict[int, Operation] = {}
+        unacked: list[Operation] = []
         for item in history.of(*kinds):
-            told = item.answer.get(kinds[item.kind])
-            for number in told.values() if isinstance(told, dict) else (told,):
+            value = item.answer.get(kinds[item.kind])
+            for number in value.values() if isinstance(value, dict) else (value,):
                 if item.ok and isinstance(number, int):
-                    made.setdefault(number, item)
+                    created.setdefault(number, item)
             if not item.ok and may_have_held(item):
-                unheard += [item] * len(item.arguments.get("names", "1"))
-        yield from _missing(counter, made, _once_a_key(made, unheard))
+                unacked += [item] * len(item.arguments.get("names", "1"))
+        yield from _missing(counter, created, _once_per_key(created, unacked))
 
 
-def _once_a_key(made: dict[int, Operation], unheard: list[Operation]) -> list[Operation]:
-    """Those that may have made something nobody heard of. All attempts under a caller's key make
-    one thing, but for acquires: what one of them took may have been given back."""
-    settled = {item.arguments.get(KEY) for item in made.values()}
+def _once_per_key(created: dict[int, Operation], unacked: list[Operation]) -> list[Operation]:
+    """Return the unacknowledged requests that may each have consumed a number.
+
+    All attempts with one idempotency key consume one number together. Acquires are the exception:
+    the node may have released an earlier attempt's grant.
+    """
+    settled = {item.arguments.get(KEY) for item in created.values()}
     left = []
-    for item in unheard:
+    for item in unacked:
         key = item.arguments.get(KEY)
         if key is not None and item.kind != "keyed.acquire":
             if key in settled:
@@ -74,16 +75,16 @@ def _once_a_key(made: dict[int, Operation], unheard: list[Operation]) -> list[Op
 
 
 def _missing(
-    counter: str, made: dict[int, Operation], unheard: list[Operation]
+    counter: str, created: dict[int, Operation], unacked: list[Operation]
 ) -> Iterator[Violation]:
-    begins = [item.begin for item in unheard]
-    for answered, (number, item) in enumerate(sorted(made.items()), 1):
+    begins = [item.begin for item in unacked]
+    for answered, (number, item) in enumerate(sorted(created.items()), 1):
         missing = number - answered
         sent = bisect_left(begins, item.end)
         if missing > sent:
             text = (
-                f"at {counter} {number} there are {missing} numbers that no answer shows, and"
-                f" {sent} requests that may have made them: something was executed twice"
+                f"at {counter} {number} {missing} numbers appear in no response, but only"
+                f" {sent} requests can account for them: a request was executed twice"
             )
-            yield Violation("executed twice", text, shown(item))
+            yield Violation("executed twice", text, evidence(item))
             return

@@ -1,4 +1,4 @@
-"""What the nodes of a cluster say of themselves, whoever started them."""
+"""Status queries for the nodes of a local or external cluster."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from chaos.doors import OPEN, Door
+from chaos.connect import PLAINTEXT, ConnectOptions
 
 
 @dataclass(frozen=True)
-class Said:
-    """What a node says of itself; `role` as in /v1/status."""
+class MemberStatus:
+    """Selected fields of /v1/status."""
 
     role: str
     term: int
@@ -22,23 +22,27 @@ class Said:
 
 
 class Members:
-    """Nodes that can be asked. `addresses`: node → "host:port" for callers; `door`: how they are
-    spoken to."""
+    """The nodes of a cluster.
 
-    def __init__(self, addresses: Mapping[str, str], door: Door = OPEN) -> None:
-        self.door = door
+    Args:
+        addresses: each node's client address as "host:port".
+        connect: connection options.
+    """
+
+    def __init__(self, addresses: Mapping[str, str], connect: ConnectOptions = PLAINTEXT) -> None:
+        self.connect = connect
         self.addresses = dict(addresses)
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """The nodes, in their order."""
+        """The node ids, in order."""
         return tuple(self.addresses)
 
-    def said(self, node: str, timeout: float = 1.0) -> Said | None:
-        """What the node says of itself now; None where it does not answer."""
-        status = status_of(self.addresses[node], timeout, self.door)
+    def status(self, node: str, timeout: float = 1.0) -> MemberStatus | None:
+        """Return the node's status, or None if it does not respond."""
+        status = status_of(self.addresses[node], timeout, self.connect)
         try:
-            return Said(
+            return MemberStatus(
                 str(status["role"]),
                 int(status["term"]),
                 int(status["revision"]),
@@ -48,24 +52,24 @@ class Members:
             return None
 
     def ready(self, *nodes: str) -> bool:
-        """Whether these nodes say that they are ready; without names, all."""
-        said = (self.said(node) for node in nodes or self.ids)
-        return all(what is not None and what.ready for what in said)
+        """Return whether these nodes (by default all) are ready."""
+        status = (self.status(node) for node in nodes or self.ids)
+        return all(each is not None and each.ready for each in status)
 
     def leader(self) -> str | None:
-        """The node that calls itself leader, of two the one of the higher term."""
-        said = {node: self.said(node) for node in self.ids}
+        """Return the ready leader with the highest term, if any."""
+        status = {node: self.status(node) for node in self.ids}
         leading = [
-            (what.term, node)
-            for node, what in said.items()
-            if what is not None and what.role == "leader" and what.ready
+            (each.term, node)
+            for node, each in status.items()
+            if each is not None and each.role == "leader" and each.ready
         ]
         return max(leading)[1] if leading else None
 
 
-def status_of(address: str, timeout: float, door: Door = OPEN) -> dict[str, Any]:
-    """The body of /v1/status at "host:port"; empty where there is none."""
-    connection = door.connection(address, timeout)
+def status_of(address: str, timeout: float, connect: ConnectOptions = PLAINTEXT) -> dict[str, Any]:
+    """Return the body of /v1/status at "host:port", or an empty dict on failure."""
+    connection = connect.connection(address, timeout)
     try:
         connection.request("GET", "/v1/status")
         answer = json.loads(connection.getresponse().read())

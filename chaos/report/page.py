@@ -1,4 +1,4 @@
-"""The report of a real run: one HTML page that needs nothing else."""
+"""The report of a run as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from pathlib import Path
 from chaos.checkers import Verdict
 from chaos.checkers.recovery import Window, windows
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import document, number, resource, say, seconds, tag
+from chaos.report.markup import document, escaped, number, resource, seconds, tag
 from chaos.report.series import Series, measure
 from chaos.report.spans import Span, spans
-from chaos.report.tables import counts_table, table, windows_table, words_list
+from chaos.report.tables import counts_table, parameter_list, table, windows_table
 from chaos.report.timeline import picture
 from chaos.report.violations import violations
 from chaos.report.windows import Summary, summaries
 
-SORT_WORDS = {
+CATEGORY_LABELS = {
     "kill": "process killed",
-    "start": "coming back",
+    "start": "restarting",
     "pause": "process paused",
     "link": "network",
     "disk": "disk",
@@ -28,35 +28,35 @@ SORT_WORDS = {
 }
 
 
-def write(file: Path, history: History, verdict: Verdict, words: Mapping[str, object]) -> None:
-    """Write the page. `words`: what was run; its `command` is shown as code. Raises OSError."""
-    file.write_text(page(history, verdict, words), encoding="utf-8")
+def write(file: Path, history: History, verdict: Verdict, parameters: Mapping[str, object]) -> None:
+    """Write the page, listing the run's `parameters`. Raises OSError."""
+    file.write_text(page(history, verdict, parameters), encoding="utf-8")
 
 
-def page(history: History, verdict: Verdict, words: Mapping[str, object]) -> str:
-    """The page."""
+def page(history: History, verdict: Verdict, parameters: Mapping[str, object]) -> str:
+    """Render the page."""
     series = measure(history)
     found = spans(history)
     done = windows(history)
-    fallen = summaries(done)
+    by_kind = summaries(done)
     cards = list(violations(history, verdict))
     sections = [
         _head(history, verdict, series, done),
-        _tiles(series, len(done), fallen),
+        _tiles(series, len(done), by_kind),
         _section("Violations", *cards, class_="bad") if cards else "",
         _section("Undecided", *_undecided(verdict)) if verdict.undecided else "",
         _section("Timeline", _above(found), _figure(history, series, found)),
         _section(
-            "How long nothing was accepted",
-            tag("p", "From each fault's begin to the end of the first write that began behind it "
-                "and was accepted. Longest gap: without any accepted write, while the fault was at "
-                "work or just over.", class_="note"),
-            windows_table(fallen),
-        ) if fallen else "",
+            "Recovery times",
+            tag("p", "Time from the start of each fault until a write sent after it "
+                "was accepted. The longest gap is the time without any accepted write during or "
+                "just after the fault.", class_="note"),
+            windows_table(by_kind),
+        ) if by_kind else "",
         _section("Operations", counts_table(verdict.counts)),
-        _section("What was run", words_list({**words, **_run(history, words)})),
+        _section("Run parameters", parameter_list({**parameters, **_run(history, parameters)})),
     ]  # fmt: skip
-    title = f"{_verdict(verdict)}: a run of {seconds(series.seconds)}"
+    title = f"{verdict.summary.capitalize()}: a run of {seconds(series.seconds)}"
     return document(title, tag("main", *sections), resource("page.css"), resource("page.js"))
 
 
@@ -64,57 +64,52 @@ def _section(title: str, *parts: str, class_: str | None = None) -> str:
     return tag("section", tag("h2", title), *parts, class_=class_)
 
 
-def _verdict(verdict: Verdict) -> str:
-    found = sum(map(len, verdict.violations.values()))
-    if not found:
-        return "No violation"
-    return f"{found} violation{'s' if found > 1 else ''}"
-
-
 def _head(history: History, verdict: Verdict, series: Series, done: list[Window]) -> str:
-    class_ = "good" if verdict.good else "bad"
-    judges = [_judge(name, len(broken), verdict) for name, broken in verdict.violations.items()]
+    class_ = "good" if verdict.good and not verdict.undecided else "bad"
+    checkers = [
+        _checker_badge(name, len(broken), verdict) for name, broken in verdict.violations.items()
+    ]
     kinds = len({window.kind for window in done})
     nodes = f"{len(history.nodes)} nodes, " if history.nodes else ""
     sentence = (
         f"{nodes}{number(len(history.operations))} operations and {number(len(done))} faults"
-        f" of {kinds} kinds in {seconds(series.seconds)}, judged by"
+        f" of {kinds} kinds in {seconds(series.seconds)}, checked by"
     )
     return tag(
         "header",
-        tag("h1", say(_verdict(verdict)), class_=class_),
-        tag("p", say(sentence)),
-        tag("ul", *judges, class_="judges"),
+        tag("h1", escaped(verdict.summary.capitalize()), class_=class_),
+        tag("p", escaped(sentence)),
+        tag("ul", *checkers, class_="judges"),
     )
 
 
-def _judge(name: str, broken: int, verdict: Verdict) -> str:
+def _checker_badge(name: str, broken: int, verdict: Verdict) -> str:
     count = broken or len(verdict.undecided.get(name, ()))
     class_ = "bad" if broken else "open" if count else "good"
-    return tag("li", say(name), tag("b", str(count)) if count else "", class_=class_)
+    return tag("li", escaped(name), tag("b", str(count)) if count else "", class_=class_)
 
 
 def _undecided(verdict: Verdict) -> list[str]:
-    words = "What a judge could not tell within its bound; it counts neither way."
+    words = "The search reached its limit, so the validity of these objects is unknown."
     rows = [
-        (tag("th", say(name), scope="row"), say(said.of), say(said.text))
+        (tag("th", escaped(name), scope="row"), escaped(reason.of), escaped(reason.text))
         for name, found in verdict.undecided.items()
-        for said in found
+        for reason in found
     ]
-    return [tag("p", words, class_="note"), table(("judge", "of", "why"), rows)]
+    return [tag("p", words, class_="note"), table(("checker", "object", "reason"), rows)]
 
 
-def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
+def _tiles(series: Series, faults: int, by_kind: list[Summary]) -> str:
     total: dict[Outcome, int] = {name: sum(row) for name, row in series.counts.items()}
-    longest = max((item.longest or 0 for item in fallen), default=0.0)
+    longest = max((item.longest or 0 for item in by_kind), default=0.0)
     rate = total["ok"] / series.seconds
     accepted = [value for value in series.median if value is not None]
     middle = sorted(accepted)[len(accepted) // 2] if accepted else None
     tiles = [
-        ("accepted", number(total["ok"]), f"{rate:,.0f} a second"),
-        ("refused", number(total["refused"]), "a definite no"),
+        ("accepted", number(total["ok"]), f"{rate:,.0f} per second"),
+        ("refused", number(total["refused"]), "not executed"),
         ("unknown", number(total["unknown"]), f"and {number(total['never-sent'])} never sent"),
-        ("faults", number(faults), f"of {len(fallen)} kinds"),
+        ("faults", number(faults), f"of {len(by_kind)} kinds"),
         ("latency", "–" if middle is None else seconds(middle), "median of the medians"),
         ("longest wait", seconds(longest) if longest else "–", "for a write after a fault"),
     ]
@@ -122,12 +117,14 @@ def _tiles(series: Series, faults: int, fallen: list[Summary]) -> str:
 
 
 def _tile(name: str, value: str, below: str) -> str:
-    return tag("div", tag("span", name), tag("b", say(value)), tag("small", say(below)))
+    return tag("div", tag("span", name), tag("b", escaped(value)), tag("small", escaped(below)))
 
 
 def _legend(found: list[Span]) -> str:
-    used = {span.sort for span in found}
-    sorts = [(sort, SORT_WORDS[sort]) for sort in SORT_WORDS if sort in used]
+    used = {span.category for span in found}
+    categories = [
+        (category, CATEGORY_LABELS[category]) for category in CATEGORY_LABELS if category in used
+    ]
     lines = [
         ("ok", "accepted"),
         ("refused", "refused"),
@@ -137,7 +134,9 @@ def _legend(found: list[Span]) -> str:
         ("high", "99th percentile"),
         ("longest", "longest"),
     ]
-    marks = [tag("li", tag("i", class_=f"mark {name}"), text) for name, text in [*sorts, *lines]]
+    marks = [
+        tag("li", tag("i", class_=f"mark {name}"), text) for name, text in [*categories, *lines]
+    ]
     return tag("ul", *marks, class_="legend")
 
 
@@ -158,10 +157,7 @@ def _above(found: list[Span]) -> str:
 
 def _figure(history: History, series: Series, found: list[Span]) -> str:
     width = seconds(series.width / SECOND)
-    caption = (
-        f"One step is {width}. Drag over the picture to see a part of it in full; double-click"
-        " shows all again."
-    )
+    caption = f"One step is {width}. Drag over the chart to zoom in; double-click to reset."
     return tag(
         "figure",
         tag("div", picture(history, series, found), class_="scroll"),
@@ -170,9 +166,6 @@ def _figure(history: History, series: Series, found: list[Span]) -> str:
     )
 
 
-def _run(history: History, words: Mapping[str, object]) -> dict[str, object]:
-    """What the history itself says it is of, as far as `words` do not."""
-    return {key: value for key, value in history.run.items() if key not in words}
-
-
-__all__ = ["page", "write"]
+def _run(history: History, parameters: Mapping[str, object]) -> dict[str, object]:
+    """Return the history's run parameters that are not in `parameters`."""
+    return {key: value for key, value in history.run.items() if key not in parameters}

@@ -1,4 +1,4 @@
-"""When which fault was at work, and on what: the lanes of the timeline."""
+"""Converts fault events to time spans in the lanes of the timeline."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ LINKS = "links"
 CLIENTS = "clients"
 CLUSTER = "cluster"
 
-_SORTS = {
+_CATEGORIES = {
     "kill": ("kill", "crash", "power"),
     "disk": ("disk", "sync", "read", "flip", "full", "space", "torn", "write"),
     "care": (
@@ -24,39 +24,40 @@ _SORTS = {
     "clock": ("clock", "drift", "leap"),
     "pause": ("pause", "suspend"),
 }
-SORTS = (*_SORTS, "other")
-"""What sorts of faults there are to a reader; each has a colour."""
 
 
 @dataclass(frozen=True)
 class Span:
-    """A fault at work.
+    """The period during which a fault was active.
 
     Args:
-        lane: a node, `links`, `clients`, or `cluster` for what hits none of them in particular.
-        name: of the fault. sort: one of `SORTS`, or `start` for a node that comes back.
-        begin, end: in ns; end is None where the history does not show it.
-        detail: what else is known.
+        lane: a node, `links`, `clients`, or `cluster` for anything else.
+        name: name of the fault.
+        category: determines the colour; see `category_of`. `start` marks a restarting node.
+        begin: start in nanoseconds.
+        end: end in nanoseconds, or None if not recorded.
+        detail: additional information.
     """
 
     lane: str
     name: str
-    sort: str
+    category: str
     begin: int
     end: int | None
     detail: str = ""
 
 
-def sort_of(name: str) -> str:
-    """Which kind of fault a name belongs to."""
+def category_of(name: str) -> str:
+    """Return the category of a fault name."""
     lowered = name.lower()
     return next(
-        (sort for sort, words in _SORTS.items() if any(w in lowered for w in words)), "other"
+        (category for category, words in _CATEGORIES.items() if any(w in lowered for w in words)),
+        "other",
     )
 
 
 def spans(history: History) -> list[Span]:
-    """All faults of a history, in the order of their beginnings."""
+    """Return the spans of all faults, ordered by start."""
     found = _Spans(history.nodes)
     for fault in history.faults:
         found.take(fault)
@@ -64,7 +65,7 @@ def spans(history: History) -> list[Span]:
 
 
 def lanes(history: History, found: list[Span]) -> list[str]:
-    """The nodes in their order, the links, and the clients or the cluster where they were hit."""
+    """Return the lanes: nodes, links, and the clients and cluster if affected."""
     used = {span.lane for span in found}
     others = (LINKS, CLIENTS, CLUSTER)
     nodes = [*history.nodes, *sorted(used - {*history.nodes, *others})]
@@ -72,7 +73,7 @@ def lanes(history: History, found: list[Span]) -> list[str]:
 
 
 def levels(found: list[Span]) -> dict[int, tuple[int, int]]:
-    """Place in `found` → (level, how many levels) where a lane's spans lie over each other."""
+    """Stack overlapping spans: map each span's index to its level and the number of levels."""
     placed: dict[int, tuple[int, int]] = {}
     for lane in {span.lane for span in found}:
         group: list[tuple[int, int]] = []
@@ -92,7 +93,7 @@ def levels(found: list[Span]) -> dict[int, tuple[int, int]]:
 
 
 class _Spans:
-    """Pairs beginnings with ends."""
+    """Builder that pairs start and end events."""
 
     def __init__(self, nodes: tuple[str, ...]) -> None:
         self._nodes = nodes
@@ -121,12 +122,12 @@ class _Spans:
             case _:
                 for lane in self._lanes(fault):
                     name = fault.what if not fault.role else f"{fault.what} ({fault.role})"
-                    self._add(lane, name, sort_of(fault.what), fault, fault.at)
+                    self._add(lane, name, category_of(fault.what), fault, fault.at)
 
     def close(self) -> list[Span]:
         for fault, lanes_ in self._open.values():
             for lane in lanes_:
-                self._add(lane, fault.role, sort_of(fault.role), fault, None)
+                self._add(lane, fault.role, category_of(fault.role), fault, None)
         for node in [*self._down, *self._back]:
             self._end_life(node, None)
         return sorted(self._found, key=lambda span: (span.begin, span.lane))
@@ -135,7 +136,7 @@ class _Spans:
         key = (fault.role, fault.round)
         begun, lanes_ = self._open.pop(key, (fault, self._lanes(fault)))
         for lane in lanes_:
-            self._add(lane, fault.role, sort_of(fault.role), begun, fault.at)
+            self._add(lane, fault.role, category_of(fault.role), begun, fault.at)
 
     def _end_life(self, node: str, at: int | None) -> None:
         killed, started = self._down.pop(node, None), self._back.pop(node, None)
@@ -149,14 +150,14 @@ class _Spans:
         name = fault.role or fault.what
         if "client" in name:
             return [CLIENTS]
-        if sort_of(name) == "link":
+        if category_of(name) == "link":
             return [LINKS]
         return list(fault.nodes) or [CLUSTER]
 
-    def _add(self, lane: str, name: str, sort: str, fault: Fault, end: int | None) -> None:
+    def _add(self, lane: str, name: str, category: str, fault: Fault, end: int | None) -> None:
         detail = f"round {fault.round}" if fault.round else ""
         if lane == LINKS and fault.nodes:
             name = f"{name} {', '.join(fault.nodes)}"
         if fault.detail:
             detail = f"{detail}: {fault.detail}" if detail else fault.detail
-        self._found.append(Span(lane, name, sort, fault.at, end, detail))
+        self._found.append(Span(lane, name, category, fault.at, end, detail))

@@ -1,7 +1,7 @@
-"""The picture of a run: faults over throughput over latency, on one axis of time, as SVG.
+"""SVG timeline of faults, throughput and latency.
 
-It is drawn for 1,200 units across and can be read without any script. The script stretches what
-is in `.time` along the axis, moves what has `data-x`, and writes new ticks (`page.js`).
+It is 1,200 units wide and readable without JavaScript. To zoom, `page.js` stretches the `.time`
+groups, moves elements with `data-x` and redraws the ticks.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from chaos.history import SECOND, History, Outcome
-from chaos.report.paper import data, say, seconds, short, tag
+from chaos.report.markup import data, escaped, seconds, short, tag
 from chaos.report.series import Series
 from chaos.report.spans import Span, lanes, levels
 
@@ -22,34 +22,34 @@ RIGHT = 1184.0
 LANE = 24.0
 GAP = 34.0
 CHARACTER = 6.4
-"""Units that a letter of a label takes, about."""
-RATES, NOTHING, LATENCIES = 150.0, 56.0, 150.0
+"""Approximate width of a label character in SVG units."""
+RATES, FAILURES, LATENCIES = 150.0, 56.0, 150.0
 """Heights of the plots."""
 
 
 class Axis:
-    """Time across: `begin` in ns and how many seconds there are."""
+    """The time axis, starting at `begin` (nanoseconds)."""
 
     def __init__(self, begin: int, seconds_: float) -> None:
         self.begin = begin
         self.seconds = max(seconds_, 1e-9)
 
     def x(self, at: int) -> float:
-        """Where a time in ns is."""
+        """Return the x coordinate of a timestamp in nanoseconds."""
         return self.place((at - self.begin) / SECOND)
 
     def place(self, at: float) -> float:
-        """Where so many seconds after the begin are."""
+        """Return the x coordinate of an offset in seconds."""
         return LEFT + (RIGHT - LEFT) * min(1.0, max(0.0, at / self.seconds))
 
     def ticks(self) -> list[float]:
-        """Round numbers of seconds."""
+        """Return round offsets in seconds."""
         step = nice(self.seconds / 10, (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600))
         return [step * number for number in range(int(self.seconds / step) + 1)]
 
 
 def nice(least: float, steps: tuple[float, ...]) -> float:
-    """The first of the steps that is not below, or a power of ten times 1, 2 or 5."""
+    """Round up to one of `steps`, or else to 1, 2 or 5 times a power of ten."""
     if least >= 1:
         found = next((step for step in steps if step >= least), None)
         if found is not None:
@@ -59,7 +59,7 @@ def nice(least: float, steps: tuple[float, ...]) -> float:
 
 
 def picture(history: History, series: Series, found: list[Span]) -> str:
-    """The SVG and the numbers that the script shows when somebody points at it."""
+    """Render the SVG and the data for its tooltips."""
     axis = Axis(series.begin, series.seconds)
     names = lanes(history, found)
     parts: list[str] = []
@@ -69,7 +69,7 @@ def picture(history: History, series: Series, found: list[Span]) -> str:
     parts += _rates(axis, series, y)
     y += RATES + GAP
     parts += _without_answer(axis, series, y)
-    y += NOTHING + GAP
+    y += FAILURES + GAP
     parts += _latencies(axis, series, y)
     y += LATENCIES
     parts.append(_ticks(axis, y))
@@ -80,7 +80,7 @@ def picture(history: History, series: Series, found: list[Span]) -> str:
     svg = tag(
         "svg",
         tag("title", "Faults, throughput and latency over time"),
-        tag("desc", say(_described(series, found))),
+        tag("desc", escaped(_described(series, found))),
         tag("defs", tag("clipPath", clip, id="plot")),
         *parts,
         id="timeline",
@@ -130,7 +130,7 @@ def _faults(axis: Axis, names: list[str], found: list[Span], top: float) -> Iter
     for row, lane in enumerate(names):
         y = top + row * LANE
         yield tag("rect", class_="lane", x=LEFT, y=y, width=RIGHT - LEFT, height=LANE - 3)
-        yield tag("text", say(lane), class_="name", x=LEFT - 10, y=y + LANE / 2 + 2.5)
+        yield tag("text", escaped(lane), class_="name", x=LEFT - 10, y=y + LANE / 2 + 2.5)
         following = RIGHT
         for number, span in reversed([*enumerate(found)]):
             if span.lane != lane:
@@ -138,7 +138,7 @@ def _faults(axis: Axis, names: list[str], found: list[Span], top: float) -> Iter
             level, of = placed[number]
             height = (LANE - 3) / of
             bars.append(_bar(axis, span, number, y + level * height, height))
-            if of == 1 and span.sort != "start":
+            if of == 1 and span.category != "start":
                 labels.append(_label(axis, span, following, y))
             following = axis.x(span.begin)
     yield _on_time(*reversed(bars))
@@ -154,7 +154,7 @@ def _bar(axis: Axis, span: Span, number: int, y: float, height: float) -> str:
     end = RIGHT if span.end is None else axis.x(span.end)
     return tag(
         "rect",
-        class_=f"span {span.sort}" + (" open" if span.end is None else ""),
+        class_=f"span {span.category}" + (" open" if span.end is None else ""),
         x=x,
         y=y,
         width=max(end - x, 1.0),
@@ -164,7 +164,7 @@ def _bar(axis: Axis, span: Span, number: int, y: float, height: float) -> str:
 
 
 def _label(axis: Axis, span: Span, following: float, y: float) -> str:
-    """The fault's name on its bar, or behind it where the lane is free up to `following`."""
+    """Render the fault's name on its bar, or after it if it fits before `following`."""
     x = axis.x(span.begin)
     end = RIGHT if span.end is None else axis.x(span.end)
     room = len(span.name) * CHARACTER + 8
@@ -172,7 +172,7 @@ def _label(axis: Axis, span: Span, following: float, y: float) -> str:
     place = "label" if inside else "label behind" if behind else "label hidden"
     return tag(
         "text",
-        say(span.name),
+        escaped(span.name),
         class_=place,
         x=(end if behind and not inside else x) + 5,
         y=y + LANE / 2 + 2.5,
@@ -190,7 +190,7 @@ def _rates(axis: Axis, series: Series, top: float) -> Iterator[str]:
     accepted = [series.rate("ok", bucket) for bucket in size]
     both = [accepted[bucket] + series.rate("refused", bucket) for bucket in size]
     highest = _round_up(max(both, default=0))
-    yield _title("operations a second", top)
+    yield _title("operations per second", top)
     yield from _scale(top, RATES, [0, highest / 2, highest], lambda v: v / highest, _count)
     yield _on_time(
         _area(axis, series, both, highest, top, RATES, "refused"),
@@ -203,11 +203,11 @@ def _without_answer(axis: Axis, series: Series, top: float) -> Iterator[str]:
     unknown = [series.rate("unknown", bucket) for bucket in size]
     both = [unknown[bucket] + series.rate("never-sent", bucket) for bucket in size]
     highest = _round_up(max(both, default=0))
-    yield _title("without an outcome, a second", top)
-    yield from _scale(top, NOTHING, [0, highest], lambda v: v / highest, _count)
+    yield _title("unknown or never sent, per second", top)
+    yield from _scale(top, FAILURES, [0, highest], lambda v: v / highest, _count)
     yield _on_time(
-        _area(axis, series, both, highest, top, NOTHING, "never-sent"),
-        _area(axis, series, unknown, highest, top, NOTHING, "unknown"),
+        _area(axis, series, both, highest, top, FAILURES, "never-sent"),
+        _area(axis, series, unknown, highest, top, FAILURES, "unknown"),
     )
 
 
@@ -219,7 +219,7 @@ def _latencies(axis: Axis, series: Series, top: float) -> Iterator[str]:
     def share(value: float) -> float:
         return (math.log10(max(value, 1e-9)) - lowest) / decades
 
-    yield _title("latency of what was accepted", top)
+    yield _title("latency of accepted operations", top)
     steps = [10.0**power for power in range(lowest, lowest + decades + 1)]
     yield from _scale(top, LATENCIES, steps, share, seconds)
     yield _on_time(
@@ -243,7 +243,7 @@ def _area(
     height: float,
     class_: Outcome,
 ) -> str:
-    """Steps from bucket to bucket, filled; equal neighbours are one step."""
+    """Render a filled step chart, merging equal neighbours."""
     bottom = top + height
     drawn = [f"M{short(LEFT)} {short(bottom)}"]
     before = None
@@ -266,7 +266,7 @@ def _line(
     height: float,
     class_: str,
 ) -> str:
-    """A line through the middles of the buckets, with holes where nothing was accepted."""
+    """Render a line through the bucket centres, with gaps at empty buckets."""
     drawn = []
     width = series.width / SECOND
     pen = "M"
@@ -282,7 +282,7 @@ def _line(
 
 
 def _title(words: str, top: float) -> str:
-    return tag("text", say(words), class_="plot", x=LEFT, y=top - 9)
+    return tag("text", escaped(words), class_="plot", x=LEFT, y=top - 9)
 
 
 def _scale(
@@ -295,7 +295,7 @@ def _scale(
     for value in values:
         y = top + height * (1 - share(value))
         yield tag("line", class_="grid", x1=LEFT, x2=RIGHT, y1=y, y2=y)
-        yield tag("text", say(words(value)), class_="scale", x=LEFT - 10, y=y + 3.5)
+        yield tag("text", escaped(words(value)), class_="scale", x=LEFT - 10, y=y + 3.5)
 
 
 def _count(value: float) -> str:
@@ -317,7 +317,7 @@ def _ticks(axis: Axis, bottom: float) -> str:
 
 
 def clock(at: float) -> str:
-    """Seconds since the begin, as on the axis."""
+    """Format an offset in seconds as an axis label."""
     if at < 60:
         return f"{at:g} s"
     minutes, rest = divmod(at, 60)

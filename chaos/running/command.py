@@ -1,4 +1,4 @@
-"""`chaos run`: its options, and what they come to."""
+"""Options and entry point of `chaos run`."""
 
 from __future__ import annotations
 
@@ -16,20 +16,21 @@ from pathlib import Path
 from typing import Any
 
 from chaos import history
-from chaos.doors import OPEN, Door
+from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.inputs import reading
-from chaos.judging import verdict
-from chaos.nemesis import schedule, wires
+from chaos.judge_command import exit_code, verdict
+from chaos.nemesis import schedule
 from chaos.nemesis.fault import Fault
+from chaos.nemesis.network import namespaces
+from chaos.nemesis.registry import FAULTS, default_faults, parse_kinds
 from chaos.nemesis.schedule import Step
-from chaos.nemesis.table import FAULTS, chosen, usual
 from chaos.report import page
 from chaos.report.live import Live
-from chaos.running.foreign import Foreign, address_of, injected
-from chaos.running.own import Own
+from chaos.running.external_cluster import ExternalCluster, address_of, injected
+from chaos.running.local_cluster import LocalCluster
 from chaos.running.run import Run
 from chaos.running.settings import CannotRun, Settings
-from chaos.workloads import EVERYWHERE, workload
+from chaos.workloads import DEFAULT_WORKLOADS, workload
 from cluster.folder import held
 from cluster.places import LAST_PORT, Places
 from cluster.problem import Problem
@@ -41,10 +42,10 @@ INTERRUPTED = 130
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 REPORT, HISTORY, SCHEDULE = "report.html", "history.jsonl", "schedule.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))
-STEP = 3.5
-"""Seconds that a fault takes, on the average of all kinds, with its recovery."""
-AROUND = 15.0
-"""Seconds that a cluster takes to start, to come to rest and to stop."""
+SECONDS_PER_FAULT = 3.5
+"""Average seconds per fault, including recovery."""
+OVERHEAD_SECONDS = 15.0
+"""Seconds that a cluster needs to start, become idle and stop."""
 LIST = "list"
 CONSENT = "--yes-break-this-cluster"
 
@@ -53,18 +54,20 @@ def register(commands: Any) -> None:
     """Add the command to the sub-parsers of an argument parser."""
     run = commands.add_parser(
         "run",
-        help="hurt the nodes of a real cluster under load, and judge what was seen",
-        epilog="exit status: 0 no rule was broken, 1 one was, 64 usage, 65 unreadable,"
-        " 69 it could not run, 130 Ctrl-C or SIGTERM",
+        help="inject faults into a real cluster under load and check the history",
+        epilog="exit status: 0 valid, 1 violation, 64 usage error, 65 unreadable input,"
+        " 69 could not run or undecided, 130 Ctrl-C or SIGTERM",
     )
-    run.add_argument("--minutes", type=_above(0.0), help="how long faults begin; all kinds once")
-    run.add_argument("--rounds", type=_from(1), help="faults (default: each kind once)")
-    run.add_argument("--seed", type=int, help="of the faults and the load (default: a random one)")
-    run.add_argument("--schedule", type=Path, help="a file with the faults, instead of a seed's")
+    run.add_argument(
+        "--minutes", type=_above(0.0), help="minutes to inject faults; each kind runs at least once"
+    )
+    run.add_argument("--rounds", type=_from(1), help="number of faults (default: each kind once)")
+    run.add_argument("--seed", type=int, help="seed for faults and workloads (default: random)")
+    run.add_argument("--schedule", type=Path, help="replay the faults in this file")
     run.add_argument(
         "--kinds",
-        help="kinds of faults with commas; all: what this machine can do; list: say which there"
-        " are (default: those that need no root)",
+        help="comma-separated faults, `all` for all supported ones, or `list` to print them"
+        " (default: all but power cuts, aliases and those that need root)",
     )
     run.add_argument(
         "--namespaces",
@@ -74,67 +77,67 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--secure",
         action="store_true",
-        help="members and clients speak TLS, and clients show a credential",
+        help="use TLS everywhere and require client credentials",
     )
     run.add_argument("--clients", type=_from(1), default=6, help="client processes (default 6)")
     run.add_argument(
         "--workloads",
-        default=",".join(EVERYWHERE),
-        help="what each client does: %(default)s, or package.module:Class of your own",
+        default=",".join(DEFAULT_WORKLOADS),
+        help="workloads of each client, by name or as package.module:Class (default %(default)s)",
     )
     run.add_argument(
         "--rate",
         type=_above(0.0),
         default=300.0,
-        help="operations a second of all clients (default 300)",
+        help="operations per second of all clients (default 300)",
     )
-    run.add_argument("--report", type=Path, help="where the report goes, one HTML page")
+    run.add_argument("--report", type=Path, help="path of the HTML report")
     run.add_argument("--history", type=Path, help="where to save the history")
     run.add_argument(
-        "--port", type=_from(1, LAST_PORT), help="of the first node (default: free ones)"
+        "--port", type=_from(1, LAST_PORT), help="port of the first node (default: a free one)"
     )
     run.add_argument("--data", type=Path, help="an empty folder for the cluster; it is kept")
     run.add_argument(
-        "--keep", action="store_true", help="keep the nodes' data and logs also when all is well"
+        "--keep", action="store_true", help="keep the nodes' data and logs even after a valid run"
     )
     run.add_argument(
         "--seconds-max",
         type=_above(0.0),
-        help="begin no fault so late that all takes longer than this",
+        help="stop injecting faults in time to finish within this many seconds",
     )
     run.add_argument(
         "--patience",
         type=_above(0.0),
         default=60.0,
-        help="seconds to accept a write and be ready again; later is a violation (default 60)",
+        help="recovery timeout in seconds; exceeding it is a violation (default 60)",
     )
     run.add_argument(
-        "--cluster", metavar="URL,URL,…", help="the nodes of a running cluster, not one of its own"
+        "--cluster", metavar="URL,URL,…", help="test this running cluster instead of starting one"
     )
     run.add_argument(CONSENT, action="store_true", dest="consent", help="needed with --cluster")
     run.add_argument(
         "--inject",
         metavar="COMMAND",
-        help="with --cluster: called as COMMAND start|stop NAME for kinds not known here",
+        help="with --cluster: called as COMMAND start|stop NAME for user-defined faults",
     )
     run.set_defaults(go=go)
 
 
 def go(options: argparse.Namespace) -> int:
-    """Run it; the exit code."""
+    """Run the command and return its exit code."""
     if options.kinds == LIST:
         for name, kind in FAULTS.items():
             needs = "" if kind.needs == "nothing" else f" (needs {kind.needs})"
-            _say(f"{name:<18}{kind.about}{needs}")
+            _log(f"{name:<18}{kind.description}{needs}")
         return 0
     try:
         settings = _settings(options)
     except ValueError as error:
         return _failed(str(error), USAGE)
-    return _Once(options, settings).go()
+    return _RunCommand(options, settings).go()
 
 
-class _Once:
+class _RunCommand:
     """One run with its folder, its verdict and its report."""
 
     def __init__(self, options: argparse.Namespace, settings: Settings) -> None:
@@ -144,66 +147,66 @@ class _Once:
 
     def go(self) -> int:
         settings = self._settings
-        _say(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
+        _log(f"seed {settings.seed}, {settings.clients} clients; data in {settings.folder}")
         try:
             with self._cluster() as cluster:
                 live = Live(sys.stdout, _total(settings))
                 ended = Run(settings, cluster, live).go()
             if ended.loaded:
                 if ended.interrupted:
-                    _say("all is stopped; judging what was seen")
-                self._judge()
+                    _log("all processes stopped; checking the history")
+                self._check()
         except (CannotRun, Problem) as error:
             return _failed(str(error), UNAVAILABLE)
         finally:
             self._tidy()
         if not ended.loaded:
-            return _failed("interrupted before the load had begun; nothing to judge", INTERRUPTED)
-        _say(f"seed {settings.seed}, {len(ended.steps)} faults")
+            return _failed("interrupted before the workload started; nothing to check", INTERRUPTED)
+        _log(f"seed {settings.seed}, {len(ended.steps)} faults")
         return INTERRUPTED if ended.interrupted and self._code == 0 else self._code
 
     @contextlib.contextmanager
-    def _cluster(self) -> Iterator[Own | Foreign]:
+    def _cluster(self) -> Iterator[LocalCluster | ExternalCluster]:
         if self._settings.addresses:
-            yield Foreign(self._settings.addresses, self._settings.door)
+            yield ExternalCluster(self._settings.addresses, self._settings.connect)
             return
         with held(Places(self._settings.folder), make=True) as data:
-            yield Own(self._settings, data)
+            yield LocalCluster(self._settings, data)
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         settings = self._settings
         found = history.load(settings.history)
-        said = verdict(found, [settings.history])
+        result = verdict(found, [settings.history])
         file = self._options.report or settings.folder / REPORT
-        page.write(file, found, said, {"command": shlex.join(sys.argv[1:]), **found.run})
-        _say(f"report: {file}")
-        self._code = 0 if said.good else 1
+        page.write(file, found, result, {"command": shlex.join(sys.argv[1:]), **found.run})
+        _log(f"report: {file}")
+        self._code = exit_code(result)
 
     def _tidy(self) -> None:
         folder = self._settings.folder
         if self._code != 0 or self._options.keep or self._options.data is not None:
-            _say(f"logs, history and schedule are in {folder}")
+            _log(f"logs, history and schedule are in {folder}")
             return
         for entry in folder.iterdir():
             if entry.is_dir():
                 shutil.rmtree(entry)
             elif entry.name not in KEPT:
                 entry.unlink()
-        _say(f"history and schedule are in {folder}")
+        _log(f"history and schedule are in {folder}")
 
 
 def _total(settings: Settings) -> float | None:
-    """Seconds that the run will take, where that is known."""
+    """Return the expected duration in seconds, if known."""
     if settings.minutes is not None:
-        return max(settings.minutes * 60, settings.turn * STEP) + AROUND
+        return max(settings.minutes * 60, settings.min_steps * SECONDS_PER_FAULT) + OVERHEAD_SECONDS
     return settings.seconds
 
 
 def _settings(options: argparse.Namespace) -> Settings:
-    """What the options ask for. Raises ValueError, Unreadable, CannotRead, OSError."""
-    addresses, door = _foreign(options)
+    """Validate the options. Raises ValueError, Unreadable, CannotRead or OSError."""
+    addresses, connect = _external(options)
     if options.secure and (addresses or options.namespaces):
-        raise ValueError("--secure goes with a cluster of the run's own, and not with --namespaces")
+        raise ValueError("--secure cannot be combined with --cluster or --namespaces")
     seed = secrets.randbelow(1 << 31) if options.seed is None else options.seed
     workloads = tuple(options.workloads.split(","))
     for name in workloads:
@@ -213,15 +216,15 @@ def _settings(options: argparse.Namespace) -> Settings:
         with reading(options.schedule):
             steps: Iterable[Step] = schedule.read(options.schedule, kinds)
         kinds = {step.fault: kinds[step.fault] for step in steps}
-        turn = len(list(steps))
+        min_steps = len(list(steps))
     else:
-        turn = len(kinds)
-        rounds = options.rounds or (turn if options.minutes is None else None)
+        min_steps = len(kinds)
+        rounds = options.rounds or (min_steps if options.minutes is None else None)
         steps = islice(schedule.draw(seed, kinds), rounds)
     for file in filter(None, (options.report, options.history)):
-        # Behind the run it would be too late.
+        # Fail now rather than after the run.
         if file.is_dir() or not (file.parent.is_dir() or file.parent == options.data):
-            raise ValueError(f"{file} cannot be written: name a file in a folder that there is")
+            raise ValueError(f"{file} cannot be written: name a file in an existing folder")
     if options.data is not None and options.data.is_dir() and any(options.data.iterdir()):
         raise ValueError(f"{options.data} is not empty; give an empty folder")
     folder = options.data or Path(tempfile.mkdtemp(prefix="raftcoord-chaos-"))
@@ -232,7 +235,7 @@ def _settings(options: argparse.Namespace) -> Settings:
         seed=seed,
         folder=folder.resolve(),
         history=options.history or folder.resolve() / HISTORY,
-        turn=turn,
+        min_steps=min_steps,
         clients=options.clients,
         workloads=workloads,
         rate=options.rate,
@@ -243,41 +246,45 @@ def _settings(options: argparse.Namespace) -> Settings:
         patience=options.patience,
         secure=options.secure,
         namespaces=options.namespaces,
-        realm=f"chaos-{secrets.token_hex(4)}/" if addresses else "",
+        name_prefix=f"chaos-{secrets.token_hex(4)}/" if addresses else "",
         addresses=addresses,
-        door=door,
+        connect=connect,
     )
 
 
-def _foreign(options: argparse.Namespace) -> tuple[tuple[str, ...], Door]:
-    """The nodes of a cluster that is not the run's own, none where it has its own; and how they are
-    spoken to: as by the clients, the rest is in the environment."""
+def _external(options: argparse.Namespace) -> tuple[tuple[str, ...], ConnectOptions]:
+    """Return the addresses of the external cluster, if any, and its connection options.
+
+    The CA and credential come from the same environment variables as in the client library.
+    """
     if options.cluster is None:
         if options.consent or options.inject is not None:
-            raise ValueError(f"{CONSENT} and --inject go with --cluster")
-        return (), OPEN
+            raise ValueError(f"{CONSENT} and --inject require --cluster")
+        return (), PLAINTEXT
     addresses, secure = zip(*map(address_of, options.cluster.split(",")), strict=True)
     if len(set(secure)) > 1:
-        raise ValueError(f"{options.cluster}: all nodes speak https, or none")
+        raise ValueError(f"{options.cluster}: cannot mix http and https")
     if not options.consent:
         raise ValueError(
-            f"{options.cluster} is not this run's own cluster: its load takes locks, joins rings"
-            f" and opens transactions there, and its faults hurt; say {CONSENT} if that is meant"
+            f"{options.cluster} is an external cluster: the run takes locks, joins rings"
+            f" and opens transactions there, and injects faults; pass {CONSENT} to confirm"
         )
-    return addresses, Door(secure[0], os.environ.get(CA, ""), os.environ.get(CREDENTIAL, ""))
+    return addresses, ConnectOptions(
+        secure[0], os.environ.get(CA, ""), os.environ.get(CREDENTIAL, "")
+    )
 
 
-def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]:
-    """The faults that may be done; of a schedule, those it may name."""
+def _kinds(options: argparse.Namespace, external: bool) -> dict[str, type[Fault]]:
+    """Return the faults to inject, or those that a schedule file may name."""
     known: Mapping[str, type[Fault]] = FAULTS
     if options.namespaces:
-        if foreign:
-            raise ValueError("--namespaces goes with a cluster of the run's own only")
-        if (reason := wires.missing()) is not None:
+        if external:
+            raise ValueError("--namespaces cannot be combined with --cluster")
+        if (reason := namespaces.unsupported_reason()) is not None:
             raise ValueError(f"--namespaces: {reason}")
-        known = {name: kind for name, kind in FAULTS.items() if not kind.proxied}
-    if foreign:
-        known = {name: kind for name, kind in FAULTS.items() if kind.foreign}
+        known = {name: kind for name, kind in FAULTS.items() if not kind.needs_proxy}
+    if external:
+        known = {name: kind for name, kind in FAULTS.items() if kind.external}
         if options.inject is not None:
             command = shlex.split(options.inject)
             own = set((options.kinds or "injected").split(",")) - set(FAULTS) - {"all"}
@@ -289,8 +296,10 @@ def _kinds(options: argparse.Namespace, foreign: bool) -> dict[str, type[Fault]]
                 raise ValueError(f"--{name} and --schedule exclude each other")
         return dict(known)
     if options.kinds is not None:
-        return chosen(options.kinds, known)
-    return dict(known) if foreign else {n: kind for n, kind in usual().items() if n in known}
+        return parse_kinds(options.kinds, known)
+    return (
+        dict(known) if external else {n: kind for n, kind in default_faults().items() if n in known}
+    )
 
 
 def _from(lowest: int, highest: int | None = None) -> Callable[[str], int]:
@@ -298,7 +307,7 @@ def _from(lowest: int, highest: int | None = None) -> Callable[[str], int]:
         try:
             number = int(text)
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is no whole number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not an integer") from None
         if number < lowest:
             raise argparse.ArgumentTypeError(f"{number} is below {lowest}")
         if highest is not None and number > highest:
@@ -313,7 +322,7 @@ def _above(lowest: float) -> Callable[[str], float]:
         try:
             number = float(text)
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is no number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not a number") from None
         if not lowest < number < float("inf"):
             raise argparse.ArgumentTypeError(f"{text} is not above {lowest:g}")
         return number
@@ -321,7 +330,7 @@ def _above(lowest: float) -> Callable[[str], float]:
     return convert
 
 
-def _say(line: str) -> None:
+def _log(line: str) -> None:
     print(line, flush=True)
 
 

@@ -1,4 +1,4 @@
-"""What to run."""
+"""Settings and result of a run."""
 
 from __future__ import annotations
 
@@ -6,35 +6,34 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from chaos.doors import OPEN, Door
+from chaos.connect import PLAINTEXT, ConnectOptions
 from chaos.nemesis.fault import Fault
 from chaos.nemesis.schedule import Step
-from chaos.workloads import EVERYWHERE
+from chaos.workloads import DEFAULT_WORKLOADS
 
 NODES = 3
 
 
 @dataclass(frozen=True)
 class Settings:
-    """What to run.
+    """Settings of a run.
 
     Args:
-        steps: the schedule; it may have no end.
-        kinds: all faults that stand in it, by name.
-        turn: how many steps the time never cuts short: all kinds once.
-        folder: takes everything; it holds no cluster yet.
-        history: where the history goes.
-        rate: operations per second of all clients together, at most; probes come on top.
-        minutes: behind which no step begins.
-        seconds: no step begins that would, as long as the longest so far, end later than this
-            with all that comes behind the last one.
-        program: what runs a node, before `serve --config …`.
-        patience: seconds within which a write must be accepted and all nodes be ready again.
-        secure: whether members and callers speak TLS, and callers show a credential.
-        namespaces: whether links are cut in the kernel (`chaos.nemesis.wires`), not by a proxy.
-        realm: see `chaos.workloads.caller.Caller`.
-        addresses: "host:port" of the nodes of a cluster that is not the run's own; door: how
-            that is spoken to.
+        steps: the schedule; may be infinite.
+        kinds: the schedule's fault classes by name.
+        min_steps: steps to run even if `minutes` have passed, so that each kind runs once.
+        folder: location of all output; must not contain a cluster.
+        history: path of the history file.
+        rate: maximum operations per second of all clients, excluding probes.
+        minutes: no step starts after this time.
+        seconds: no step starts if the longest round so far plus shutdown would exceed this time.
+        program: command that runs a node, without `serve --config …`.
+        patience: seconds within which a write must succeed and all nodes must be ready again.
+        secure: use TLS between all processes and require credentials.
+        namespaces: cut links in the kernel (`chaos.nemesis.network.namespaces`) instead of a proxy.
+        name_prefix: see `chaos.workloads.driver.caller.Caller`.
+        addresses: "host:port" of each node of an external cluster.
+        connect: connection options for the external cluster.
     """
 
     steps: Iterable[Step]
@@ -42,9 +41,9 @@ class Settings:
     seed: int
     folder: Path
     history: Path
-    turn: int = 0
+    min_steps: int = 0
     clients: int = 6
-    workloads: tuple[str, ...] = EVERYWHERE
+    workloads: tuple[str, ...] = DEFAULT_WORKLOADS
     rate: float = 300.0
     port: int | None = None
     minutes: float | None = None
@@ -53,23 +52,23 @@ class Settings:
     patience: float = 60.0
     secure: bool = False
     namespaces: bool = False
-    realm: str = ""
+    name_prefix: str = ""
     addresses: tuple[str, ...] = ()
-    door: Door = OPEN
+    connect: ConnectOptions = PLAINTEXT
 
 
 class CannotRun(Exception):
-    """The run could not be done, which says nothing about the cluster's rules; one sentence."""
+    """Raised when a run cannot be completed for a reason other than a violation."""
 
 
 @dataclass
-class Ended:
-    """How a run ended.
+class RunResult:
+    """Result of a run.
 
     Args:
-        steps: those that were carried out and recovered from.
-        loaded: the cluster had come up, and a write of the load was accepted.
-        broken: it ended because the cluster did not recover.
+        steps: steps that were executed and recovered from.
+        loaded: the cluster started and accepted a write.
+        broken: the run ended because the cluster did not recover.
     """
 
     steps: list[Step] = field(default_factory=list)

@@ -1,26 +1,23 @@
-"""Loads: what the clients do while the nemesis is at work, each a small documented class."""
+"""Workloads: the requests that clients send during real and simulated runs.
+
+`workload` defines the base class, and `driver` sends and records requests. The other modules hold
+the workloads for one subject each.
+"""
 
 from __future__ import annotations
 
 import importlib
 
 from chaos.workloads.elections import Elections
-from chaos.workloads.guarded import Guarded
-from chaos.workloads.handoff import Handoff
-from chaos.workloads.keyed import Keyed
-from chaos.workloads.leaving import Leaving
+from chaos.workloads.idempotency import IdempotencyKeys
 from chaos.workloads.library import Library
-from chaos.workloads.locks import Locks
-from chaos.workloads.native import Native
-from chaos.workloads.probe import Probe
-from chaos.workloads.remade import Remade
-from chaos.workloads.rings import Rings
+from chaos.workloads.locks import Disconnects, Locks, Native, Probe
+from chaos.workloads.rings import Handoff, RecreatedRings, Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
 from chaos.workloads.simple import Simple
-from chaos.workloads.told import Told
-from chaos.workloads.transactions import Transactions
-from chaos.workloads.watching import Watching
+from chaos.workloads.transactions import Callbacks, Guarded, Transactions
+from chaos.workloads.watches import Watching
 from chaos.workloads.workload import Workload
 
 WORKLOADS: dict[str, type[Workload]] = {
@@ -32,38 +29,39 @@ WORKLOADS: dict[str, type[Workload]] = {
         Transactions,
         Simple,
         Library,
-        Leaving,
-        Remade,
+        Disconnects,
+        RecreatedRings,
         Guarded,
-        Told,
+        Callbacks,
         Elections,
         Watching,
-        Keyed,
+        IdempotencyKeys,
         Handoff,
         Sharing,
         Native,
     )
 }
-EVERYWHERE = tuple(name for name in WORKLOADS if name not in (Told.name, Watching.name))
-"""Those that need nothing which the simulation alone has: receivers outside the cluster, and
-watches that answer after a moment."""
+DEFAULT_WORKLOADS = tuple(name for name in WORKLOADS if name not in (Callbacks.name, Watching.name))
+"""Workloads that run against real nodes. The others need the simulation's callback receivers or its
+short-lived watches.
+"""
 
 
 def workload(name: str) -> type[Workload]:
-    """The workload of a name, or of `package.module:Class`. Raises ValueError where it is none."""
+    """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
     if name in WORKLOADS:
         return WORKLOADS[name]
     module, _, attribute = name.partition(":")
     if not attribute:
         known = ", ".join(WORKLOADS)
-        raise ValueError(f"there is no workload {name}; there are {known}, or package.module:Class")
+        raise ValueError(f"unknown workload {name}; choose from {known}, or package.module:Class")
     try:
         found = getattr(importlib.import_module(module), attribute)
     except (ImportError, AttributeError) as error:
         raise ValueError(f"workload {name} cannot be imported: {error}") from error
     if not (isinstance(found, type) and issubclass(found, Workload)):
-        raise ValueError(f"{name} is no subclass of chaos.workloads.Workload")
+        raise ValueError(f"{name} is not a subclass of chaos.workloads.Workload")
     return found
 
 
-__all__ = ["EVERYWHERE", "WORKLOADS", "Probe", "Workload", "workload"]
+__all__ = ["DEFAULT_WORKLOADS", "WORKLOADS", "Probe", "Workload", "workload"]

@@ -1,10 +1,10 @@
-"""The simple protocol, as `raftcoord.simple` speaks it: the client's own retries."""
+"""Workload for the simple protocol, sent through `raftcoord.simple`."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 from raftcoord.errors import (
     ERRORS,
@@ -24,12 +24,12 @@ LONGEST_HOLD = 0.03
 CONFLICT = 409
 
 
-class LoadOver(Exception):
-    """The load ends while a client would rest."""
+class WorkloadStopped(Exception):
+    """Raised when the workload is stopped during a backoff."""
 
 
 class AgentPeer:
-    """An agent as `raftcoord.simple.patience.Peer`: each request is written into the history."""
+    """Transport for the retry logic of `raftcoord.simple` that records every request."""
 
     def __init__(self, agent: Caller) -> None:
         self._agent = agent
@@ -37,51 +37,49 @@ class AgentPeer:
     async def ask(
         self, method: str, fields: dict[str, Any], conflict: type[RaftcoordError]
     ) -> dict[str, Any]:
-        """The answer, or the error that it names."""
+        """Return the response or raise its error."""
         kind, arguments = _operation(method, fields)
-        heard = await self._agent.ask(kind, **arguments)
-        if heard.ok:
-            return heard.answer
-        if heard.outcome == "unknown":
-            raise OutcomeUnknown(heard.why or "no answer", reason="no-answer")
-        if heard.outcome == "never-sent":
-            raise NotReady(heard.why or "not sent", reason="unreachable")
-        error = conflict if heard.status == CONFLICT else RaftcoordError
-        raise ERRORS.get(heard.slug or "", error)(str(heard.slug))
+        response = await self._agent.ask(kind, **arguments)
+        if response.ok:
+            return response.answer
+        if response.outcome == "unknown":
+            raise OutcomeUnknown(response.why or "no answer", reason="no-answer")
+        if response.outcome == "never-sent":
+            raise NotReady(response.why or "not sent", reason="unreachable")
+        error = conflict if response.status == CONFLICT else RaftcoordError
+        raise ERRORS.get(response.slug or "", error)(str(response.slug))
 
     async def rest(self, seconds: float) -> None:
-        """Raises LoadOver where the rest is cut short."""
+        """Sleep. Raises WorkloadStopped if the sleep is cut short."""
         since = self.now()
         await self._agent.pause(seconds)
         if self.now() - since < seconds / 2:
-            raise LoadOver
+            raise WorkloadStopped
 
     def now(self) -> float:
-        """Seconds on the history's clock."""
         return self._agent.seconds()
 
     def uniform(self, least: float, most: float) -> float:
-        """A draw of the agent's."""
         return self._agent.random.uniform(least, most)
 
     def value(self) -> str:
-        """Nobody has used it before."""
+        """Return an unused value."""
         return self._agent.unique("v")
 
 
 class Library(Workload):
-    """Locks and transactions with the retries that callers of the library get."""
+    """Locks and transactions using the retry logic of `raftcoord.simple`."""
 
     name = "library"
 
     async def step(self) -> None:
-        """A lock and its release, or a prepare and its decision; given up where nobody answers."""
+        """Lock and unlock, or prepare and decide; give up on errors."""
         try:
             if self.agent.chance(0.5):
                 await self._lock()
             else:
                 await self._transaction()
-        except (RaftcoordError, LoadOver):
+        except (RaftcoordError, WorkloadStopped):
             return
 
     async def _lock(self) -> None:
@@ -110,7 +108,7 @@ class Library(Workload):
 
 
 def _operation(method: str, fields: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    """The kind of a request of the simple protocol, and its arguments."""
+    """Return the operation kind and arguments of a simple-protocol request."""
     key, value, expire = fields["key"], fields["value"], float(fields["expire"])
     if method == "GET":
         if expire:

@@ -1,11 +1,11 @@
-"""Locks with leases of their own, wanted by all."""
+"""Workloads for exclusive locks."""
 
 from __future__ import annotations
 
 from collections import deque
 
 from chaos.history import Operation
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 NAMES = ("lock/1", "lock/2", "lock/3")
@@ -15,35 +15,36 @@ LONGEST_HOLD = 0.05
 
 
 class Locks(Workload):
-    """Acquire, hold, look, refresh, release; at times leave it to its lease, and come back late
-    with a token that is over."""
+    """Contended locks with leases: acquire, check, refresh, release.
+
+    Some leases are left to expire, and some requests use stale tokens.
+    """
 
     name = "locks"
 
     def __init__(self, agent: Caller) -> None:
         super().__init__(agent)
-        self._over: deque[tuple[str, int]] = deque(maxlen=8)
+        self._stale: deque[tuple[str, int]] = deque(maxlen=8)
 
     async def step(self) -> None:
-        """One attempt at a lock, and what follows from it."""
         agent = self.agent
         name = agent.random.choice(NAMES)
         if agent.chance(0.1):
             await agent.ask("lock.read", name=name)
-        if self._over and agent.chance(0.15):
-            await self._come_late(*self._over.popleft())
-        asked = await agent.ask(
+        if self._stale and agent.chance(0.15):
+            await self._use_stale_token(*self._stale.popleft())
+        result = await agent.ask(
             "lock.acquire",
             name=name,
             owner=agent.name,
             ttl=agent.random.choice(TTLS),
             wait=agent.random.choice(WAITS),
         )
-        token = _token(asked)
+        token = _token(result)
         if token is not None:
             await self._hold(name, token)
-        elif asked.slug == "lock-held":
-            await self._come_late_to(name)
+        elif result.slug == "lock-held":
+            await self._try_stale_token(name)
 
     async def _hold(self, name: str, token: int) -> None:
         agent = self.agent
@@ -57,15 +58,15 @@ class Locks(Workload):
         if agent.chance(0.85):
             await agent.ask("lock.release", name=name, owner=agent.name, token=token)
         if agent.chance(0.4):
-            self._over.append((name, token))
+            self._stale.append((name, token))
 
-    async def _come_late_to(self, name: str) -> None:
-        """Somebody holds it: a token of ours must not touch that."""
-        tokens = [token for lock, token in self._over if lock == name]
+    async def _try_stale_token(self, name: str) -> None:
+        """Use a stale token on a held lock, which must have no effect."""
+        tokens = [token for lock, token in self._stale if lock == name]
         if tokens and self.agent.chance(0.5):
-            await self._come_late(name, tokens[-1])
+            await self._use_stale_token(name, tokens[-1])
 
-    async def _come_late(self, name: str, token: int) -> None:
+    async def _use_stale_token(self, name: str, token: int) -> None:
         agent = self.agent
         kind = agent.random.choice(("lock.release", "lock.refresh", "lock.check"))
         if kind == "lock.check":
@@ -75,7 +76,7 @@ class Locks(Workload):
 
 
 class OwnLock(Locks):
-    """A lock that no other agent wants: its requests take the fast paths of server and machine."""
+    """An uncontended lock, which exercises the fast paths of server and state machine."""
 
     name = "own-lock"
 
@@ -88,10 +89,130 @@ class OwnLock(Locks):
             await self._hold(name, token)
 
 
-def _token(asked: Operation) -> int | None:
-    """The token of a grant: of this request, or of one of which nobody heard."""
-    if asked.ok:
-        return int(asked.answer["token"])
-    if asked.slug == "already-held":
-        return int(asked.answer["grant"]["token"])
+def _token(result: Operation) -> int | None:
+    """Return the token granted to this request or to an earlier, unacknowledged one."""
+    if result.ok:
+        return int(result.answer["token"])
+    if result.slug == "already-held":
+        return int(result.answer["grant"]["token"])
     return None
+
+
+CONTENDED_NAMES = ("patient/1", "patient/2")
+LONG_LEASE = 8.0
+LONG_WAIT = 6.0
+CONTENDED_HOLD = 0.4
+
+
+class Disconnects(Workload):
+    """Clients that disconnect during an acquire, mixed with long waits on contended locks.
+
+    After disconnecting as a holder or waiter, the agent acquires the same lock as another owner.
+    """
+
+    name = "leaving"
+
+    def __init__(self, agent: Caller) -> None:
+        super().__init__(agent)
+        self._steps = 0
+
+    async def step(self) -> None:
+        self._steps += 1
+        if self.agent.chance(0.4):
+            await self._leave(f"{self.agent.name}/{self._steps}")
+        else:
+            await self._wait(self.agent.random.choice(CONTENDED_NAMES))
+
+    async def _leave(self, name: str) -> None:
+        agent = self.agent
+        first, second, third = (f"{name}-{number}" for number in range(1, 4))
+        hasty = agent.chance(0.3)
+        give_up_after = self._soon() if hasty else None
+        held = await agent.ask(
+            "lock.acquire", name=name, owner=first, ttl=LONG_LEASE, give_up_after=give_up_after
+        )
+        await agent.ask(
+            "lock.acquire",
+            name=name,
+            owner=second,
+            ttl=LONG_LEASE,
+            wait=LONG_WAIT,
+            give_up_after=self._soon(),
+        )
+        if held.ok and agent.chance(0.7):
+            token = int(held.answer["token"])
+            await agent.ask("lock.release", name=name, owner=first, token=token)
+        await agent.pause(agent.random.uniform(0, CONTENDED_HOLD))
+        last = await agent.ask("lock.acquire", name=name, owner=third, ttl=LONG_LEASE)
+        if last.ok:
+            token = int(last.answer["token"])
+            await agent.ask("lock.release", name=name, owner=third, token=token)
+
+    async def _wait(self, name: str) -> None:
+        agent = self.agent
+        result = await agent.ask(
+            "lock.acquire", name=name, owner=agent.name, ttl=1.0, wait=LONG_WAIT
+        )
+        grant = result.answer if result.ok else result.answer.get("grant")
+        if grant:
+            await agent.pause(agent.random.uniform(0, CONTENDED_HOLD))
+            token = int(grant["token"])
+            await agent.ask("lock.release", name=name, owner=agent.name, token=token)
+
+    def _soon(self) -> float:
+        """Return a timeout in seconds that is sometimes shorter than the response time."""
+        return 0.001 + 0.3 * self.agent.random.random() ** 2
+
+
+PROBE_LEASE = 30.0
+PROBE_BACKOFF = 0.005
+
+
+class Probe(Workload):
+    """Continuous writes that measure recovery time; one probe per node, on its own lock."""
+
+    name = "probe"
+
+    async def step(self) -> None:
+        agent = self.agent
+        lock = f"probe/{agent.name}"
+        taken = await agent.ask("lock.acquire", name=lock, owner=agent.name, ttl=PROBE_LEASE)
+        grant = taken.answer if taken.ok else taken.answer.get("grant")
+        if grant:
+            await agent.ask("lock.release", name=lock, owner=agent.name, token=int(grant["token"]))
+        elif taken.outcome == "never-sent":
+            await agent.pause(PROBE_BACKOFF)
+
+
+NATIVE_NAMES = ("native/1", "native/2")
+NATIVE_TTLS = (2.0, 3.0)
+NATIVE_WAITS = (0.0, 1.0, 4.0)
+NATIVE_HOLD = 5.0
+POLL_INTERVAL = 0.05
+"""Seconds between checks that the lock is still held."""
+
+
+class Native(Workload):
+    """Locks held through the client library, often for longer than one lease.
+
+    The history records the period during which the library reported the lock as held.
+    """
+
+    name = "native"
+
+    async def step(self) -> None:
+        agent, random = self.agent, self.agent.random
+        name, wait = random.choice(NATIVE_NAMES), random.choice(NATIVE_WAITS)
+        library_lock = await agent.library_lock(name, ttl=random.choice(NATIVE_TTLS), wait=wait)
+        if library_lock is None or library_lock.remaining() <= 0:
+            await agent.pause(random.uniform(0, 0.2))
+            return
+        longest = random.uniform(0, NATIVE_HOLD) if agent.chance(0.3) else random.uniform(0, 0.1)
+        held = agent.record_begin("native.hold", name=name, token=library_lock.token, wait=longest)
+        since, until = -1.0, agent.seconds() + longest
+        # If time does not advance, the workload is stopping and pauses return at once.
+        while library_lock.remaining() > 0 and since < agent.seconds() < until:
+            since = agent.seconds()
+            await agent.pause(min(until - since, library_lock.remaining(), POLL_INTERVAL))
+        agent.record_end(held, lost=library_lock.remaining() <= 0)
+        await library_lock.release()

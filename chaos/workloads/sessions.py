@@ -1,8 +1,8 @@
-"""Sessions, and what lives and dies with them: locks, members, transactions."""
+"""Workload for sessions and the locks, ring members and transactions bound to them."""
 
 from __future__ import annotations
 
-from chaos.workloads.caller import Caller
+from chaos.workloads.driver.caller import Caller
 from chaos.workloads.workload import Workload
 
 NAMES = ("held/1", "held/2", "held/3", "held/4")
@@ -11,8 +11,7 @@ TTLS = (2.0, 3.0)
 
 
 class Sessions(Workload):
-    """Keep a session alive, hold things with it, then close it or let it run out, at times while
-    it waits for a lock."""
+    """A session that holds resources and is then closed or expires, sometimes during a wait."""
 
     name = "sessions"
 
@@ -20,17 +19,18 @@ class Sessions(Workload):
         super().__init__(agent)
         self._id: int | None = None
         self._ttl = 0.0
-        self._kept = 0.0
+        self._renewed_at = 0.0
         self._tokens: dict[str, int] = {}
 
     async def step(self) -> None:
-        """One thing done with the session, which is kept alive meanwhile."""
         agent = self.agent
         if self._id is None:
             await self._open()
             return
         session = self._id
-        if agent.seconds() - self._kept > self._ttl / 5 and not await self._keep(session):
+        if agent.seconds() - self._renewed_at > self._ttl / 5 and not await self._keep_alive(
+            session
+        ):
             return
         draw = agent.random.random()
         if draw < 0.45:
@@ -66,12 +66,12 @@ class Sessions(Workload):
         opened = await self.agent.ask("session.open", ttl=self._ttl)
         if opened.ok:
             self._id = int(opened.answer["id"])
-            self._kept = opened.begin / 1e9
+            self._renewed_at = opened.begin / 1e9
 
-    async def _keep(self, session: int) -> bool:
+    async def _keep_alive(self, session: int) -> bool:
         kept = await self.agent.ask("session.keepalive", id=session)
         if kept.ok:
-            self._kept = kept.begin / 1e9
+            self._renewed_at = kept.begin / 1e9
         elif kept.slug == "unknown-session":
             self._forget()
         return self._id is not None
@@ -81,19 +81,19 @@ class Sessions(Workload):
         name = agent.random.choice(NAMES)
         ttl = agent.random.choice((None, None, 1.0))
         wait = agent.random.choice((None, 0.5))
-        asked = await agent.ask(
+        result = await agent.ask(
             "lock.acquire", name=name, owner=agent.name, session=session, ttl=ttl, wait=wait
         )
-        if asked.ok:
-            self._tokens[name] = int(asked.answer["token"])
+        if result.ok:
+            self._tokens[name] = int(result.answer["token"])
             await agent.ask("lock.check", name=name, token=self._tokens[name])
-        elif asked.slug == "already-held":
-            self._tokens[name] = int(asked.answer["grant"]["token"])
-        elif asked.slug == "session-gone":
+        elif result.slug == "already-held":
+            self._tokens[name] = int(result.answer["grant"]["token"])
+        elif result.slug == "session-gone":
             self._forget()
 
     async def _outwait(self, session: int) -> None:
-        """Wait for a lock for longer than the session lives: nothing is granted to it any more."""
+        """Wait for a lock beyond the session's expiry, after which it must not be granted."""
         agent = self.agent
         name = agent.random.choice(NAMES)
         wait = self._ttl + 1.0

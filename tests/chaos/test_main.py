@@ -1,4 +1,4 @@
-"""What all commands of chaos share: how they end, and with which status."""
+"""Tests of the error handling and exit codes shared by all chaos commands."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from chaos import main
 from chaos.inputs import CannotRead, reading
 
 
-def test_a_sigterm_is_heard_as_ctrl_c(
+def test_sigterm_acts_like_ctrl_c(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def ended(commands: Any) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setitem(main.REGISTERS, "judge", ended)
-    # One that is not heard must not end the tests.
+    # An unhandled SIGTERM must not kill pytest.
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     try:
         assert main.main(["judge", "x"]) == main.INTERRUPTED
@@ -44,7 +44,7 @@ def test_a_file_that_was_named_and_cannot_be_read_is_named_with_the_reason(
         (tmp_path, ": Is a directory"),
         (binary, ", line 1: "),
     ]
-    if os.geteuid() != 0:  # who may read anything
+    if os.geteuid() != 0:  # root can read any file
         locked.chmod(0)
         wrong.append((locked, ": Permission denied"))
     for file, reason in wrong:
@@ -70,4 +70,4 @@ def test_a_bug_of_the_tool_is_no_broken_rule(
     assert main.main(["judge", "x"]) == main.BUG
     said = capsys.readouterr().err
     assert "ZeroDivisionError: once more" in said
-    assert "bug of chaos itself" in said
+    assert "bug in chaos" in said

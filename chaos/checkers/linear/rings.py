@@ -1,7 +1,7 @@
-"""The model of a ring: members with weights, and a version that each change raises by one.
+"""Model of a ring: weighted members and a version that every change increments.
 
-What happens by itself: when a session ends, its members leave in one entry, each a change.
-A ring without a version was not made yet; the first member to join makes it.
+When a session ends, its members leave spontaneously in one log entry, each incrementing the
+version. The first join creates the ring.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from chaos.checkers.facts import ring_members, session_of, version_of
+from chaos.checkers.common.lifetimes import SessionEnds, session_ends
+from chaos.checkers.common.responses import ring_members, session_of, version_of
 from chaos.checkers.linear.ring_points import owners
-from chaos.checkers.linear.sessions import SessionEnds, session_ends
 from chaos.checkers.linear.steps import Model, Step
 from chaos.history import FOREVER, History, Operation
 
 VIRTUAL_NODES = 128
-"""The default; a ring that was made otherwise shows it in its reads."""
+"""The default; reads report any other value."""
 
 
 class Member(NamedTuple):
-    """A member as a read shows it."""
+    """A member as reported by a read."""
 
     id: str
     weight: float
@@ -30,35 +30,34 @@ class Member(NamedTuple):
 
 
 class Ring(NamedTuple):
-    """A ring; version 0: it is not there."""
+    """State of a ring; version 0 means that it does not exist."""
 
     version: int
     members: frozenset[Member] = frozenset()
 
 
 States = tuple[Ring, ...]
-NOTHING: States = ()
+IMPOSSIBLE: States = ()
 ABSENT = Ring(0)
-May = Callable[[Ring], States]
+Transition = Callable[[Ring], States]
 
 
 def version(ring: Ring) -> int:
-    """The level of a ring: versions never fall."""
+    """Return the model's level: versions never decrease."""
     return ring.version
 
 
-def alone(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
-    """A session ends, and its members leave."""
+def spontaneous(sessions: SessionEnds, ring: Ring) -> Iterable[tuple[int, Ring]]:
+    """Yield the state after each session's end."""
     for session in {member.session for member in ring.members if member.session is not None}:
         rest = frozenset(member for member in ring.members if member.session != session)
         left = len(ring.members) - len(rest)
         yield sessions.earliest(session), Ring(ring.version + left, rest)
 
 
-def words(ring: Ring) -> str:
-    """For people."""
+def describe(ring: Ring) -> str:
     if ring.version == 0:
-        return "not there"
+        return "absent"
     members = ", ".join(
         f"{member.id} ({member.weight:g})" for member in sorted(ring.members, key=lambda it: it.id)
     )
@@ -78,109 +77,112 @@ def _is_in(name: str, ring: Ring) -> bool:
     return any(member.id == name for member in ring.members)
 
 
-def join(member: Member, said: int, changed: bool | None, ring: Ring) -> States:
-    """A member was put in, or was there as it is; `said` is the version in the answer."""
+def join(member: Member, reported: int, changed: bool | None, ring: Ring) -> States:
+    """Apply a join, possibly a no-op, that returned version `reported`."""
     if member in ring.members:
-        return (ring,) if changed is not True and ring.version == said else NOTHING
+        return (ring,) if changed is not True and ring.version == reported else IMPOSSIBLE
     after = _joined(member, ring)
-    return (after,) if changed is not False and after.version == said else NOTHING
+    return (after,) if changed is not False and after.version == reported else IMPOSSIBLE
 
 
-def leave(name: str, said: int, changed: bool | None, ring: Ring) -> States:
-    """A member was taken out, or was not there."""
+def leave(name: str, reported: int, changed: bool | None, ring: Ring) -> States:
+    """Apply a leave, possibly a no-op, that returned version `reported`."""
     if ring.version == 0:
-        return NOTHING
+        return IMPOSSIBLE
     if not _is_in(name, ring):
-        return (ring,) if changed is not True and ring.version == said else NOTHING
+        return (ring,) if changed is not True and ring.version == reported else IMPOSSIBLE
     after = _left(name, ring)
-    return (after,) if changed is not False and after.version == said else NOTHING
+    return (after,) if changed is not False and after.version == reported else IMPOSSIBLE
 
 
 def may_join(member: Member, ring: Ring) -> States:
-    """A join of which nobody heard."""
-    return NOTHING if member in ring.members else (_joined(member, ring),)
+    """Apply a join with an unknown outcome."""
+    return IMPOSSIBLE if member in ring.members else (_joined(member, ring),)
 
 
 def may_leave(name: str, ring: Ring) -> States:
-    """A leave of which nobody heard."""
-    return (_left(name, ring),) if _is_in(name, ring) else NOTHING
+    """Apply a leave with an unknown outcome."""
+    return (_left(name, ring),) if _is_in(name, ring) else IMPOSSIBLE
 
 
-def shown(said: int, members: frozenset[Member], ring: Ring) -> States:
-    """The ring was read."""
-    return (ring,) if (ring.version, ring.members) == (said, members) else NOTHING
+def shown(reported: int, members: frozenset[Member], ring: Ring) -> States:
+    """Require this version and these members."""
+    return (ring,) if (ring.version, ring.members) == (reported, members) else IMPOSSIBLE
 
 
-def leads_to(said: int, members: frozenset[Member], ring: Ring) -> bool:
-    """Whether there are versions enough for all that differs: each changes one member."""
-    if ring.version > said:
+def can_reach(reported: int, members: frozenset[Member], ring: Ring) -> bool:
+    """Return whether the ring can reach these members, changing one member per version."""
+    if ring.version > reported:
         return False
     different = ring.members ^ members
-    if len(different) <= said - ring.version:
+    if len(different) <= reported - ring.version:
         return True
-    return len({member.id for member in different}) <= said - ring.version
+    return len({member.id for member in different}) <= reported - ring.version
 
 
-def at_version(said: int, ring: Ring) -> States:
-    """The ring was listed with this version."""
-    return (ring,) if ring.version == said else NOTHING
+def at_version(reported: int, ring: Ring) -> States:
+    """Require this version."""
+    return (ring,) if ring.version == reported else IMPOSSIBLE
 
 
 def looked_up(
-    said: int, nodes: int, key: str, count: int, found: tuple[str, ...], ring: Ring
+    reported: int, nodes: int, key: str, count: int, found: tuple[str, ...], ring: Ring
 ) -> States:
-    """A key was looked up."""
-    if ring.version != said:
-        return NOTHING
+    """Require this version and lookup result."""
+    if ring.version != reported:
+        return IMPOSSIBLE
     content = ((member.id, member.weight) for member in ring.members)
-    return (ring,) if owners(content, nodes, key, count) == list(found) else NOTHING
+    return (ring,) if owners(content, nodes, key, count) == list(found) else IMPOSSIBLE
 
 
 def absent(ring: Ring) -> States:
-    """Somebody was told that there is no such ring."""
-    return (ring,) if ring.version == 0 else NOTHING
+    """Require that the ring does not exist."""
+    return (ring,) if ring.version == 0 else IMPOSSIBLE
 
 
 def never(ring: Ring) -> States:
-    """No ring can have been answered like this."""
-    return NOTHING
+    """Reject a response that is impossible in any state."""
+    return IMPOSSIBLE
 
 
 # Reading the history.
 
 
 def objects_of(history: History) -> Iterator[tuple[str, Model[Ring], list[Step[Ring]]]]:
-    """(name, model, steps) of each ring."""
-    reader = _Reader(history)
+    """Yield the name, model and steps of each ring."""
+    converter = _Converter(history)
     steps: dict[str, list[Step[Ring]]] = defaultdict(list)
     for item in history.operations:
         if item.kind == "rings.list" and item.ok:
             for listed in item.answer.get("rings") or ():
-                said = int(listed["version"])
-                step = Step(item, partial(at_version, said), read=True, limit=said)
+                reported = int(listed["version"])
+                step = Step(item, partial(at_version, reported), read=True, limit=reported)
                 steps[str(listed["name"])].append(step)
-        read = _READERS.get(item.kind)
+        read = _CONVERTERS.get(item.kind)
         if read is not None and item.outcome != "never-sent":
-            made = read(reader, item)
-            if made is not None:
-                steps[str(item.arguments["ring"])].append(made)
-    model = Model(ABSENT, partial(alone, reader.sessions), version, words)
+            created = read(converter, item)
+            if created is not None:
+                steps[str(item.arguments["ring"])].append(created)
+    model = Model(ABSENT, partial(spontaneous, converter.sessions), version, describe)
     remade = _remade(history)
     for name, of_ring in steps.items():
-        if name in remade or (remade and name not in reader.from_the_first):
+        if name in remade or (remade and name not in converter.from_the_first):
             continue
         yield f"ring {name}", model, of_ring
 
 
 def _remade(history: History) -> frozenset[str]:
-    """Rings that were made or deleted by name: `chaos.checkers.remade` is their judge. A ring that
-    is first made behind one that was deleted does not begin at version 1."""
+    """Return the rings that were explicitly created or deleted, which the model does not cover.
+
+    It also misses rings created after a deletion, which do not start at version 1.
+    `chaos.checkers.resources.rings` checks both.
+    """
     named = history.of("ring.put", "ring.delete")
-    return frozenset(str(item.arguments["ring"]) for item in named if item.sent)
+    return frozenset(str(item.arguments["ring"]) for item in named if item.may_have_run)
 
 
-class _Reader:
-    """Makes a step of an operation; None where it says nothing about the ring."""
+class _Converter:
+    """Converter from operations to steps; an operation that reveals nothing gives None."""
 
     def __init__(self, history: History) -> None:
         self.sessions = session_ends(history)
@@ -195,36 +197,37 @@ class _Reader:
                 self._nodes[str(item.arguments["ring"])] = int(item.answer["virtual_nodes"])
 
     def join(self, item: Operation) -> Step[Ring] | None:
-        """A join."""
         session = session_of(item)
         weight = float(item.arguments.get("weight", 1))
         member = Member(str(item.arguments["member"]), weight, session)
         if item.outcome == "unknown":
-            return Step(item, partial(may_join, member), optional=True, alike=member)
-        said = version_of(item)
-        if not item.ok or said is None:
+            return Step(item, partial(may_join, member), optional=True, equivalence=member)
+        reported = version_of(item)
+        if not item.ok or reported is None:
             return None
         late = self.sessions.gone(session) < item.begin
-        may: May = never if late else partial(join, member, said, item.answer.get("changed"))
-        return Step(item, may, limit=said)
+        transition: Transition = (
+            never if late else partial(join, member, reported, item.answer.get("changed"))
+        )
+        return Step(item, transition, limit=reported)
 
     def leave(self, item: Operation) -> Step[Ring] | None:
-        """A leave."""
-        name, said = str(item.arguments["member"]), version_of(item)
+        name, reported = str(item.arguments["member"]), version_of(item)
         if item.outcome == "unknown":
-            return Step(item, partial(may_leave, name), optional=True, alike=name)
+            return Step(item, partial(may_leave, name), optional=True, equivalence=name)
         if item.slug == "unknown-ring":
             return Step(item, absent)
-        if not item.ok or said is None:
+        if not item.ok or reported is None:
             return None
-        return Step(item, partial(leave, name, said, item.answer.get("changed")), limit=said)
+        return Step(
+            item, partial(leave, name, reported, item.answer.get("changed")), limit=reported
+        )
 
     def read(self, item: Operation) -> Step[Ring] | None:
-        """A read."""
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
-        content, said = ring_members(item.answer), version_of(item)
-        if not item.ok or content is None or said is None:
+        content, reported = ring_members(item.answer), version_of(item)
+        if not item.ok or content is None or reported is None:
             return None
         sessions = {
             str(entry["id"]): entry.get("session")
@@ -233,30 +236,31 @@ class _Reader:
         }
         closed = min(map(self.sessions.closed, sessions.values()), default=FOREVER)
         if closed < item.begin:
-            # What a session holds ends with it, in the entry that closes it.
-            return Step(item, never, read=True, limit=said)
+            # A session's members leave in the log entry that closes it.
+            return Step(item, never, read=True, limit=reported)
         members = frozenset(
             Member(name, weight, sessions.get(name)) for name, weight in content.items()
         )
-        leads = partial(leads_to, said, members)
-        return Step(item, partial(shown, said, members), read=True, limit=said, leads=leads)
+        reachable = partial(can_reach, reported, members)
+        return Step(
+            item, partial(shown, reported, members), read=True, limit=reported, reachable=reachable
+        )
 
     def lookup(self, item: Operation) -> Step[Ring] | None:
-        """A lookup of one key."""
         if item.slug == "unknown-ring":
             return Step(item, absent, read=True)
-        said, found = version_of(item), item.answer.get("members")
-        if not item.ok or said is None or not isinstance(found, list):
+        reported, found = version_of(item), item.answer.get("members")
+        if not item.ok or reported is None or not isinstance(found, list):
             return None
         nodes = self._nodes.get(str(item.arguments["ring"]), VIRTUAL_NODES)
         key, count = str(item.arguments["key"]), int(item.arguments.get("n", 1))
-        may: May = partial(looked_up, said, nodes, key, count, tuple(found))
-        return Step(item, may, read=True, limit=said)
+        transition: Transition = partial(looked_up, reported, nodes, key, count, tuple(found))
+        return Step(item, transition, read=True, limit=reported)
 
 
-_READERS: dict[str, Callable[[_Reader, Operation], Step[Ring] | None]] = {
-    "ring.join": _Reader.join,
-    "ring.leave": _Reader.leave,
-    "ring.read": _Reader.read,
-    "ring.lookup": _Reader.lookup,
+_CONVERTERS: dict[str, Callable[[_Converter, Operation], Step[Ring] | None]] = {
+    "ring.join": _Converter.join,
+    "ring.leave": _Converter.leave,
+    "ring.read": _Converter.read,
+    "ring.lookup": _Converter.lookup,
 }

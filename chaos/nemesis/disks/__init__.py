@@ -1,28 +1,34 @@
-"""Faults of the disks of real nodes.
+"""Disk faults.
 
-- `syncs`, `reads`: syncs and reads that fail or take long, disks that are full.
-- `damage`: bits of the data that are other ones, while the node is down.
-- `small`: a full file system of its own, for root.
-- `mounted`: the same and power cuts on the file system of `chaos.nemesis.fuse`.
+- `io`: failing or slow syncs and reads, and full disks.
+- `corruption`: flipped bits in the files of a stopped node.
+- `power`: power cuts that drop unsynced writes.
+- `tmpfs`, `mounting`: a real file system that fills up; needs root.
 """
 
 from __future__ import annotations
 
-from chaos.nemesis.disks.damage import FlippedJournal, FlippedSnapshot
-from chaos.nemesis.disks.mounted import (
-    FuseFailedSync,
-    FuseFlippedRead,
-    FuseFullDisk,
-    FuseReadError,
-    FuseSlowSync,
-    PowerCut,
-    PowerCutAll,
+from chaos.nemesis.disks.corruption import FlippedJournal, FlippedSnapshot
+from chaos.nemesis.disks.io import (
+    FailedSync,
+    FlippedRead,
+    FullDisk,
+    ReadError,
+    SlowSync,
+    StalledSync,
 )
-from chaos.nemesis.disks.reads import FlippedRead, ReadError
-from chaos.nemesis.disks.small import FullTmpfs
-from chaos.nemesis.disks.syncs import FailedSync, FullDisk, SlowSync, StalledSync
+from chaos.nemesis.disks.power import PowerCut, PowerCutAll
+from chaos.nemesis.disks.tmpfs import FullTmpfs
+from chaos.nemesis.fault import Fault
 
-DISKS = (
+
+def _fuse_alias(kind: type[Fault]) -> type[Fault]:
+    """Return the same fault under the name `fuse-NAME`, which saved schedules may contain."""
+    fields = {"name": f"fuse-{kind.name}", "about": f"alias of {kind.name}", "default": False}
+    return type(kind.__name__, (kind,), fields)
+
+
+DISKS: tuple[type[Fault], ...] = (
     FailedSync,
     SlowSync,
     StalledSync,
@@ -32,11 +38,7 @@ DISKS = (
     FlippedJournal,
     FlippedSnapshot,
     FullTmpfs,
-    FuseFailedSync,
-    FuseSlowSync,
-    FuseFullDisk,
-    FuseReadError,
-    FuseFlippedRead,
+    *map(_fuse_alias, (FailedSync, SlowSync, FullDisk, ReadError, FlippedRead)),
     PowerCut,
     PowerCutAll,
 )

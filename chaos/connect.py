@@ -1,0 +1,66 @@
+"""HTTP connections to nodes: plaintext, or TLS with a credential."""
+
+from __future__ import annotations
+
+import http.client
+import select
+import ssl
+from functools import lru_cache
+
+from msgspec import Struct
+
+
+class ConnectOptions(Struct, frozen=True):
+    """Options for connecting to the nodes.
+
+    Args:
+        secure: use TLS.
+        ca: PEM file of the certificate authority; empty for the system's defaults.
+        credential: bearer credential; empty for none.
+    """
+
+    secure: bool = False
+    ca: str = ""
+    credential: str = ""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """Headers to send with every request."""
+        return {"Authorization": f"Bearer {self.credential}"} if self.credential else {}
+
+    def url(self, address: str) -> str:
+        """Return the URL of "host:port"."""
+        return f"{'https' if self.secure else 'http'}://{address}"
+
+    def connection(self, address: str, timeout: float) -> http.client.HTTPConnection:
+        """Return an unopened connection to "host:port". Raises OSError if `ca` is unreadable."""
+        if not self.secure:
+            return http.client.HTTPConnection(address, timeout=timeout)
+        return http.client.HTTPSConnection(address, timeout=timeout, context=_tls_context(self.ca))
+
+
+PLAINTEXT = ConnectOptions()
+"""No TLS and no authentication."""
+
+
+@lru_cache(8)
+def _tls_context(ca: str) -> ssl.SSLContext:
+    return ssl.create_default_context(cafile=ca or None)
+
+
+def is_closed(connection: http.client.HTTPConnection) -> bool:
+    """Return whether the peer has closed an idle connection."""
+    wire = connection.sock
+    if not select.select([wire], [], [], 0)[0]:
+        return False
+    if not isinstance(wire, ssl.SSLSocket):
+        return True
+    # The readable data may be just a TLS session ticket.
+    wire.settimeout(0)
+    try:
+        wire.recv(1)
+    except ssl.SSLWantReadError:
+        return False
+    except OSError:
+        pass
+    return True
