@@ -1,1 +1,2 @@
-"""Figures, measured beside peers in the same run. Imports nothing (see cluster)."""
+"""Benchmarks of raftcoord beside other systems. Imports nothing, so that the bootstrap runs
+first."""

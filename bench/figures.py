@@ -1,4 +1,4 @@
-"""The few statistics of a comparison: medians, percentiles, spreads, ratios of pairs."""
+"""Statistics for comparisons: medians, percentiles, spreads and ratios of pairs."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 NOISY = 0.25
-"""A spread above this marks a figure: the machine had other load, or the run was too short."""
+"""Spread above which a figure is marked as noisy: the machine was busy or the run too short."""
 
 
 def median(values: Sequence[float]) -> float:
-    """The middle value, or the mean of the two middle ones. Raises ValueError when empty."""
+    """Return the median. Raise ValueError if there are no values."""
     if not values:
         raise ValueError("no values")
     ordered = sorted(values)
@@ -20,10 +20,9 @@ def median(values: Sequence[float]) -> float:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """The smallest value that at least `share` (0 < share ≤ 1) of all are not above.
+    """Return the nearest-rank percentile of sorted values, for 0 < share ≤ 1.
 
-    Nearest rank, so the figure is a latency that some request really had. `ordered` is sorted.
-    Raises ValueError when empty.
+    The result is always one of the values. Raises ValueError if there are none.
     """
     if not ordered:
         raise ValueError("no values")
@@ -31,14 +30,14 @@ def percentile(ordered: Sequence[float], share: float) -> float:
 
 
 def spread(values: Sequence[float]) -> float:
-    """(largest - smallest) / median; 0 for a single value."""
+    """Return (largest - smallest) / median; 0 for a single value."""
     middle = median(values)
     return (max(values) - min(values)) / middle if middle else 0.0
 
 
 @dataclass(frozen=True)
 class Ratio:
-    """How one system compares with another over pairs that ran one after the other."""
+    """Median and range of the ratios between two systems, measured in back-to-back pairs."""
 
     median: float
     low: float
@@ -46,6 +45,6 @@ class Ratio:
 
 
 def ratio_of_pairs(ours: Sequence[float], theirs: Sequence[float]) -> Ratio | None:
-    """ours / theirs for each pair, taken together; None where no pair has both."""
+    """Return the median and range of ours / theirs, or None if there is no valid pair."""
     ratios = [mine / other for mine, other in zip(ours, theirs, strict=False) if other > 0]
     return Ratio(median(ratios), min(ratios), max(ratios)) if ratios else None

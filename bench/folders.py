@@ -1,4 +1,4 @@
-"""Where the data of a run lies: on a real disk, and gone behind it."""
+"""The temporary data folder of a run, on a real disk."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from bench.surroundings import file_system, in_memory
 from bench.systems.processes import BenchError
 
 DATA = Path(__file__).resolve().parent.parent / ".bench"
-"""Where nothing else is said."""
+"""Default parent of the data folders."""
 
 
 @contextlib.contextmanager
 def data_folder(parent: Path, anywhere: bool = False) -> Iterator[Path]:
-    """A folder for one run under `parent`, removed afterwards, which git does not see.
+    """Create a git-ignored folder under `parent` for one run, and remove it afterwards.
 
-    What earlier runs left because they were killed is removed too; a run that still goes on is
-    known by its lock. Raises BenchError where it cannot be made, and, unless it may be `anywhere`,
-    where it is held in memory.
+    Also removes the folders of killed runs. Active runs keep theirs locked.
+
+    Raises:
+        BenchError: the folder cannot be created, or is in memory and `anywhere` is not set.
     """
     try:
         parent.mkdir(parents=True, exist_ok=True)
@@ -49,7 +50,7 @@ def data_folder(parent: Path, anywhere: bool = False) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def _locked(folder: Path) -> Iterator[bool]:
-    """Hold the folder's lock; False where another process has it."""
+    """Lock the folder. Yield False if another process holds the lock."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

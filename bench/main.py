@@ -1,4 +1,4 @@
-"""`python3 -m bench`: our figures and those of others, from one run on this machine."""
+"""Command line of `python3 -m bench`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NAMES = {**ALL, "stages": STAGES}
 
 
 def main(argv: list[str]) -> int:
-    """0: measured; 1: with errors, not at all, or worse than allowed; 130: interrupted."""
+    """Run the command. Return 0 on success, 1 on errors or exceeded limits, 130 if interrupted."""
     asked = _parser().parse_args(argv)
     signal.signal(signal.SIGTERM, _interrupt)
     try:
@@ -53,7 +53,7 @@ def _go(asked: argparse.Namespace) -> int:
         return smoke(asked.data, _say)
     if asked.versus:
         return _compare_revisions(asked)
-    # Read first: minutes of measuring must not be lost to a file that cannot be read.
+    # Read first, so that an unreadable file does not waste minutes of measuring.
     old = files.read(asked.compare) if asked.compare else None
     results = files.read(asked.file) if asked.file else _measure(asked)
     if asked.report:

@@ -1,4 +1,4 @@
-"""The course of a run: start the systems, measure them in turns, stop them."""
+"""A benchmark run: start the systems, measure them alternately, and stop them."""
 
 from __future__ import annotations
 
@@ -38,9 +38,10 @@ def measure(
     say: Say,
     with_stages: bool = False,
 ) -> Results:
-    """Everything that was asked for; the data of all systems lies under `folder`.
+    """Measure the scenarios, with the data of all systems under `folder`.
 
-    Raises BenchError when a system does not start, ends by itself or stays without a leader.
+    Raises:
+        BenchError: a system does not start, exits, or elects no leader.
     """
     results = describe_run(scenarios, folder)
     systems: dict[str, System] = {}
@@ -110,7 +111,7 @@ def _idle(system: System) -> float:
 
 
 class _Course:
-    """Takes the samples and puts them where they belong, until the time of the run is over."""
+    """Scheduler that takes samples until the run's time budget is spent."""
 
     def __init__(
         self,
@@ -127,13 +128,14 @@ class _Course:
         self._begun = begun
 
     def _over(self, share: float = 1.0) -> bool:
-        """Whether so much of the run's time is gone."""
+        """Return whether this share of the time budget is spent."""
         return monotonic() > self._begun + self._plan.minutes * 60 * share
 
     def rounds(self, scenarios: Sequence[Scenario]) -> None:
-        """Each scenario once a round, so that all see the same changes of the machine."""
+        """Measure each scenario once per round, so that changes in machine speed affect all
+        alike."""
         for number in range(self._plan.repeat if scenarios else 0):
-            # The next one takes as long as those before it did on average.
+            # Assume that the next round takes the average time of the previous ones.
             if number and self._over(ROUNDS * number / (number + 1)):
                 self._say(f"{number} rounds are what {self._plan.minutes:g} minutes have room for")
                 return
@@ -145,17 +147,17 @@ class _Course:
 
     @contextmanager
     def timed(self, scenario: Scenario) -> Iterator[None]:
-        """Add the duration of the block to what the scenario took."""
+        """Add the duration of the block to the scenario's time."""
         begun = monotonic()
         yield
         spent = self._results.spent
         spent[scenario.name] = spent.get(scenario.name, 0.0) + monotonic() - begun
 
     def once(self, scenario: Scenario, share: float = 1.0) -> None:
-        """Measure a scenario that takes long or leaves something behind, and note what fails.
+        """Measure a scenario outside the rounds, and record its failures.
 
         Args:
-            share: of the run's time, after which nothing of the scenario is begun.
+            share: share of the time budget after which no repetition starts.
         """
         cases = list(scenario.cases(self._plan))
         for number in range(max(case.times for case in cases)):
@@ -197,7 +199,7 @@ class _Course:
         self._results.add(figure, structs.replace(sample, others=others))
 
     def _own_seconds(self) -> float:
-        """Processor seconds of all that belongs to the run: nodes, generators, the runner."""
+        """Return the processor seconds of the nodes, the generators and the runner."""
         mine = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
         return sum(usage.ru_utime + usage.ru_stime for usage in mine) + sum(
             system.cpu_seconds() for system in self._systems.values()

@@ -1,10 +1,11 @@
-"""A node that counts where its processor time goes: `… COUNTS serve --config FILE`.
+"""A node with a sampling profiler. Arguments: COUNTS serve --config FILE.
 
-Every millisecond of processor time the kernel interrupts it (setitimer(2), ITIMER_PROF), and the
-time since the last interruption is put down to the innermost file of ours that is at work. On
-SIGUSR2 the sums are written to COUNTS, in seconds by part. Python hears a signal behind the C code
-that it came in: what a function of ours calls counts as its work, and what the event loop did
-before it called one counts as the loop's.
+The kernel interrupts the node after each millisecond of processor time (setitimer(2), ITIMER_PROF).
+The elapsed time is attributed to the innermost frame that belongs to a known part. SIGUSR2 writes
+the seconds per part to the file COUNTS.
+
+Python handles a signal only after the running C code returns. C code therefore counts for its
+Python caller, and the event loop's work before a callback counts for the loop.
 """
 
 from __future__ import annotations
@@ -33,16 +34,16 @@ PARTS = {
     "raftcoord/consensus/messages": "between nodes: packing, sending, receiving",
     "raftcoord/consensus/": "Raft: appending, counting, committing",
 }
-"""Beginning of a file's path → part; the first that fits."""
+"""The part for each path prefix. The first match wins."""
 _RESUME = dis.opmap["RESUME"]
 
 
 def part_of(frame: FrameType | None) -> str:
-    """The part that was at work where the innermost frame is this one."""
+    """Return the part to which a sample in this frame is attributed."""
     if frame is not None and frame.f_code.co_code[frame.f_lasti] == _RESUME:
         outer = frame.f_back
         if outer is None or _part(outer) in {None, LOOP}:
-            return LOOP  # it was only just called: the time before is the loop's
+            return LOOP  # the function has only just started, so the loop used the time
     while frame is not None:
         found = _part(frame)
         if found is not None:
@@ -60,7 +61,7 @@ def _part(frame: FrameType) -> str | None:
 
 
 class Sampler:
-    """Adds up seconds by part."""
+    """Accumulator of processor seconds per part."""
 
     def __init__(self, counts: Path) -> None:
         self._counts = counts

@@ -1,21 +1,18 @@
-"""What several Raft groups in one cluster would give: `python3 -m bench.scale [FILE.json]`.
+"""Discrete-event model of several Raft groups in one cluster: `python3 -m bench.scale [FILE.json]`.
 
-A small discrete-event model, fed with what a run of `python3 -m bench` measured of one group and
-wrote to FILE.json; without one, with round costs that are said to be assumed.
+The costs come from the benchmark results in FILE.json. Without a file, they are assumed.
 
-- There are as many groups as nodes, or one on three nodes, as today. Group g has its replicas on
-  the nodes g, g+1 and g+2, and its leader on the first. A name belongs to a group by
-  the project's own ring.
-- A node has one processor and works in turns: a turn takes everything that waits. It costs so much
-  for each write, and so much more for each group that has something in the turn.
-- What a turn wrote is synced once, for all groups, and leaves the node then. Between two nodes, and
-  from a caller, it is one hop.
-- A write is answered when the leader and one follower have synced it. Callers know the ring and ask
-  the leader; each asks again as soon as it is answered, always for another name.
-- A transaction over two groups is two-phase commit over them: a write in each to prepare, one in
-  the first to decide, which is the answer, and one in each behind it.
+- There is one group per node, or a single group on three nodes. Group g has replicas on nodes g,
+  g+1 and g+2, and its leader on node g. A hash ring assigns names to groups.
+- A node has one processor and handles all waiting messages in one turn. A turn has a cost per write
+  and a cost per active group.
+- A turn's writes share one sync, after which its messages leave. Each message takes one hop.
+- A write completes when the leader and one follower have synced it. Each client sends directly to
+  the leader, and sends its next request, for a new name, as soon as it has a response.
+- A transaction over two groups uses two-phase commit: a prepare in each group, the decision in the
+  first group, the response, and then one more write in each group.
 
-Left out: reads, elections, full networks and disks, and callers that are slower than nodes.
+The model ignores reads, elections, saturated networks and disks, and slow clients.
 """
 
 from __future__ import annotations
@@ -46,21 +43,28 @@ NODES = (3, 10, 100, 1_000)
 ACROSS = (0.0, 0.1)
 """Shares of the requests that are transactions over two groups."""
 CALLERS = 64
-"""For each group, as in the measurement."""
+"""Clients per group, as in the measurement."""
 HOP = 100e-6
 """Seconds from one machine to another: assumed, for one data centre."""
 WARMUP = 0.06
-"""Seconds of the model's time before what counts."""
+"""Virtual seconds before the measurement."""
 LEAST, MOST = 0.05, 0.5
-"""Seconds that count: the more nodes, the fewer."""
+"""Bounds of the measured virtual seconds. Larger clusters get a shorter window."""
 
 Parcel = list[tuple[str, int, "_Request | None"]]
-"""What is done, for which group, and for which request, where an answer depends on it."""
+"""Messages: the action, the group, and the request that depends on it, if any."""
 
 
 @dataclass(frozen=True)
 class Costs:
-    """Seconds. leader, follower: of each write. turn: of each group in a turn. sync: of a disk."""
+    """Costs in seconds.
+
+    Attributes:
+        leader: one write on the leader.
+        follower: one write on a follower.
+        turn: one active group in one turn.
+        sync: one disk sync.
+    """
 
     leader: float
     follower: float
@@ -73,7 +77,7 @@ ASSUMED = Costs(leader=130e-6, follower=60e-6, turn=100e-6, sync=150e-6)
 
 
 class Scaled(NamedTuple):
-    """What the model says. Seconds, and requests a second; busiest: share of its processor."""
+    """Output of the model: requests per second, latencies in seconds, and peak processor share."""
 
     nodes: int
     groups: int
@@ -85,9 +89,10 @@ class Scaled(NamedTuple):
 
 
 def costs(results: Results) -> Costs:
-    """From one group: a cycle is two writes, and many callers share a turn where one does not.
+    """Derive the costs from lock cycles (two writes) with one client and with many.
 
-    Raises ValueError where the run did not measure that.
+    Raises:
+        ValueError: the run lacks these figures.
     """
     one, many = (results.find("locks", f"leader, {callers}", OURS) for callers in (1, CALLERS))
     alone, shared = (figure.typical("cpu") if figure else None for figure in (one, many))
@@ -97,7 +102,7 @@ def costs(results: Results) -> Costs:
         )
     leader, follower = (sum(spent.values()) for spent in results.stages.values())
     share = leader / (leader + 2 * follower)
-    # Of three nodes; what a turn costs is spread over its writes.
+    # These are sums over three nodes. A turn's cost is shared by its writes.
     turn = max(0.0, (alone - shared) / 2 / (1 - 1 / CALLERS))
     write = max(1.0, shared / 2 - turn / CALLERS)
     return Costs(
@@ -110,7 +115,7 @@ def costs(results: Results) -> Costs:
 
 
 class _Request:
-    """What a caller asked for. phases: groups to write to, one list after the other."""
+    """A client's request. `phases` lists the groups to write to in each phase."""
 
     __slots__ = ("asked", "phases", "waiting")
 
@@ -121,7 +126,7 @@ class _Request:
 
 
 class Model:
-    """A cluster of so many nodes and groups, in virtual time. across: share of transactions."""
+    """A cluster in virtual time. `across` is the share of two-group transactions."""
 
     def __init__(self, nodes: int, groups: int, across: float, costs: Costs, seed: int = 1) -> None:
         self._nodes = nodes
@@ -141,7 +146,7 @@ class Model:
         self._done: list[float] = []
 
     def run(self) -> Scaled:
-        """Let the callers ask, and measure behind a warm-up."""
+        """Run the model and measure after the warm-up."""
         for _ in range(CALLERS * self._groups):
             self._ask(self._random.random() * WARMUP / 2)
         while self._events[0][0] < self._end:
@@ -186,7 +191,7 @@ class Model:
         heappush(self._events, (at, self._count, node % self._nodes, parcel))
 
     def _turn(self, node: int) -> None:
-        """Take everything that waits; what comes of it leaves behind the sync."""
+        """Handle all waiting messages, and send the resulting ones after the sync."""
         parcel, self._inbox[node] = self._inbox[node], []
         cost = self._costs.turn * len({group for _, group, _ in parcel})
         outgoing: defaultdict[int, Parcel] = defaultdict(list)
@@ -230,7 +235,7 @@ class Model:
 
 
 def grid(found: Costs) -> Grid:
-    """What the model says."""
+    """Run the model for all cluster sizes and return the table."""
     sizes = [(3, 1, 0.0), *((nodes, nodes, across) for nodes in NODES for across in ACROSS)]
     rows = []
     for nodes, groups, across in sizes:
@@ -242,7 +247,7 @@ def grid(found: Costs) -> Grid:
 
 
 def spoken(found: Costs) -> str:
-    """What the model was fed with."""
+    """Describe the costs that the model uses."""
     return (
         f"A write costs the leader {found.leader * 1e6:.0f} µs of its processor and each follower "
         f"{found.follower * 1e6:.0f} µs, a group in a turn {found.turn * 1e6:.0f} µs more, a sync "
@@ -251,7 +256,7 @@ def spoken(found: Costs) -> str:
 
 
 def main(argv: list[str]) -> int:
-    """Say what came out, or write it into a page. 0: it did; 1: there is nothing to reckon with."""
+    """Print the table or write it into a page. Return 1 if the input cannot be used."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.scale", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="JSON of a run of `python3 -m bench`")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")

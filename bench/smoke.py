@@ -1,8 +1,8 @@
-"""Does a request cost what it may? `python3 -m bench --smoke`, for a build.
+"""Quick check for performance regressions in CI: `python3 -m bench --smoke`.
 
-Counted is processor time, not how long something took, and it is stated in units of plain Python
-work that is measured right before and after: so neither a slow machine nor a busy one fails, and
-a doubled cost does. Of some rounds the cheapest counts, for other work only ever adds to a cost.
+Costs are processor time, divided by the time of a unit of plain Python work measured directly
+before and after. A slow or busy machine therefore passes. The cheapest of several rounds counts,
+because other load can only add to a cost.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SECONDS = 1.2
 
 
 def unit(number: int, table: dict[str, tuple[int, bytes]]) -> None:
-    """Plain Python work of some microseconds, of the kind that a node does."""
+    """Do a few microseconds of plain Python work, similar to a node's."""
     name = f"lock-{number & 255}"
     table[name] = (number, json.dumps({"name": name, "token": number}).encode())
     if table[name][0] != json.loads(table[name][1])["token"]:
@@ -42,7 +42,7 @@ def unit(number: int, table: dict[str, tuple[int, bytes]]) -> None:
 
 
 def calibrate(units: int = UNITS) -> float:
-    """Processor seconds of one unit, now."""
+    """Return the current processor seconds of one unit."""
     table: dict[str, tuple[int, bytes]] = {}
     begun = process_time()
     for number in range(units):
@@ -52,10 +52,11 @@ def calibrate(units: int = UNITS) -> float:
 
 @dataclass(frozen=True)
 class Check:
-    """What one deed may cost.
+    """A limit on the cost of one operation.
 
-    cost: measures it once, in processor seconds. limit: in units of `calibrate`, well above the
-    usual cost.
+    Attributes:
+        limit: in units of `calibrate`, well above the usual cost.
+        cost: measures the operation once, in processor seconds.
     """
 
     what: str
@@ -63,7 +64,7 @@ class Check:
     cost: Callable[[], float]
 
     def units(self) -> float:
-        """The cheapest of some rounds."""
+        """Return the lowest cost of several rounds."""
         found: list[float] = []
         begun = monotonic()
         while not found or (len(found) < ROUNDS and monotonic() < begun + PATIENCE):
@@ -74,7 +75,7 @@ class Check:
 
 
 def applied(machine: type[Machine] = Machine) -> float:
-    """A lock taken and given back by the state machine alone."""
+    """Return the processor seconds of a lock+unlock in the state machine alone."""
     mine = machine()
     payloads = 0
 
@@ -93,7 +94,7 @@ def applied(machine: type[Machine] = Machine) -> float:
 
 
 def looked_up() -> float:
-    """A key's member found in the client's table of a ring."""
+    """Return the processor seconds of a lookup in a client's ring table."""
     table = Table(HashRing({f"cache-{number}": 1.0 for number in range(100)}, algorithm="md5"))
     keys = [f"user:{number}" for number in range(10 * DEEDS)]
     begun = process_time()
@@ -103,7 +104,7 @@ def looked_up() -> float:
 
 
 def cycled(system: System) -> float:
-    """A lock taken and given back over HTTP: all nodes' processors."""
+    """Return the processor seconds of all nodes for a lock+unlock over HTTP."""
     leader, _ = system.roles()
     prefix = f"smoke-{os.getpid()}"
     job = Job(system.name, "lock", HOST, leader.port, CALLERS, SECONDS, 0.1, prefix)
@@ -121,11 +122,11 @@ CYCLE_LIMIT = 50.0
 
 
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:
-    """Check all; 1 where something costs too much. Raises BenchError."""
+    """Run all checks. Return 1 if a limit is exceeded."""
     with data_folder(data, anywhere=True) as folder:
         nodes = system(folder / system.name, REFUSING_NOBODY)
         with running([nodes]):
-            cycled(nodes)  # what is done for the first time is not what a request costs
+            cycled(nodes)  # warm-up
             cycle = Check(
                 "a lock+unlock over HTTP, three nodes", CYCLE_LIMIT, lambda: cycled(nodes)
             )
@@ -134,7 +135,7 @@ def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raft
 
 
 def judge(check: Check, say: Callable[[str], None]) -> bool:
-    """Say what it costs, and whether that is too much."""
+    """Report a check's cost, and return whether it exceeds the limit."""
     units = check.units()
     dear = units > check.limit
     verdict = "TOO MUCH" if dear else "fine"

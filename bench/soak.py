@@ -1,10 +1,8 @@
-"""An hour at full load: does a node grow, and does its leader stay? `python3 -m bench.soak`.
+"""Soak test for memory leaks and spurious elections: `python3 -m bench.soak`.
 
-Callers do all kinds of deeds in turns, as fast as three nodes answer, and leave nothing behind. So
-what a node holds after the first minutes is what it needs; whatever comes later is a leak. Each
-minute says how much memory each node has, and who leads in which term.
-
-It is written to a file after every minute, which `--report PAGE FILE.json` puts into a page.
+Clients run a mix of operations against three nodes at full speed and leave no state behind, so
+growth after the warm-up is a leak. Each minute, the nodes' memory and the leader's term are saved
+to a file. `--report PAGE FILE.json` writes that file's figures into a page.
 """
 
 from __future__ import annotations
@@ -44,20 +42,24 @@ DEEDS = (
     Deed("queue", 64),
     Deed("lock", 256, "follower"),
 )
-"""What is done in turns, a tenth of a minute each."""
+"""Operations that alternate every tenth of a minute."""
 WARM = 10
-"""Minutes in which a node comes to hold what it needs."""
+"""Minutes of warm-up, after which memory should be stable."""
 GROWTH = 0.05
-"""Share by which a node may be larger at the end than behind these minutes; noise is less."""
+"""Largest allowed growth after the warm-up. The noise is smaller."""
 ROWS = 12
-"""At most, of the table."""
+"""Approximate number of table rows."""
 
 
 class Minute(Struct, frozen=True):
-    """One minute, at its end.
+    """Measurements at the end of one minute.
 
-    resident: node → MiB. done: deeds. longest: milliseconds that a deed took. term: of the leader.
-    errors: reason → how often.
+    Attributes:
+        resident: memory of each node in MiB.
+        done: number of operations.
+        longest: the longest operation in milliseconds.
+        term: the leader's term.
+        errors: count for each reason.
     """
 
     resident: dict[str, float]
@@ -68,7 +70,7 @@ class Minute(Struct, frozen=True):
 
 
 class Soak(Struct):
-    """A run, as it is written. surroundings: see `describe`."""
+    """A saved run. `surroundings` describes the machine, and `began` is the first term."""
 
     surroundings: dict[str, object]
     began: int
@@ -76,13 +78,13 @@ class Soak(Struct):
 
     @property
     def elections(self) -> int:
-        """Terms that began during the run."""
+        """Return the number of terms that began during the run."""
         return self.minutes[-1].term - self.began
 
     def growth(self) -> dict[str, float] | None:
-        """Node → share by which it grew behind the warm-up; None where the run was too short.
+        """Return each node's relative growth after the warm-up, or None if the run was too short.
 
-        Compared are the medians of as many minutes after the warm-up and at the end, at most ten.
+        Compares the medians of up to ten minutes after the warm-up and at the end.
         """
         behind = self.minutes[WARM:]
         some = min(10, len(behind) // 2)
@@ -96,7 +98,7 @@ class Soak(Struct):
         }
 
     def faults(self) -> Iterator[str]:
-        """What must not be, in sentences."""
+        """Yield a message for each failed condition."""
         for node, share in (self.growth() or {}).items():
             if share > GROWTH:
                 yield f"{node} grew by {share:.0%}"
@@ -111,10 +113,7 @@ class Soak(Struct):
 
 
 def run(system: System, minutes: int, done: Callable[[Soak], None], length: float = 60.0) -> Soak:
-    """Load a system that runs; `done` is called after each minute, of `length` seconds.
-
-    Raises BenchError.
-    """
+    """Put load on a running system, and call `done` after each "minute" of `length` seconds."""
     found = Soak(describe(system.folder), _term(system))
     begun, turn = monotonic(), 0
     plan = Plan(seconds=length / 10)
@@ -143,7 +142,7 @@ def _term(system: System) -> int:
 
 
 def sentence(found: Soak) -> str:
-    """The run in one."""
+    """Summarize the run in one sentence."""
     done = sum(minute.done for minute in found.minutes)
     grown = found.growth()
     most = "" if grown is None else f", and no node grew by more than {max(*grown.values(), 0):.1%}"
@@ -155,7 +154,7 @@ def sentence(found: Soak) -> str:
 
 
 def grid(found: Soak) -> Grid:
-    """Some of the minutes, the last among them."""
+    """Return a table of evenly spaced minutes, including the first and the last."""
     nodes = list(found.minutes[0].resident)
     every = -(-len(found.minutes) // ROWS)
     rows = [
@@ -199,7 +198,7 @@ def _read(file: Path) -> Soak:
 
 
 def main(argv: Sequence[str]) -> int:
-    """0: it held; 1: it did not, or could not be measured; 130: interrupted."""
+    """Run the command. Return 0 on success, 1 on failure, 130 if interrupted."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.soak", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="an earlier run, instead of a new one")
     parser.add_argument("--minutes", type=int, default=60)

@@ -1,4 +1,4 @@
-"""A small client of `/v1/stream`: requests of one loop turn leave in one frame."""
+"""A minimal client for `/v1/stream`. The requests of one loop iteration share a frame."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ MORE = 100
 
 
 class Reply(NamedTuple):
-    """An answer of the stream."""
+    """A response on the stream."""
 
     status: int
     revision: int
@@ -20,7 +20,7 @@ class Reply(NamedTuple):
 
 
 class StreamClient:
-    """One connection. closed: set when it is over."""
+    """One stream connection. The event `closed` is set when it ends."""
 
     def __init__(self, session: aiohttp.ClientSession, socket: aiohttp.ClientWebSocketResponse):
         self._session = session
@@ -45,14 +45,17 @@ class StreamClient:
             raise
 
     def send(self, told: Callable[[Reply], None], *request: Any) -> int:
-        """Send method, target, and perhaps body and headers; `told` hears each answer. Its id."""
+        """Send a request (method, target, optional body and headers) and return its id.
+
+        `on_reply` is called with each response.
+        """
         self._next += 1
         self._asked[self._next] = told
         self.put(self._next, *request)
         return self._next
 
     def put(self, *row: Any) -> None:
-        """Send what is given, with the others of this turn."""
+        """Add a raw row to the next frame."""
         self._rows.append(row)
         self._ready.set()
 
@@ -79,7 +82,7 @@ class StreamClient:
             self.closed.set()
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         for task in self._tasks:
             task.cancel()
         await self.socket.close()

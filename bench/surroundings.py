@@ -1,4 +1,4 @@
-"""What the figures depend on besides the systems: machine, versions, disk, and other load."""
+"""The conditions of a measurement: machine, versions, disk and other load."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MEMORY_FILE_SYSTEMS = {"tmpfs", "ramfs"}
 
 @dataclass(frozen=True)
 class SyncFloor:
-    """fdatasync of 256 bytes, milliseconds: appended, and written into a preallocated file."""
+    """Milliseconds for an fdatasync of 256 bytes, appended or written into a preallocated file."""
 
     appended: float
     appended_p99: float
@@ -33,7 +33,7 @@ class SyncFloor:
 
 
 def sync_floor(folder: Path, syncs: int = _SYNCS) -> SyncFloor:
-    """Measure on the file system of `folder`. Raises OSError."""
+    """Measure sync times on the file system of `folder`."""
     with tempfile.TemporaryDirectory(dir=folder) as where:
         appended = _time_syncs(Path(where) / "appended", 0, syncs)
         in_place = _time_syncs(Path(where) / "in-place", _PREALLOCATED, syncs)
@@ -61,7 +61,7 @@ def _time_syncs(file: Path, preallocated: int, syncs: int) -> list[float]:
 
 
 def describe(folder: Path) -> dict[str, Any]:
-    """The machine in words and numbers; memory in MiB."""
+    """Return a description of the machine, with memory in MiB."""
     return {
         "cpu": _field(Path("/proc/cpuinfo"), "model name") or platform.processor() or "unknown",
         "cores": os.cpu_count() or 0,
@@ -75,12 +75,12 @@ def describe(folder: Path) -> dict[str, Any]:
 
 
 def in_memory(kind: str) -> bool:
-    """Whether a file system of this kind keeps its files in memory only, so that a sync is free."""
+    """Return whether this type of file system is in memory, which makes syncs free."""
     return kind in _MEMORY_FILE_SYSTEMS
 
 
 def file_system(folder: Path) -> str:
-    """The kind of file system that holds `folder`, "unknown" where the machine does not tell."""
+    """Return the type of the file system that holds `folder`, or "unknown"."""
     try:
         mounts = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
     except OSError:
@@ -96,7 +96,7 @@ def file_system(folder: Path) -> str:
 
 
 def busy_share(seconds: float = 0.5) -> float:
-    """Share of all processors that was in use for a moment (0 to 1); 0 where unknown."""
+    """Measure the share of all processors in use, from 0 to 1; 0 if unknown."""
     before = processor_times()
     time.sleep(seconds)
     after = processor_times()
@@ -105,7 +105,7 @@ def busy_share(seconds: float = 0.5) -> float:
 
 
 def processor_times() -> tuple[int, int]:
-    """In use and in all, clock ticks over all processors since the machine started."""
+    """Return the busy and total clock ticks of all processors since boot."""
     try:
         first = Path("/proc/stat").read_text(encoding="ascii").partition("\n")[0]
     except OSError:

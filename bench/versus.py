@@ -1,7 +1,7 @@
-"""Compare the checkout with another revision: `python3 -m bench --versus REVISION`.
+"""Comparison of the checkout with another revision: `python3 -m bench --versus REVISION`.
 
-Both run as clusters of three nodes at the same time, and the same load generator measures them in
-turns. Only the `raftcoord` package differs, with its Python client where a scenario uses that.
+Both run as three-node clusters at the same time, and one load generator measures them alternately.
+Only the `raftcoord` package differs, including its Python client.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The three-node cluster on one machine, and the bootstrap every command of this tree goes through.
+"""A local cluster of three nodes, and the bootstrap that all commands of this repository use.
 
-Imports nothing: `python3 -m cluster` must start on a bare Python.
+This module imports nothing, because `python3 -m cluster` must start without any package installed.
 """

@@ -3,7 +3,7 @@ import sys
 
 if __name__ == "__main__":
     if not __package__:
-        # Run by its path, it finds neither its own package nor all of the standard library.
+        # If this file is run by its path, the package `cluster` is not importable.
         root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
         sys.exit("raftcoord: run it as `python3 -m cluster` in " + root)
 

@@ -1,7 +1,7 @@
-"""The way in for `python3 -m cluster`, `tests`, `chaos` and `bench`: standard library only.
+"""Entry point of `python3 -m cluster`, `tests`, `chaos` and `bench`. Standard library only.
 
-This file is read by whatever Python the caller has, so it keeps to syntax that every Python 3.6
-understands; what needs a newer one lives in `cluster.environment`, imported after the check.
+Any Python version may import this file, so it keeps to Python 3.6 syntax. Newer code lives in
+`cluster.environment`, which is imported after the version check.
 """
 
 import os
@@ -13,10 +13,10 @@ LATEST = (3, 15)
 
 
 def enter(group: str) -> None:
-    """Return with the pinned packages of `group` ("runtime" or "tests") importable.
+    """Make the pinned packages of `group` ("runtime" or "tests") importable.
 
-    Where they are missing, makes `.venv` in the project root, installs them, and replaces this
-    process by the same command inside it. Ends the process with one sentence where that cannot be.
+    If they are missing, install them into `.venv` in the project root and re-execute the command
+    there. If that fails, exit with a one-line message.
     """
     if sys.version_info[:2] < OLDEST:
         sys.exit(_too_old())

@@ -1,4 +1,4 @@
-"""The commands beside `up` and `demo` that do more than hand one order to the supervisor."""
+"""The commands `status`, `down` and `wipe`."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from cluster.processes import Identity
 from cluster.state import State
 
 UNTIL_DOWN = 30.0
-"""Seconds a supervisor has to stop its nodes and end."""
+"""Seconds to wait for the supervisor to stop its nodes and exit."""
 
 
 def nodes_of(places: Places, only: int | None) -> list[NodePlace]:
-    """The nodes of a folder, or one of them; raises Problem."""
+    """Return all nodes of a data folder, or only the one with that number."""
     state = State.read(places.state)
     if state is None:
         raise Problem(f"there is no cluster in {places.shown()}")
@@ -34,7 +34,7 @@ def nodes_of(places: Places, only: int | None) -> list[NodePlace]:
 
 
 def status(places: Places, *, as_json: bool) -> int:
-    """0 when every node is ready and one leads, else 1."""
+    """Print the status. Return 0 if all nodes are ready and there is a leader, otherwise 1."""
     found = ask(places, {"do": "status"}, wait=15)
     if as_json:
         print(json.dumps(found, indent=1))
@@ -53,7 +53,7 @@ def status(places: Places, *, as_json: bool) -> int:
 
 
 def _lags(found: dict[str, Any]) -> dict[str, Any]:
-    """Entries each follower is behind, as the leader counts them."""
+    """Return each follower's lag in entries, as reported by the leader."""
     for node in found["nodes"]:
         if node["node"] == found["leader"] and node["status"]:
             peers = node["status"].get("peers") or {}
@@ -82,15 +82,18 @@ def _row(node: dict[str, Any], lags: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _level(said: dict[str, Any]) -> str:
-    """The cluster's feature level, and the node's where it knows a higher one."""
+    """Format the cluster's feature level, and the node's if it supports a higher one."""
     level, knows = said.get("level", "-"), said.get("knows_level", "-")
     return str(level) if knows == level else f"{level} (knows {knows})"
 
 
 def down(places: Places) -> int:
-    """Stop the cluster; a supervisor that takes no orders is ended, once it is surely that one.
+    """Stop the cluster and wait until the supervisor has exited.
 
-    Returns when its process is gone. Raises Problem when it does not go.
+    A supervisor that does not respond gets SIGTERM, then SIGKILL.
+
+    Raises:
+        ClusterError: the supervisor did not exit.
     """
     supervisor = Identity.from_json(read_card(places))
     if not is_held(places):
@@ -103,7 +106,7 @@ def down(places: Places) -> int:
         for number in (signal.SIGTERM, signal.SIGKILL):
             if supervisor is not None and supervisor.send(number):
                 _wait_until_gone(places, supervisor, 15)
-    # Read again: one that was just on its way up had not introduced itself before.
+    # Read the lock file again: a supervisor that was just starting had not written it yet.
     if not _wait_until_gone(places, Identity.from_json(read_card(places)), 10):
         raise Problem(f"the supervisor of {places.shown()} does not end")
     print(f"stopped the cluster in {places.shown()}; its data is kept")
@@ -111,8 +114,10 @@ def down(places: Places) -> int:
 
 
 def _wait_until_gone(places: Places, supervisor: Identity | None, seconds: float) -> bool:
-    """Whether within `seconds` nobody held the folder and the supervisor's process was over: it
-    gives the folder back a moment before it ends."""
+    """Wait until the folder is unlocked and the supervisor has exited; return False on timeout.
+
+    The supervisor unlocks the folder shortly before it exits.
+    """
     deadline = time.monotonic() + seconds
     while is_held(places) or (supervisor is not None and supervisor.is_alive()):
         if time.monotonic() > deadline:
@@ -145,7 +150,7 @@ def wipe(places: Places, node: int | None, *, yes: bool) -> int:
 
 
 def confirm(what: str, *, yes: bool) -> None:
-    """Return only where somebody wants it; raises Problem."""
+    """Prompt for confirmation unless `yes` is set. Raise ClusterError if it is not given."""
     if yes:
         return
     if not sys.stdin.isatty():

@@ -1,7 +1,7 @@
-"""How the other commands talk to the supervisor: a Unix socket, one JSON object a line.
+"""Control protocol between the commands and the supervisor: JSON lines on a Unix socket.
 
-An order is one line; the answer is any number of {"say": text} and then {"done": result} or
-{"error": text}. The socket is in the data folder, whose rights are the caller's alone.
+A request is one line. The response is any number of {"say": text}, followed by {"done": result} or
+{"error": text}. The socket is in the data folder, which only its owner can access.
 """
 
 from __future__ import annotations
@@ -22,13 +22,17 @@ from cluster.places import Places
 from cluster.problem import Problem
 
 LONGEST_PATH = 100
-"""Bytes of a socket's path that every system takes (sun_path: 104 to 108)."""
+"""Longest socket path, in bytes, that all systems accept (sun_path has 104 to 108)."""
 LARGEST_ORDER = 65_536
 Obey = Callable[[dict[str, Any], Callable[[str], None]], Awaitable[Any]]
 
 
 class ControlServer:
-    """The supervisor's end. obey: carries out an order, raises Problem where it cannot."""
+    """Server side of the control socket.
+
+    Args:
+        handle: executes a request, or raises ClusterError.
+    """
 
     def __init__(self, places: Places, obey: Obey) -> None:
         self._obey = obey
@@ -42,7 +46,7 @@ class ControlServer:
         self.path = path
 
     async def open(self) -> None:
-        # We hold the folder's lock: a socket that is there was left by somebody who ended.
+        # This process holds the folder's lock, so an existing socket is stale.
         self.path.unlink(missing_ok=True)
         self._server = await asyncio.start_unix_server(
             self._serve, self.path, limit=LARGEST_ORDER, backlog=16
@@ -50,7 +54,7 @@ class ControlServer:
         self.path.chmod(0o600)
 
     async def close(self) -> None:
-        """Let answers that are on their way leave, for a moment."""
+        """Stop listening, and wait up to two seconds for pending responses."""
         if self._server is not None:
             self._server.close()
         if self._open:
@@ -77,7 +81,7 @@ class ControlServer:
                 send("error", str(problem))
             await writer.drain()
         except (OSError, ValueError):
-            # Whoever asked went away, or sent what is no order.
+            # The client disconnected or sent an invalid request.
             return
         finally:
             writer.close()
@@ -86,13 +90,14 @@ class ControlServer:
 def ask(
     places: Places, order: dict[str, Any], say: Callable[[str], None] = print, wait: float = 120
 ) -> Any:
-    """Give the supervisor an order and return its result.
+    """Send a request to the supervisor and return its result.
 
     Args:
-        say: takes the lines it says meanwhile.
-        wait: seconds between two lines after which it counts as stuck.
+        say: called with each progress line.
+        wait: timeout for each line, in seconds.
 
-    Raises Problem: what the supervisor answered, or that there is none.
+    Raises:
+        ClusterError: the request failed, or no supervisor is running.
     """
     with _connect(places) as connection:
         connection.settimeout(wait)
@@ -117,7 +122,7 @@ def ask(
 
 
 def _connect(places: Places) -> socket.socket:
-    """A connection to the supervisor, which may just be on its way up."""
+    """Connect to the supervisor, retrying briefly if it is still starting."""
     deadline = time.monotonic() + 3
     while is_held(places):
         card = read_card(places)

@@ -1,7 +1,7 @@
-"""`demo`: a leader is killed, and what must outlive it is shown, with measured times.
+"""The `demo` command: kill the leader and show that locks, rings and transactions survive.
 
-A cluster of its own, in a temporary folder and on other ports. Every line is a check: where one
-fails the demo says so, keeps the folder, and ends with 1.
+The demo runs its own cluster in a temporary folder on free ports. Every printed line is a check. If
+one fails, the demo keeps the folder and exits with status 1.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ PARTICIPANTS = ["bank", "stock"]
 
 
 class Wrong(Exception):
-    """A check failed; the text says what was seen."""
+    """A failed check of the demo."""
 
 
 def demo() -> int:
-    """0 when everything outlived the leader; 1, and the folder stays, when something did not."""
+    """Run the demo and return the exit status. Keep the data folder if a check fails."""
     folder = Path(tempfile.mkdtemp(prefix="raftcoord-demo-"))
     status = INTERRUPTED
     try:
@@ -85,7 +85,7 @@ async def _run(folder: DataFolder) -> int:
 
 
 class Story:
-    """The steps, in order; each prints one line with the milliseconds it took."""
+    """The steps of the demo. Each prints one line with its duration."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self.supervisor = supervisor
@@ -153,7 +153,7 @@ class Story:
         self._line(f"prepared transaction {number}", f"{' and '.join(PARTICIPANTS)} voted commit")
         return number
 
-    # After it.
+    # After the kill.
 
     async def _lock_is_held(self, token: int) -> None:
         found = await self._ask("GET", LOCK)
@@ -196,7 +196,7 @@ class Story:
         _expect(leader is not dead, f"{dead.id} leads, and it was killed")
         return leader.id
 
-    # Means.
+    # Helpers.
 
     def _leader(self) -> Member:
         name = (self.supervisor.watch.leader or ("", 0))[0]
@@ -209,9 +209,10 @@ class Story:
             await asyncio.sleep(0.01)
 
     async def _ask(self, method: str, path: str, body: Any = None) -> Reply:
-        """Ask any living node, another one when one has no leader to turn to. Everything asked
-        here is safe to repeat: what answers 503 unknown outcome is a read, or is refused or
-        answered alike the second time."""
+        """Send a request to a running node, and try the next one after a 503 or a connection error.
+
+        All requests of the demo are safe to retry.
+        """
         deadline = time.monotonic() + 10
         seen = ""
         while time.monotonic() < deadline:
@@ -239,7 +240,7 @@ class Story:
 
 
 def _field(reply: Reply, status: int, name: str) -> Any:
-    """A field of the answer that must have come."""
+    """Return a field of a response that must have the given status."""
     if reply.status != status or not isinstance(reply.body, dict) or name not in reply.body:
         raise Wrong(f"expected {status} with {name!r}, got {reply.status}: {reply.body}")
     return reply.body[name]

@@ -1,10 +1,10 @@
-"""Which packages the project needs, whether this interpreter has them, and where `.venv` stands.
+"""The pinned packages, and whether this interpreter or `.venv` has them.
 
-Everything on the path of each start is here and cheap (small files, one listing per entry of
-sys.path); what makes or repairs an environment is in `cluster.installation`.
+This module runs at every start, so it only reads small files and lists each folder of `sys.path`
+once. `cluster.installation` creates and repairs environments.
 
-An environment of ours is complete for a group when its stamp, written last, holds the hash of the
-group's pins: an installation that was interrupted, or pins that changed, are thus seen.
+An installation writes a stamp file last, with the hash of the group's pins. A missing or different
+hash reveals an interrupted installation or changed pins.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ Standing = Literal["here", "there", "missing"]
 
 
 class Unusable(Exception):
-    """No environment can be had here; the text is one sentence for the user."""
+    """Failure to set up the environment. The message is one sentence for the user."""
 
 
 @dataclass(frozen=True)
 class Pin:
-    """A package and its one version."""
+    """A package with its exact version."""
 
     name: str
     version: str
 
     @property
     def marker(self) -> str:
-        """What its metadata folder is called, as installers normalise it."""
+        """Return the normalized name of the package's metadata folder."""
         return f"{canonical(self.name)}-{self.version}".lower()
 
     def __str__(self) -> str:
@@ -50,7 +50,7 @@ def canonical(name: str) -> str:
 
 
 def read_pins(file: Path) -> dict[str, list[Pin]]:
-    """Section -> pins of pins.txt."""
+    """Return the pins of pins.txt by section."""
     sections: dict[str, list[Pin]] = {}
     section: list[Pin] = []
     for raw in file.read_text(encoding="utf-8").splitlines():
@@ -66,8 +66,10 @@ def read_pins(file: Path) -> dict[str, list[Pin]]:
 
 
 def installed(path: Iterable[str]) -> dict[str, bool]:
-    """Marker (`name-version`) of each package found in the folders of `path` -> whether its code
-    is there too: somebody may have removed it and left its metadata."""
+    """Map the marker (`name-version`) of each package on `path` to whether its code exists.
+
+    A package's code may have been deleted while its metadata remains.
+    """
     found: dict[str, bool] = {}
     for folder in path:
         try:
@@ -83,11 +85,11 @@ def installed(path: Iterable[str]) -> dict[str, bool]:
 
 
 def _is_whole(folder: Path, metadata: str) -> bool:
-    """Whether the modules a package recorded are there; the upper two levels tell enough."""
+    """Return whether the package's recorded modules exist. Checks only the top two levels."""
     try:
         record = (folder / metadata / "RECORD").read_text(encoding="utf-8")
     except (OSError, ValueError):
-        # Packages of the system keep none.
+        # System packages have no RECORD file.
         return True
     files = (line.partition(",")[0] for line in record.splitlines())
     modules = (file for file in files if file.endswith(".py") and file.count("/") < 2)
@@ -133,14 +135,15 @@ class Environment:
         return self.stamps().get(group) == self.hash_of(group) and os.access(self.python, os.X_OK)
 
     def is_running(self) -> bool:
-        """Whether this interpreter is the one in `.venv`."""
+        """Return whether this interpreter is the one in `.venv`."""
         try:
             return os.path.samefile(sys.prefix, self.folder)
         except OSError:
             return False
 
     def standing(self, group: str) -> Standing:
-        """Where the group's packages are: in this interpreter, in `.venv`, or missing."""
+        """Locate the group's packages: "here" (this interpreter), "there" (`.venv`) or
+        "missing"."""
         inside = self.is_running()
         present = installed(sys.path)
         has_all = all(present.get(pin.marker) for pin in self.needed(group))
@@ -149,33 +152,33 @@ class Environment:
         return "there" if not inside and self.complete(group) else "missing"
 
     def damaged(self, group: str) -> list[Pin]:
-        """What pip would take for installed in this interpreter though its code is gone."""
+        """Return the packages that pip considers installed although their code is missing."""
         present = installed(sys.path)
         return [pin for pin in self.needed(group) if present.get(pin.marker) is False]
 
     def introduce(self) -> None:
-        """Let `.venv` know the project: importable and a command `raftcoord` from any folder."""
+        """Make the project importable in `.venv`, and install the `raftcoord` command there."""
         root = f"{self.folder.parent}\n"
         command = f'#!/bin/sh\nexec {shlex.quote(str(self.python))} -P -m raftcoord "$@"\n'
         script = self.folder / "bin" / "raftcoord"
-        # A `.venv` that cannot be written serves the project all the same.
+        # A read-only `.venv` is still usable.
         with contextlib.suppress(OSError):
             for site in self.folder.glob("lib/python*/site-packages"):
                 write_if_other(site / "raftcoord-project.pth", root)
-            # One that is there may be of an installation by the user.
+            # Keep a script that the user installed with pip.
             if not script.exists() or script.read_bytes().startswith(b"#!/bin/sh\nexec "):
                 write_if_other(script, command)
                 script.chmod(0o755)
 
     def move_in(self) -> None:
-        """Go on as the same command inside `.venv`, if this is not inside already."""
+        """Re-execute the current command inside `.venv`, unless it already runs there."""
         if not self.is_running():
-            # The same process goes on: its id, its terminal and whoever waits for it stay.
+            # exec keeps the process id, the terminal and the parent.
             os.execv(self.python, [str(self.python), *sys.orig_argv[1:]])
 
 
 def write_if_other(file: Path, text: str) -> None:
-    """Make `file` hold `text`, whole at every moment; raises OSError."""
+    """Replace the file atomically if its content differs from `text`."""
     if file.exists() and file.read_text(encoding="utf-8") == text:
         return
     aside = file.with_name(f"{file.name}.{os.getpid()}.new")

@@ -1,4 +1,4 @@
-"""The data folder: held by one supervisor at a time, prepared step by step, wiped whole."""
+"""The data folder of a local cluster: locking, crash-safe preparation, and removal."""
 
 from __future__ import annotations
 
@@ -51,9 +51,10 @@ http = "{node.http}"
 
 
 def _with_more(config: str, more: str, file: Path) -> str:
-    """A node's configuration with a user's sections, also where it has these already.
+    """Merge the user's TOML sections into a node's configuration.
 
-    Raises Problem where they are no TOML, or say what is decided here.
+    Raises:
+        ClusterError: the text is not valid TOML, or sets a key that is generated here.
     """
     try:
         tomllib.loads(more)
@@ -72,7 +73,7 @@ def _with_more(config: str, more: str, file: Path) -> str:
 
 
 class DataFolder:
-    """The folder while this process holds its lock."""
+    """A data folder that this process has locked."""
 
     def __init__(self, places: Places, lock: int) -> None:
         self.places = places
@@ -89,7 +90,7 @@ class DataFolder:
         return self.places.nodes(len(known.stages), known.port, secure=known.secure)
 
     def trust(self) -> ssl.SSLContext | None:
-        """What the nodes are asked with; None where they speak plain text. Raises Problem."""
+        """Return the TLS context for requests to the nodes, or None if they use plain HTTP."""
         if not self.known.secure:
             return None
         try:
@@ -101,13 +102,14 @@ class DataFolder:
             ) from error
 
     def introduce(self, socket: str) -> None:
-        """Say who holds the folder and where it listens for commands."""
+        """Write this process's identity and control socket into the lock file."""
         card = {"socket": socket, **Identity.of(os.getpid()).as_json()}
         os.ftruncate(self._lock, 0)
         os.pwrite(self._lock, json.dumps(card).encode(), 0)
 
     def settle(self, nodes: int | None, port: int | None) -> State:
-        """The state to start with: what is there, or a new one that is not written yet."""
+        """Check the options against the stored state and return it, or return a new, unsaved
+        state."""
         state = self.state
         if state is None:
             strays = [
@@ -149,13 +151,13 @@ class DataFolder:
         return state
 
     def begin_with(self, state: State, backup: Path) -> None:
-        """Let a cluster that has no data yet begin with a backup."""
+        """Schedule a restore from a backup. The cluster must not have data yet."""
         if any(node.has_journal() for node in self.places.nodes(len(state.stages), state.port)):
             raise Problem(
                 f"{self.places.shown()} holds a cluster already; a backup makes a new one: give"
                 " another folder with --data"
             )
-        # A copy of our own: each node's data is to be made of the same file, also after a pause.
+        # Copy the file, so that all nodes restore the same backup even after an interruption.
         copied = self.places.backup.with_suffix(".new")
         try:
             shutil.copyfile(backup, copied)
@@ -165,13 +167,15 @@ class DataFolder:
         state.restoring = True
 
     def note_restored(self) -> None:
-        """Every node has data of the backup."""
+        """Record that all nodes have restored the backup."""
         self.known.restoring = False
         self.save()
         self.places.backup.unlink(missing_ok=True)
 
     def prepare(self, state: State) -> None:
-        """Write what the nodes need, each step on disk before the next."""
+        """Write the nodes' secret, configurations and folders. Each step is durable before the
+        next.
+        """
         self.state = state
         self.save()
         if not state.restoring:
@@ -198,7 +202,7 @@ class DataFolder:
         self.known.write(self.places.state)
 
     def start_flags(self, node: NodePlace) -> list[str]:
-        """How to start a node; raises Problem where it must not start."""
+        """Return the flags for starting a node. Raise ClusterError if it lost its data."""
         stage = self.known.stages[node.id]
         if stage == "joining":
             return ["--join"]
@@ -214,12 +218,12 @@ class DataFolder:
         )
 
     def note_data(self, node: NodePlace) -> None:
-        """A node that has data is never initialised again."""
+        """Record that a node has data, so that it is never initialized again."""
         if self.known.stages[node.id] == "begun" and node.has_data():
             self._note_made(node)
 
     def note_joined(self, node: NodePlace) -> None:
-        """A node that came back empty is a voter again."""
+        """Record that a rejoining node is a voter again."""
         if self.known.stages[node.id] == "joining":
             self._note_made(node)
 
@@ -229,11 +233,11 @@ class DataFolder:
         try:
             self.save()
         except OSError:
-            # A full disk must not stop the supervisor; it comes back here with the next look.
+            # A full disk must not stop the supervisor. The next poll tries again.
             self.known.stages[node.id] = before
 
     def begin_rejoin(self, node: NodePlace) -> Path | None:
-        """Make room for a node to come back empty; where its old data was put, if it had any."""
+        """Prepare a node to rejoin without data. Return the new path of its old data, if any."""
         aside = None
         if node.has_data():
             aside = free_name(node.data)
@@ -245,13 +249,13 @@ class DataFolder:
         return aside
 
     def wipe_node(self, node: NodePlace) -> None:
-        """Remove one node's data; that it had some stays known."""
+        """Remove one node's data, but remember that it had some."""
         self.note_data(node)
         if node.data.is_dir():
             shutil.rmtree(node.data)
 
     def wipe(self) -> None:
-        """Remove all that `up` ever made here, and nothing else; the state goes last."""
+        """Remove only the files that `up` created. The state file is removed last."""
         self.known.wiping = True
         self.save()
         for node in self.nodes():
@@ -288,7 +292,7 @@ def free_name(folder: Path) -> Path:
 
 @contextmanager
 def held(places: Places, *, make: bool = False) -> Iterator[DataFolder]:
-    """Hold the folder's lock; raises Problem that says who holds it, or that nothing is there."""
+    """Lock the data folder. Raise ClusterError if it is missing or in use."""
     try:
         if make:
             places.folder.mkdir(mode=0o700, parents=True, exist_ok=True)

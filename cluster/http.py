@@ -1,4 +1,4 @@
-"""One HTTP request at a time, in the standard library's asyncio: enough to ask a node."""
+"""Minimal asyncio HTTP client for requests to local nodes."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ LARGEST = 4 << 20
 
 
 class NoAnswer(Exception):
-    """The request was not answered: nobody listens, the time is over, or it was no HTTP."""
+    """A request that failed with a connection error, a timeout or an invalid response."""
 
 
 @dataclass(frozen=True)
 class Reply:
-    """status: the HTTP status. body: decoded JSON, None where it is none."""
+    """An HTTP status with the decoded JSON body, or None if the body is not JSON."""
 
     status: int
     body: Any
@@ -34,15 +34,16 @@ async def request(
     timeout: float = 1.0,
     tls: ssl.SSLContext | None = None,
 ) -> Reply:
-    """Ask the node at `port` on this machine.
+    """Send a request to the local node on `port`.
 
     Args:
-        path: with its query, percent-encoded.
+        path: path and query, percent-encoded.
         body: sent as JSON.
-        timeout: seconds for all of it.
-        tls: for a node that speaks https.
+        timeout: seconds for the whole request.
+        tls: context for a node that uses HTTPS.
 
-    Raises NoAnswer.
+    Raises:
+        NoResponse: no valid response arrived in time.
     """
     data = b"" if body is None else json.dumps(body).encode()
     head = [f"{method} {path} HTTP/1.0", f"Host: {HOST}:{port}", f"Content-Length: {len(data)}"]
@@ -61,7 +62,7 @@ async def _exchange(port: int, message: bytes, tls: ssl.SSLContext | None) -> by
     try:
         writer.write(message)
         answer = b""
-        # HTTP/1.0: the answer ends where the connection does.
+        # In HTTP/1.0, closing the connection ends the response.
         while piece := await reader.read(65_536):
             answer += piece
             if len(answer) > LARGEST:

@@ -1,9 +1,9 @@
-"""Makes `.venv` and installs the pins into it, seen on screen; safe to interrupt and to race.
+"""Creation of `.venv` and installation of the pins. Safe to interrupt and to run concurrently.
 
-A lock in the folder lets one process work while others wait. A note (`raftcoord-partial`) is
-written before anything is changed and removed after the stamp is: found at a start, it says that
-the last installation did not end. An environment we made is then made anew; one that was there
-before us keeps its other packages, ours are installed over.
+A file lock lets one process install while the others wait. The marker `raftcoord-partial` is
+written before the first change and removed after the stamp, so it reveals an interrupted
+installation. In that case a newly created environment is recreated. An environment that existed
+before keeps its other packages, and the pins are reinstalled.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PARTIAL = "raftcoord-partial"
 
 
 def install(environment: Environment, group: str) -> None:
-    """Make the environment complete for `group`; raises Unusable with one sentence."""
+    """Install the packages of `group`, or raise SetupError."""
     try:
         environment.folder.mkdir(parents=True, exist_ok=True)
         with _alone(environment.folder / LOCK):
@@ -66,7 +66,7 @@ def _install_alone(environment: Environment, group: str) -> None:
 
 
 def _install_optional(environment: Environment, again: list[str]) -> None:
-    """What makes things faster where a wheel exists; the product runs without it."""
+    """Install the optional packages that have a wheel for this platform."""
     for pin in environment.pins.get(OPTIONAL, []):
         try:
             run_pip(environment.python, [pin], ["--only-binary=:all:", *again])
@@ -94,7 +94,7 @@ def _can_make() -> bool:
 
 
 def _install_venv_support() -> None:
-    """Debian keeps venv's pip in a package of its own; root gets it installed, others are told."""
+    """Install Debian's separate venv package if running as root; otherwise raise with advice."""
     package = f"python{sys.version_info.major}.{sys.version_info.minor}-venv"
     apt = shutil.which("apt-get")
     of_system = os.path.realpath(sys.executable).startswith("/usr/bin/")
@@ -119,7 +119,7 @@ def _install_venv_support() -> None:
 
 
 def _ensure_pip(environment: Environment) -> None:
-    """An environment made by another tool may have no pip."""
+    """Install pip if it is missing, as in environments created by other tools."""
     python = str(environment.python)
     has_pip = subprocess.run([python, "-m", "pip", "--version"], capture_output=True, check=False)
     if has_pip.returncode == 0:
@@ -130,7 +130,7 @@ def _ensure_pip(environment: Environment) -> None:
 
 
 def _base_python() -> str:
-    """The interpreter behind the one that runs: a venv made from a venv would hang on it."""
+    """Return the base interpreter, so that the new venv does not depend on another venv."""
     return getattr(sys, "_base_executable", None) or sys.executable
 
 
@@ -162,5 +162,5 @@ def _alone(file: Path) -> Iterator[None]:
 
 
 def say(line: str) -> None:
-    """Progress goes to stderr: stdout belongs to the command that follows."""
+    """Print progress to stderr, because stdout belongs to the command that follows."""
     print(line, file=sys.stderr, flush=True)

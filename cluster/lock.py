@@ -1,4 +1,4 @@
-"""Who holds a data folder: a lock on a file in it that ends with its holder, however that ends."""
+"""The lock file of a data folder. The kernel releases the lock when its holder exits."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from cluster.problem import Problem
 
 
 def acquire(places: Places) -> int:
-    """An open file that holds the lock until it is closed; raises Problem, OSError."""
-    # Commands that look whether somebody holds the folder hold it themselves for that moment.
+    """Lock the folder and return the descriptor that holds the lock until it is closed."""
+    # Retry briefly: `is_held` in another process takes the lock for a moment.
     deadline = time.monotonic() + 0.5
     while True:
         lock = os.open(places.lock, os.O_RDWR | os.O_CREAT, 0o600)
@@ -30,7 +30,7 @@ def acquire(places: Places) -> int:
 
 
 def _still_there(lock: int, places: Places) -> bool:
-    """Whether the locked file is the folder's: a wipe removes it while it holds it."""
+    """Return whether the locked file still exists. A wipe removes it while holding the lock."""
     try:
         return os.path.samestat(os.fstat(lock), os.stat(places.lock))
     except FileNotFoundError:
@@ -47,7 +47,7 @@ def in_use(places: Places) -> str:
 
 
 def read_card(places: Places) -> dict[str, str | int] | None:
-    """What the holder of the folder wrote about itself."""
+    """Return the process identity and control socket that the holder wrote into the lock file."""
     try:
         card = json.loads(places.lock.read_text(encoding="utf-8"))
     except (OSError, ValueError):
@@ -56,7 +56,7 @@ def read_card(places: Places) -> dict[str, str | int] | None:
 
 
 def is_held(places: Places) -> bool:
-    """Whether a supervisor runs on the folder."""
+    """Return whether a supervisor has locked the folder."""
     try:
         lock = os.open(places.lock, os.O_RDWR)
     except OSError:

@@ -1,4 +1,4 @@
-"""`logs`: the last lines of the nodes' logs, and what comes after."""
+"""The `logs` command: print and follow the nodes' logs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cluster.problem import Problem
 
 
 def logs(places: Places, nodes: list[NodePlace], *, lines: int, follow: bool) -> int:
-    """Print the last `lines` of each log, and with `follow` what is added, until interrupted."""
+    """Print the last `lines` of each log. With `follow`, print new lines until interrupted."""
     files = {node.id: node.log for node in nodes if node.log.exists()}
     if not files:
         raise Problem(f"no node of {places.shown()} has a log yet")
@@ -38,7 +38,7 @@ def _show(name: str, lines: list[bytes]) -> None:
 
 
 def _added(log: Path, position: int) -> tuple[bytes, int]:
-    """Whole lines behind `position`, and where they end; a log that was cut begins anew."""
+    """Return the complete lines after `position` and the new position. Handles truncated logs."""
     try:
         with open(log, "rb") as file:
             if file.seek(0, 2) < position:

@@ -21,7 +21,7 @@ NODE_COMMANDS = {
 
 
 def main(argv: list[str]) -> int:
-    """Exit status 0; 1 with one sentence on stderr; 2 for wrong usage; 130 when interrupted."""
+    """Run a command. Return 0 on success, 1 on an error, 2 for wrong usage, 130 if interrupted."""
     parser = _parser()
     if not argv:
         parser.print_help(sys.stderr)
@@ -37,11 +37,11 @@ def main(argv: list[str]) -> int:
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        # Whoever read our output has seen enough.
+        # The reader closed the pipe, as `head` does.
         sys.stdout = None
         return 0
     except OSError as error:
-        # A full disk, a right that is missing: the system's own words say it best.
+        # The system's message is clear enough for a full disk or a missing permission.
         print(f"cluster: {error}", file=sys.stderr)
         return 1
     return status
@@ -145,7 +145,7 @@ def _count(text: str) -> int:
     return int(text)
 
 
-# What a command needs is imported when it runs: `status` does not wait for `up`'s modules.
+# Commands import their modules lazily, so that `status` does not pay for those of `up`.
 
 
 def _up(options: argparse.Namespace) -> int:

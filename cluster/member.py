@@ -1,4 +1,4 @@
-"""One node as its supervisor sees it: the process, what it last said of itself, why it is down."""
+"""The supervisor's record of one node: its process, its last status and why it is down."""
 
 from __future__ import annotations
 
@@ -15,20 +15,24 @@ from cluster.places import NodePlace
 Phase = Literal["down", "starting", "ready", "waiting", "refused"]
 
 REFUSALS = frozenset({65, 66, 70, 75, 76, 77, 78})
-"""Exit codes by which a node says that it must not or cannot run as things are (sysexits): damaged
-or missing data, an entry it cannot apply, a locked folder, a wrong configuration."""
+"""Exit codes (sysexits) after which a restart does not help: damaged or missing data, an entry that
+cannot be applied, a locked folder or an invalid configuration.
+"""
 FRESH = 1.5
-"""Seconds for which what a node said of itself is believed."""
+"""Seconds for which a node's status counts as current."""
 PATIENCE = 3.0
-"""Seconds without an answer after which a node counts as silent."""
+"""Seconds without a response after which a node counts as silent."""
 LOG_LIMIT = 8 << 20
-"""Bytes of a log after which it is moved aside; one older piece is kept."""
+"""Size in bytes at which a log is rotated. One older file is kept."""
 
 
 class Member:
-    """phase: "waiting" is dead and about to be started again, "refused" dead for good.
+    """A supervised node.
 
-    process: set as long as the end of the process was not dealt with.
+    Attributes:
+        phase: "waiting" is down until the next restart; "refused" is down and will not be
+            restarted.
+        process: the child process, until it has been reaped.
     """
 
     def __init__(self, place: NodePlace) -> None:
@@ -58,7 +62,7 @@ class Member:
         return self.process.pid if self.process is not None else None
 
     def signal(self, number: signal.Signals) -> None:
-        """To our own child, which was not waited for yet: the number cannot be another's."""
+        """Signal the node. Its process id cannot have been reused, because it is not reaped yet."""
         if self.process is not None:
             self.process.send_signal(number)
 
@@ -79,12 +83,12 @@ class Member:
         return int((self.status or {}).get("term") or 0)
 
     def notify(self) -> None:
-        """Wake whoever waits for a change of this member."""
+        """Wake the tasks that wait in `until`."""
         self._changed.set()
         self._changed = asyncio.Event()
 
     async def until(self, reached: Callable[[], bool], seconds: float) -> bool:
-        """Wait for changes until `reached()`; False when the time was over."""
+        """Wait until `reached()` is true after a change. Return False on timeout."""
         try:
             async with asyncio.timeout(seconds):
                 while not reached():
@@ -95,7 +99,7 @@ class Member:
 
 
 def last_line(log: Path) -> str:
-    """The last line of a log that says something, cut to what fits on a screen."""
+    """Return the last non-empty line of a log, cut to 400 characters."""
     try:
         with open(log, "rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - 8_192))
@@ -107,8 +111,11 @@ def last_line(log: Path) -> str:
 
 
 def trim(log: Path) -> None:
-    """Move a log that grew too large aside. The node goes on writing to the same file, so it is
-    copied and cut; a line written between the two is lost, which a log may be."""
+    """Rotate a log that has grown too large.
+
+    The node keeps the file open, so it is copied and truncated. A line written between the two
+    steps is lost.
+    """
     try:
         if log.stat().st_size <= LOG_LIMIT:
             return

@@ -1,4 +1,4 @@
-"""The orders a running supervisor takes from the other commands."""
+"""Handlers for the requests on the supervisor's control socket."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from cluster.supervisor import Supervisor
 from cluster.watch import Say
 
 UNTIL_READY = 60.0
-"""Seconds a command waits for a node to be ready; the node goes on without it."""
+"""Seconds that a command waits for a node to be ready. The node keeps starting after a timeout."""
 UNTIL_JOINED = 300.0
 
 
 class Orders:
-    """Carries out orders; those that change which nodes run go one after the other."""
+    """Control request handlers. Requests that start or stop nodes run one at a time."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self.supervisor = supervisor
@@ -36,7 +36,7 @@ class Orders:
         }
 
     async def obey(self, order: dict[str, Any], say: Say) -> Any:
-        """Raises Problem, in the words of the one who gave the order."""
+        """Execute a request, or raise ClusterError with a message for the user."""
         what = order.get("do")
         if what == "status":
             return await self.status()
@@ -140,7 +140,7 @@ class Orders:
         say(f"{member.id} is a voter again ({time.monotonic() - started:.1f} s)")
 
     async def status(self) -> dict[str, Any]:
-        """Every node's process and what it says of itself now."""
+        """Poll all nodes and return their processes and statuses."""
         supervisor = self.supervisor
         await asyncio.gather(*map(supervisor.watch.look, supervisor.members))
         leader = supervisor.watch.leader

@@ -1,4 +1,4 @@
-"""Runs pip and shows of its output one line per package, and of a failure one sentence."""
+"""Wrapper for pip that shows one line per package, and one sentence for a failure."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ _NO_NETWORK = re.compile(
 
 
 def run_pip(python: Path, pins: list[Pin], options: list[str]) -> None:
-    """Install exactly `pins` into the environment of `python`; raises Unusable."""
-    # The pins name every package, so nothing is resolved: what is not pinned does not come in.
+    """Install exactly `pins` into the environment of `python`, or raise SetupError."""
+    # The pins list every package, so pip must not resolve dependencies.
     command = [
         *(str(python), "-m", "pip", "install", "--no-deps", "--no-input", "--retries", "2"),
         *("--disable-pip-version-check", "--progress-bar", "off"),
@@ -62,7 +62,7 @@ def _reason(tail: list[str]) -> str:
 
 
 class _Progress:
-    """On a terminal one line that changes, elsewhere one line per package."""
+    """Progress display: one updating line on a terminal, otherwise one line per package."""
 
     def __init__(self, pins: list[Pin]) -> None:
         self.waiting = {canonical(pin.name): pin for pin in pins}

@@ -1,4 +1,4 @@
-"""Where everything of a local cluster lies: its folder, its nodes' files, their ports."""
+"""Paths and ports of a local cluster and its nodes."""
 
 from __future__ import annotations
 
@@ -18,14 +18,18 @@ DEFAULT_PORT = 8080
 DEFAULT_NODES, MOST_NODES = 3, 9
 LAST_PORT = 65_535 - PEER_OFFSET - MOST_NODES
 APART = 10
-"""Ports from a first one that is chosen to the next that could be."""
+"""Distance between the base ports that `free_port` chooses from."""
 DEFAULT_FOLDER = ROOT / ".cluster"
 
 
 @dataclass(frozen=True)
 class NodePlace:
-    """One node's files and its port for callers; its port for peers is PEER_OFFSET higher.
-    secure: it speaks TLS."""
+    """Paths and addresses of one node.
+
+    Attributes:
+        port: the HTTP port. The peer port is PEER_OFFSET higher.
+        secure: whether the node uses TLS.
+    """
 
     number: int
     folder: Path
@@ -65,13 +69,12 @@ class NodePlace:
         return f"{'https' if self.secure else 'http'}://{self.http}"
 
     def has_journal(self) -> bool:
-        """Whether its first data is whole: the journal comes last."""
+        """Return whether initialization is complete. The journal is written last."""
         folder = self.data / "journal"
         return folder.is_dir() and any(file.suffix != ".tmp" for file in folder.iterdir())
 
     def has_data(self) -> bool:
-        """Whether the node ever wrote something it answers for: a lock file and files that were
-        not finished are nothing yet."""
+        """Return whether the node has stored anything besides its lock file and temporary files."""
         return any(
             not name.endswith(".tmp") and name != "lock"
             for _, _, names in os.walk(self.data)
@@ -95,7 +98,7 @@ class Places:
 
     @property
     def settings(self) -> Path:
-        """Sections that a user adds to every node's configuration; may not exist."""
+        """Return the optional file with settings that the user adds to all nodes."""
         return self.folder / "settings.toml"
 
     @property
@@ -104,7 +107,7 @@ class Places:
 
     @property
     def backup(self) -> Path:
-        """What the nodes are being made of."""
+        """Return the backup file that is being restored."""
         return self.folder / "backup.snap"
 
     @property
@@ -117,12 +120,12 @@ class Places:
 
     @property
     def certificates(self) -> Path:
-        """What the nodes of a secure cluster show, and who signed it."""
+        """Return the folder with the nodes' certificates and their CA."""
         return self.folder / "tls"
 
     @property
     def new_certificates(self) -> Path:
-        """Where they are made; what is found here was not finished."""
+        """Return the temporary folder in which certificates are generated."""
         return self.folder / "tls.new"
 
     @property
@@ -136,13 +139,15 @@ class Places:
         ]
 
     def command(self, words: str) -> str:
-        """A command on this cluster as one would type it in the project's folder. The path is
-        whole: what a supervisor says is read in another folder than its own."""
+        """Format a command line for this cluster.
+
+        The path is absolute, because the user's working directory may differ from the supervisor's.
+        """
         data = "" if self.folder == DEFAULT_FOLDER else f" --data {shlex.quote(str(self.folder))}"
         return f"python3 -m cluster {words}{data}"
 
     def shown(self) -> str:
-        """The folder as one would type it here."""
+        """Return the folder's path for messages, relative to the working directory if possible."""
         try:
             return str(self.folder.relative_to(Path.cwd()))
         except ValueError:
@@ -150,7 +155,7 @@ class Places:
 
 
 def check_ports(nodes: list[NodePlace], advice: str) -> None:
-    """Raises Problem naming the first port that somebody else listens on."""
+    """Raise ClusterError for the first port that is in use."""
     for node in nodes:
         for port, use in ((node.port, "callers"), (node.peer_port, "peers")):
             if not is_free(port):
@@ -162,7 +167,7 @@ def check_ports(nodes: list[NodePlace], advice: str) -> None:
 
 def is_free(port: int) -> bool:
     with socket.socket() as probe:
-        # As servers do it: connections that linger after a close do not hold the port.
+        # Like a server, ignore connections in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))
@@ -172,8 +177,11 @@ def is_free(port: int) -> bool:
 
 
 def free_port(count: int) -> int:
-    """A first port for `count` nodes such that all their ports are free, and stay this process's:
-    nobody else who asks gets one of them while it runs, also where a node of it is down."""
+    """Return a base port for `count` nodes, such that all their ports are free.
+
+    Other callers of this function do not get these ports until this process exits, even while a
+    node is down.
+    """
     assert count <= MOST_NODES < APART
     for _ in range(200):
         # Both ranges lie below the ports that outgoing connections get (32,768 on Linux).
@@ -185,7 +193,7 @@ def free_port(count: int) -> int:
 
 
 def _reserve(port: int) -> bool:
-    """Hold the datagram port of that number, which no node uses, to the end of this process."""
+    """Reserve a base port until this process exits, by binding the UDP port with that number."""
     sign = socket.socket(type=socket.SOCK_DGRAM)
     try:
         sign.bind((HOST, port))

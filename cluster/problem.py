@@ -1,5 +1,5 @@
-"""The one way a command of the cluster fails."""
+"""The error type of the cluster commands."""
 
 
 class Problem(Exception):
-    """What is wrong and what to do, in one sentence for the person at the terminal."""
+    """A failed command. The message is one sentence that names the cause and the remedy."""

@@ -1,4 +1,4 @@
-"""Starting node processes, and telling a process from another that got its number later."""
+"""Starting node processes, and identifying processes despite reused process ids."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PR_SET_PDEATHSIG = 1
 
 @dataclass(frozen=True)
 class Identity:
-    """A process id with the moment the process began: together they name one process for ever."""
+    """A process id with its start time. Together they identify a process uniquely."""
 
     pid: int
     birth: str
@@ -39,7 +39,7 @@ class Identity:
         return self.birth != "" and birth(self.pid) == self.birth
 
     def send(self, number: signal.Signals) -> bool:
-        """Signal the process if it is still this one; whether it was."""
+        """Signal the process if it is still running, and return whether it was."""
         if not self.is_alive():
             return False
         try:
@@ -50,15 +50,14 @@ class Identity:
 
 
 def birth(pid: int) -> str | None:
-    """When the process began, in the system's own terms; None where there is none (a zombie, which
-    runs no more, counts as none)."""
+    """Return the start time of a process as an opaque string; None if it is gone or a zombie."""
     if LINUX:
         try:
             stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
             boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         except OSError:
             return None
-        # The name in brackets may hold anything; the fields are counted behind it (proc(5)).
+        # The name in parentheses may contain any character, so count the fields after it (proc(5)).
         fields = stat.rpartition(")")[2].split()
         return None if fields[0] in ("Z", "X") else f"{boot}:{fields[19]}"
     shown = subprocess.run(
@@ -68,10 +67,10 @@ def birth(pid: int) -> str | None:
 
 
 def spawn(command: list[str], cwd: Path, log: Path) -> subprocess.Popen[bytes]:
-    """Start a node: its own session, so that a Ctrl-C at the terminal reaches only its supervisor;
-    its stderr in `log`; on Linux it is killed when the supervisor dies, however that dies.
+    """Start a node with its output in `log`.
 
-    The caller runs no threads (what runs between fork and exec takes no lock another could hold).
+    The node gets its own session, so that Ctrl-C reaches only the supervisor. On Linux it is killed
+    when the supervisor dies. The caller must not run threads, because `preexec_fn` could deadlock.
     """
     with open(log, "ab") as out:
         return subprocess.Popen(
@@ -87,12 +86,12 @@ def spawn(command: list[str], cwd: Path, log: Path) -> subprocess.Popen[bytes]:
 
 
 def node_environment() -> dict[str, str]:
-    """The caller's, without settings meant for a node run by hand: they would win over the file."""
+    """Return the environment without RAFTCOORD_ variables, which would override the node's file."""
     return {key: value for key, value in os.environ.items() if not key.startswith("RAFTCOORD_")}
 
 
 def signalled_with_parent(number: int) -> Callable[[], None] | None:
-    """For `preexec_fn`: the process gets this signal when whoever starts it is gone. Linux only."""
+    """Return a `preexec_fn` that signals the child when its parent exits; None except on Linux."""
     if not LINUX:
         return None
     prctl = ctypes.CDLL(None, use_errno=True).prctl
@@ -107,7 +106,7 @@ def signalled_with_parent(number: int) -> Callable[[], None] | None:
 
 
 def describe_end(code: int) -> str:
-    """A return code for people: "exit 66" or "SIGKILL"."""
+    """Format a return code, for example "exit 66" or "SIGKILL"."""
     if code >= 0:
         return f"exit {code}"
     try:

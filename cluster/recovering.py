@@ -1,7 +1,7 @@
-"""`recover`: a new cluster from one node's data, where the majority's is lost for ever.
+"""The `recover` command: start a new cluster from one node's data after losing the majority.
 
-The new cluster's id and the node are noted first, so that what was interrupted is finished by the
-same command, and nothing starts before it is.
+The new cluster id and the node are recorded first. After an interruption, no node starts until the
+same command has completed the recovery.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from cluster.state import new_name
 from cluster.up import let_program
 
 UNSURE = 74
-"""Exit status of a node's program where the disk failed: something may have changed."""
+"""Exit status after a disk error, which may have left the data partly changed."""
 
 
 def recover(places: Places, number: int, *, yes: bool) -> int:
-    """Let a new cluster begin with the data of one node; raises Problem."""
+    """Create a new cluster from the data of one node, or raise ClusterError."""
     if is_held(places):
         raise Problem(f"the cluster runs; `{places.command('down')}` first")
     (node,) = nodes_of(places, number)
@@ -49,7 +49,7 @@ def recover(places: Places, number: int, *, yes: bool) -> int:
 
 
 def _note(folder: DataFolder, node: NodePlace) -> str | None:
-    """Name the new cluster; the old one's id, None where the same was begun before."""
+    """Choose the new cluster id. Return the old one, or None when resuming a recovery."""
     if folder.known.recovering == node.id:
         return None
     folder.known.recovering = None
@@ -63,7 +63,7 @@ def _note(folder: DataFolder, node: NodePlace) -> str | None:
 
 
 def _force(node: NodePlace) -> tuple[int, str]:
-    """Make its data the new cluster's, where it is not yet; exit status, and what was wrong."""
+    """Convert the node's data (idempotent). Return the exit status and the error message."""
     words = ["recover", "--force-new-cluster", "--yes", "--config", str(node.config)]
     status, said = let_program(*words)
-    return status, said.removesuffix("; or say --anyway")  # which is no word of ours
+    return status, said.removesuffix("; or say --anyway")  # this command has no such flag

@@ -1,15 +1,15 @@
-"""What the cluster remembers of itself between two runs: `state.json`.
+"""Persistent state of a local cluster: `state.json`.
 
-A node that ever had data may have voted and acknowledged; started again empty it would contradict
-itself. So a node is initialised once, and each step of it is on disk before the next is taken:
+A node that had data may have voted and acknowledged entries, so it must never restart empty. Each
+node is therefore initialized once, and each stage is on disk before the next step:
 
-    new      nothing was started; its folder does not exist
-    begun    its folder was made, it may have been started with --init
-    made     data was seen in its folder: from here on it is never initialised again
-    joining  it was started empty by `rejoin`, and is not yet one of the voters again
+    new      never started; its folder does not exist
+    begun    its folder exists, and it may have been started with --init
+    made     its folder has contained data; it is never initialized again
+    joining  started empty by `rejoin`, and not a voter yet
 
-Killed between any two steps, the next start finds the stage before or after, and the folder tells
-which: `begun` with an empty folder means that the node never wrote a byte.
+After a crash between two steps, the folder resolves the doubt: `begun` with an empty folder means
+that the node never wrote anything.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ FORMAT = 1
 
 @dataclass
 class State:
-    """cluster: its id, random, so that no node takes another local cluster's for its own.
-    port: the first node's; it stays, so that `up --port` does not take one cluster for another.
-    stages: node id -> stage, in the nodes' order.
-    restoring: each node's first data is made of a backup; until all of them have some, so that
-    none begins empty beside others that do not.
-    secure: the nodes speak TLS.
-    recovering: the node with whose data alone a new cluster is to begin, until all is done."""
+    """Contents of `state.json`.
+
+    Attributes:
+        cluster: a random id, so that nodes of different local clusters reject each other.
+        port: the first node's port. It is fixed, so that `up --port` cannot confuse two clusters.
+        stages: the stage of each node, in node order.
+        restoring: set until all nodes have restored the backup, so that none starts empty.
+        secure: whether the nodes use TLS.
+        recovering: the surviving node, while a recovery is in progress.
+    """
 
     cluster: str
     port: int
@@ -54,7 +57,8 @@ class State:
 
     @classmethod
     def read(cls, file: Path) -> State | None:
-        """The state, None where there is none; raises Problem where it cannot be understood."""
+        """Read the state. Return None if the file is missing; raise ClusterError if it is
+        invalid."""
         try:
             text = file.read_text(encoding="utf-8")
         except FileNotFoundError:
@@ -86,12 +90,12 @@ class State:
 
 
 def new_name() -> str:
-    """A cluster's id that no other one has."""
+    """Return a random cluster id."""
     return f"local-{secrets.token_hex(4)}"
 
 
 def write_whole(file: Path, text: str, mode: int = 0o600) -> None:
-    """Write a file so that after a crash it is there whole or as it was before."""
+    """Replace a file atomically and durably."""
     aside = file.with_name(file.name + ".new")
     with open(aside, "w", encoding="utf-8", opener=lambda p, f: os.open(p, f, mode)) as out:
         out.write(text)

@@ -1,7 +1,7 @@
-"""The supervisor: starts the nodes of a data folder, starts again what died, stops all cleanly.
+"""The supervisor, which starts the nodes of a data folder, restarts them and stops them.
 
-It runs one event loop and no threads. Its nodes are its children, so it never signals a process
-that it did not start, and on Linux none of them outlives it, even when it is killed.
+It runs one event loop and no threads, and only signals its own children. On Linux the nodes die
+with the supervisor, even if it is killed.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ from cluster.watch import Say, Watch
 GRACE = 10.0
 """Seconds a node has for a clean stop."""
 FIRST_DELAY, LONGEST_DELAY = 1.0, 30.0
-"""Seconds before a node that died is started again; doubled each time it dies young."""
+"""Seconds before a restart. The delay doubles with each consecutive failure."""
 YOUNG = 5.0
-"""Seconds of being ready after which a death is the first of a new row."""
+"""Seconds that a node must stay ready to reset its restart delay."""
 
 
 class Supervisor:
-    """Runs the nodes of `folder`, which is prepared and held.
+    """Supervisor for the nodes of a locked and prepared data folder.
 
     Args:
-        program: what runs a node, before `serve --config …`.
-        restart: whether a node that died is started again.
-        say: takes one line per event.
-        on_ready: called once, when all nodes that did not refuse are ready and one leads.
+        program: the command line of a node, up to `serve --config …`.
+        restart: whether to restart nodes that die.
+        say: called with one line per event.
+        on_ready: called once, when there is a leader and all nodes that can start are ready.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Supervisor:
         self._announced = False
 
     async def run(self) -> None:
-        """Until asked to stop; raises Problem when too few nodes could be started at all."""
+        """Run until stopped. Raise ClusterError if a majority of the nodes cannot start."""
         self.heed_signals()
         followers: list[asyncio.Task[None]] = []
         try:
@@ -82,10 +82,10 @@ class Supervisor:
             raise self.failure
 
     def heed_signals(self) -> None:
-        """Let signals stop the cluster cleanly, from now on; needs a running event loop.
+        """Install signal handlers that stop the cluster cleanly. Needs a running event loop.
 
-        A signal that the caller ignores stays ignored: SIGHUP behind `nohup`, SIGINT in a job that
-        a shell script started in the background.
+        Ignored signals stay ignored: SIGHUP under `nohup`, and SIGINT in a background job of a
+        shell script.
         """
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -94,7 +94,7 @@ class Supervisor:
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
 
     def stop(self) -> None:
-        """Stop cleanly; asked a second time, at once."""
+        """Stop the nodes cleanly. A second call kills them."""
         if self.stop_asked.is_set():
             self._hurry = True
             for member in self.members:
@@ -104,13 +104,13 @@ class Supervisor:
     # One node.
 
     def member(self, number: int) -> Member:
-        """Raises Problem where there is no such node."""
+        """Return the node with this number, or raise ClusterError."""
         if not 1 <= number <= len(self.members):
             raise Problem(f"there is no node {number}; there are n1 to n{len(self.members)}")
         return self.members[number - 1]
 
     def start(self, member: Member) -> None:
-        """Start a node that does not run, with the flags its data allows."""
+        """Start a node unless it is running."""
         member.forget_timer()
         if member.running or self.stop_asked.is_set():
             return
@@ -131,7 +131,7 @@ class Supervisor:
         self.watch.nudge()
 
     async def stop_member(self, member: Member) -> None:
-        """Ask a node to stop, and end it if it does not; returns when its process is gone."""
+        """Stop a node, kill it after GRACE seconds, and wait for it to exit."""
         member.forget_timer()
         if not member.running:
             member.phase = "down"
@@ -146,7 +146,7 @@ class Supervisor:
             await member.until(lambda: not member.running, GRACE)
 
     def _reap(self) -> None:
-        """Deal with every child that ended (several can end with one signal)."""
+        """Reap all children that have exited. One SIGCHLD can stand for several."""
         for member in self.members:
             if member.process is not None and (code := member.process.poll()) is not None:
                 member.process = None
@@ -222,8 +222,10 @@ class Supervisor:
             self.folder.places.running.unlink()
 
     def _note_running(self) -> None:
-        """Who runs, for the next supervisor, should this one be killed where no system call makes
-        its nodes die with it."""
+        """Record the running nodes, so that the next supervisor can kill orphans.
+
+        Orphans occur on systems without a parent-death signal.
+        """
         ids = {m.id: Identity.of(m.pid).as_json() for m in self.members if m.pid is not None}
         with contextlib.suppress(OSError):
             write_whole(self.folder.places.running, json.dumps(ids))

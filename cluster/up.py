@@ -1,4 +1,4 @@
-"""`up`: takes the folder, prepares it, runs the supervisor on this terminal or detached."""
+"""The `up` command: prepare the data folder and run the supervisor, attached or detached."""
 
 from __future__ import annotations
 
@@ -31,9 +31,15 @@ LIFE = "--days=3650"
 
 @dataclass(frozen=True)
 class UpOptions:
-    """nodes, port: None = as the folder has it, or 3 and 8080. backup: what a new cluster begins
-    with. secure: let the nodes speak TLS from now on. report: a descriptor that takes the lines of
-    a detached supervisor until it is ready."""
+    """Options of `up`.
+
+    Attributes:
+        nodes: number of nodes; None for the stored number, or 3.
+        port: the first node's port; None for the stored port, or 8080.
+        backup: a file to restore into a new cluster.
+        secure: whether to switch the nodes to TLS permanently.
+        report: descriptor to which a detached supervisor reports until it is ready.
+    """
 
     places: Places
     nodes: int | None
@@ -45,7 +51,7 @@ class UpOptions:
 
 
 class Voice:
-    """Says each event: in cluster.log, and on the terminal or to the one that detached us."""
+    """Output for events: cluster.log, and the terminal or the parent of a detached supervisor."""
 
     def __init__(self, places: Places, report: int | None) -> None:
         self._places = places
@@ -58,7 +64,7 @@ class Voice:
         self.show("say", stamped)
 
     def show(self, kind: str, text: str) -> None:
-        """On the screen only; a screen that went away takes nothing along with it."""
+        """Show a text without logging it. Errors from a closed terminal are ignored."""
         with contextlib.suppress(OSError):
             if self._report is not None:
                 os.write(self._report, json.dumps({kind: text}).encode() + b"\n")
@@ -66,20 +72,19 @@ class Voice:
                 print(text, flush=True)
 
     def end_report(self) -> None:
-        """From here on a detached supervisor speaks to its log alone."""
+        """Close the pipe to the parent. Later events go only to the log."""
         if self._report is not None:
             os.close(self._report)
             self._report = None
 
 
 def node_program() -> list[str]:
-    """What runs a node; another program for tests."""
+    """Return the command line of a node. Tests override it through the environment."""
     return shlex.split(os.environ.get(PROGRAM, "")) or [sys.executable, "-m", "raftcoord"]
 
 
 def let_program(*words: str) -> tuple[int, str]:
-    """Let the nodes' program do something else, with the nodes' own settings; its exit status, and
-    what was wrong."""
+    """Run a `raftcoord` subcommand in the nodes' environment. Return its exit status and error."""
     command = [*node_program(), *words]
     done = subprocess.run(
         command, check=False, capture_output=True, text=True, env=node_environment()
@@ -88,7 +93,7 @@ def let_program(*words: str) -> tuple[int, str]:
 
 
 def up(options: UpOptions) -> int:
-    """Run a cluster until it is asked to stop; raises Problem."""
+    """Run a cluster until it is stopped."""
     voice = Voice(options.places, options.report)
     try:
         with held(options.places, make=True) as folder:
@@ -112,7 +117,7 @@ def up(options: UpOptions) -> int:
 
 
 def certify(places: Places, nodes: list[str]) -> None:
-    """Make the certificates of a secure cluster where there are none: all, or none."""
+    """Generate all certificates of a secure cluster atomically, unless they exist."""
     if places.certificates.is_dir():
         return
     shutil.rmtree(places.new_certificates, ignore_errors=True)
@@ -124,7 +129,7 @@ def certify(places: Places, nodes: list[str]) -> None:
 
 
 def _restore(folder: DataFolder, voice: Voice) -> None:
-    """Make the first data of each node that has none yet."""
+    """Restore the backup on each node that has no data yet."""
     backup = str(folder.places.backup)
     for node in folder.nodes():
         if not node.has_journal():
@@ -145,7 +150,7 @@ async def _supervise(folder: DataFolder, restart: bool, voice: Voice) -> None:
     supervisor = Supervisor(
         folder, program=node_program(), restart=restart, say=voice.say, on_ready=ready
     )
-    # Before the first line is seen: whoever sees it may already send a signal.
+    # Do this before the first line is printed: a script may react to it with a signal.
     supervisor.heed_signals()
     control = ControlServer(folder.places, Orders(supervisor).obey)
     await control.open()
@@ -170,8 +175,7 @@ def _port_advice(folder: DataFolder, options: UpOptions) -> str:
 
 
 def _end_orphans(places: Places) -> None:
-    """End nodes of a supervisor that was killed, where the system did not do it; only processes
-    that are the very ones it wrote down."""
+    """Kill the recorded nodes of a previous supervisor that are still running."""
     try:
         written = json.loads(places.running.read_text(encoding="utf-8"))
         known = [Identity.from_json(entry) for entry in written.values()]
@@ -186,7 +190,7 @@ def _end_orphans(places: Places) -> None:
 
 
 def welcome(supervisor: Supervisor) -> str:
-    """What one can do now."""
+    """Return the text with the nodes' URLs and example commands."""
     leader = supervisor.watch.leader
     nodes = [member.place for member in supervisor.members]
     ready = [member for member in supervisor.members if member.phase == "ready"]
@@ -196,7 +200,7 @@ def welcome(supervisor: Supervisor) -> str:
         note = "  leads" if leader and leader[0] == member.id else ""
         note = note if member.phase == "ready" else f"  {member.phase}: {member.reason}"
         lines.append(f"  {member.id}  {member.place.url}{note}")
-    # The leader's page shows most, and can change who leads.
+    # The leader's console shows the most, and can transfer leadership.
     console = next((one.url for one in nodes if leader and one.id == leader[0]), url[0])
     json_type = "-H 'Content-Type: application/json'"
     curl = "curl -s"
@@ -215,7 +219,7 @@ def welcome(supervisor: Supervisor) -> str:
 
 
 def detach(options: UpOptions) -> int:
-    """Run `up` in a process of its own and give the prompt back when the nodes are ready."""
+    """Run `up` in a background process, and return when the nodes are ready."""
     if is_held(options.places):
         raise Problem(in_use(options.places))
     try:
@@ -239,7 +243,7 @@ def detach(options: UpOptions) -> int:
         os.close(write)
         return _follow(child, read, options.places.command("down"))
     except BaseException:
-        # Interrupted before it was ready, or it failed: nothing is left behind.
+        # Leave no process behind after a failure or an interrupt.
         child.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             child.wait(25)
@@ -249,7 +253,7 @@ def detach(options: UpOptions) -> int:
 
 def _follow(child: subprocess.Popen[bytes], read: int, down: str) -> int:
     def show(text: str) -> None:
-        # At once, also where a pipe takes it: that the nodes still start is news only now.
+        # Flush, so that progress is visible through a pipe too.
         print(text, flush=True)
 
     with os.fdopen(read, encoding="utf-8") as report:

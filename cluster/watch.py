@@ -1,4 +1,4 @@
-"""Following the nodes by what they answer: who is ready, who leads, who is silent."""
+"""Polling of the nodes' status: readiness, leadership and silence."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ Say = Callable[[str], None]
 
 
 class Watch:
-    """Asks each node for its status, and says what changed in one line.
+    """Poller of the nodes that reports each change in one line.
 
-    tls: what it asks with, where the nodes speak TLS.
-    leader: id and term of who leads, None while nobody does.
+    Attributes:
+        tls: the context for nodes that use TLS.
+        leader: id and term of the leader, or None.
     """
 
     def __init__(
@@ -36,7 +37,7 @@ class Watch:
         self._nudged = asyncio.Event()
 
     async def follow(self, member: Member) -> None:
-        """Ask one node for ever: often while something is open, else twice a second."""
+        """Poll one node forever: every 50 ms while a change is expected, otherwise every 500 ms."""
         while True:
             if member.running:
                 await self.look(member)
@@ -46,12 +47,12 @@ class Watch:
                     await self._nudged.wait()
 
     def nudge(self) -> None:
-        """Look at all nodes now: something happened that will show."""
+        """Poll all nodes now."""
         self._nudged.set()
         self._nudged = asyncio.Event()
 
     async def look(self, member: Member) -> None:
-        """Ask once and draw the conclusions."""
+        """Poll one node and update its record and the known leader."""
         process = member.process
         status = await self._ask(member)
         if member.process is not process or process is None:
@@ -66,7 +67,7 @@ class Watch:
             self.on_status(member)
 
     def _is_silent(self, member: Member) -> bool:
-        """Whether it should answer, did not for a while, and nobody was told yet."""
+        """Return whether a ready node has stopped responding and is not reported as silent yet."""
         expected = member.phase == "ready" and not member.paused and not member.silent
         return expected and time.monotonic() - member.answered > PATIENCE
 
@@ -97,7 +98,7 @@ class Watch:
         member.notify()
 
     def lost(self, member: Member) -> None:
-        """A process ended or was paused: if it led, nobody does until somebody says so."""
+        """Forget the leader if it is this node, which has exited or was paused."""
         if self.leader is not None and self.leader[0] == member.id:
             self.leader, self.leaderless_since = None, time.monotonic()
             self.complained = False

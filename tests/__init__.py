@@ -1,1 +1,1 @@
-"""The test suite; its folders mirror the rooms of raftcoord. Imports nothing (see cluster)."""
+"""The test suite. Its folders mirror the packages. Imports nothing, so the bootstrap runs first."""

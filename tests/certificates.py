@@ -1,4 +1,4 @@
-"""Certificates for tests, good and bad ones."""
+"""Valid and invalid certificates for tests."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,13 +17,13 @@ HERE = ("localhost", "127.0.0.1")
 
 
 def authority() -> Authority:
-    """A new one."""
+    """Return a new certificate authority."""
     now = datetime.now(UTC)
     return Authority.make(now - 9 * DAY, now + 9 * DAY)
 
 
 class Office:
-    """An authority, and the folder in which its certificates are."""
+    """A certificate authority with a folder for its certificates."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -34,7 +34,7 @@ class Office:
     def files(
         self, node: str, *, begin: float = -1, end: float = 1, by: Authority | None = None
     ) -> TlsConfig:
-        """A node's files; its certificate is valid from day `begin` to day `end` from now."""
+        """Write a node's TLS files, valid from day `begin` to day `end` relative to now."""
         now = datetime.now(UTC)
         signer = by or self.authority
         pems = signer.issue(node, HERE, now + begin * DAY, now + end * DAY)
@@ -44,7 +44,7 @@ class Office:
         return TlsConfig(str(paths[0]), str(paths[1]), str(self.ca))
 
     def wrong(self, kind: str, node: str = "n1") -> TlsConfig:
-        """The files of a node whose certificate nobody takes."""
+        """Write a node's TLS files with an invalid certificate of this kind."""
         how: dict[str, dict[str, Any]] = {
             "expired": {"begin": -3, "end": -1},
             "early": {"begin": 1, "end": 3},
@@ -58,4 +58,4 @@ WRONG = {
     "early": "is not valid yet",
     "foreign": "was not signed by an authority of tls.ca_file",
 }
-"""Kind of a certificate that nobody takes → what is said of it."""
+"""The expected error text for each kind of invalid certificate."""

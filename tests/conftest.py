@@ -39,7 +39,7 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 settings.register_profile(
     "search",
     settings.get_profile("default"),
-    deadline=None,  # a busy computer is no wrong machine
+    deadline=None,  # a busy computer must not fail a test
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile("build", settings.get_profile("search"), derandomize=True, database=None)

@@ -1,4 +1,4 @@
-"""Programs that tests need, of Debian's packages where they have to be installed first."""
+"""External programs that tests need, installed from Debian if necessary."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ T = TypeVar("T")
 
 
 def program(find: Callable[[], T | None], what: str, package: str) -> T:
-    """What `find` finds; installs the package where that may be done, else the test is skipped."""
+    """Return `find()`, after installing the package if needed. Skip the test if that fails."""
     if os.geteuid() or not shutil.which("apt-get"):
         found = find()
     else:
-        # One process installs it, while others that play tests wait: half a package is found too.
+        # Other test processes must wait, because `find` would also find a half-installed package.
         with (Path(tempfile.gettempdir()) / "raftcoord-apt.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             found = find()

@@ -1,1 +1,1 @@
-"""The load: one generator for every system."""
+"""Load generators, shared by all measured systems."""

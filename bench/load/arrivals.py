@@ -1,8 +1,8 @@
-"""Callers who come when they come: arrivals do not wait for answers.
+"""Open-loop load: requests arrive at a fixed rate, whether or not earlier ones have completed.
 
-Each wants one lock, with a name of its own, and gives it back at once. They share connections, as
-the users of a service do; where none is free a caller waits, and that counts: from when he came
-until he has his lock. So a system that falls behind shows it, and cannot slow its load down.
+Each arrival acquires its own lock and releases it at once. Arrivals share a connection pool, and
+time spent waiting for a connection counts as latency. A slow system therefore cannot hide its
+backlog by slowing the load down.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 STEP = 0.001
-"""Seconds between two looks at who came meanwhile."""
+"""Seconds between checks for new arrivals."""
 DRAIN = 5.0
-"""Seconds for the answers to those who came last."""
+"""Seconds to wait for the last responses."""
 OVERDUE = 0.5
 """Requests that are still queued at the end are dropped; those older than this count as errors."""
 REFUSALS = frozenset((429, 503))
@@ -32,8 +32,14 @@ REFUSALS = frozenset((429, 503))
 
 @dataclass
 class Seen:
-    """What came of it. served, refused: seconds to a lock, and to a refusal. late: seconds that the
-    load itself was behind at most. unserved: callers without an answer in the end."""
+    """Results of an open-loop run.
+
+    Attributes:
+        served: seconds from arrival to grant, for each granted request.
+        refused: seconds from arrival to rejection, for each rejected request.
+        late: the generator's own largest delay, in seconds.
+        unserved: number of requests that got no response.
+    """
 
     served: list[float] = field(default_factory=list)
     refused: list[float] = field(default_factory=list)
@@ -44,7 +50,7 @@ class Seen:
 
 
 class _Line:
-    """One connection, and who uses it now."""
+    """One connection of the pool, with its current request."""
 
     __slots__ = ("_came", "_host", "_load", "_name", "_sent", "connection", "releasing")
 
@@ -87,10 +93,10 @@ class _Line:
 
 
 class Arrivals:
-    """Callers at some nodes of one host, in turns.
+    """Open-loop generator for nodes on one host.
 
     Args:
-        connections: that they share, of all nodes together.
+        connections: size of the pool, spread evenly over the nodes.
     """
 
     def __init__(self, host: str, ports: Sequence[int], connections: int, seed: int = 1) -> None:
@@ -126,7 +132,7 @@ class Arrivals:
             )
 
     def free(self, line: _Line) -> None:
-        """A connection is for the next caller."""
+        """Pass a connection to the next waiting arrival, or return it to the pool."""
         if self._waiting:
             self._count += 1
             line.take(self._waiting.popleft(), self._count)
@@ -134,7 +140,7 @@ class Arrivals:
             self._free.append(line)
 
     async def come(self, rate: float, seconds: float) -> Seen:
-        """Let so many come a second, each at a moment of his own; what they saw."""
+        """Generate Poisson arrivals at `rate` per second, and return the results."""
         seen = self.seen = Seen()
         begun = due = self.now()
         while due < begun + seconds:
@@ -149,14 +155,14 @@ class Arrivals:
         seen.unserved = sum(self.now() - came > OVERDUE for came in self._waiting)
         self._waiting.clear()
         until = self.now() + DRAIN
-        # Nothing is to be told when a connection is free: that costs the load its pace.
+        # Poll, because signalling each freed connection would slow the generator down.
         while len(self._free) < len(self._lines) and self.now() < until:  # noqa: ASYNC110
             await asyncio.sleep(STEP)
         seen.unserved += len(self._lines) - len(self._free)
         return seen
 
     def close(self) -> None:
-        """Nobody comes any more."""
+        """Close all connections."""
         for line in self._lines:
             line.connection.close()
 

@@ -1,4 +1,4 @@
-"""One request after the other on one connection, for what is no load."""
+"""Sequential requests on one connection, for setting up scenarios."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from bench.load.dialects import Answer, Conversation
 from bench.load.wire import Connection
 
 PATIENCE = 60.0
-"""Seconds that one answer may take."""
+"""Seconds to wait for one response."""
 
 
 class Asker:
-    """`async with Asker(host, port) as asker`. Raises OSError where nobody is there."""
+    """Async context manager for one connection. Entering raises OSError if it cannot connect."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
@@ -42,12 +42,12 @@ class Asker:
         self._connection.close()
 
     async def ask(self, request: bytes) -> Answer:
-        """The answer; status 0 where the connection was lost. Raises TimeoutError."""
+        """Return the response, with status 0 if the connection was lost. Raises TimeoutError."""
         self._connection.send(request)
         return await asyncio.wait_for(self._answers.get(), PATIENCE)
 
     async def converse(self, talk: Conversation) -> None:
-        """Say it to its end. Raises Refused, TimeoutError."""
+        """Run a conversation to its end. Raises UnexpectedResponse or TimeoutError."""
         request = next(talk, None)
         while request is not None:
             answer = await self.ask(request)

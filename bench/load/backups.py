@@ -1,6 +1,6 @@
-"""Takes one backup after the other from a node, and drops them: `… SYSTEM PORT`.
+"""Program that downloads and discards backups in a loop. Arguments: SYSTEM PORT.
 
-Says a line when the first one begins to arrive, and ends with a reason when one fails.
+It prints a line when the first bytes arrive, and exits with a message if a download fails.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def download(system: str, port: int) -> Iterator[int]:
 
 
 def main(system: str, port: int) -> None:
-    """Go on until somebody ends it, or a backup fails."""
+    """Download backups until the process is killed or a download fails."""
     begun = False
     while True:
         try:

@@ -1,4 +1,4 @@
-"""A caller over plain HTTP: one connection that converses in a system's dialect."""
+"""A closed-loop HTTP caller that speaks one system's dialect."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bench.load.wire import Connection
 
 
 class HttpCaller:
-    """Asks again as soon as it is answered, without a task or a future in between."""
+    """Caller that sends its next request from the response callback, without a task or future."""
 
     def __init__(self, job: Job, number: int, tally: Tally) -> None:
         self._loop = asyncio.get_running_loop()
@@ -30,7 +30,7 @@ class HttpCaller:
         self.done: asyncio.Future[None] = self._loop.create_future()
 
     async def connect(self) -> None:
-        """Open the connection and be introduced. Raises OSError, TimeoutError."""
+        """Connect and run the dialect's setup. Raises OSError or TimeoutError."""
         await self._open()
         self._say(next(self._talk, None))
         await asyncio.wait_for(self.ready, CONNECT)
@@ -87,7 +87,7 @@ class HttpCaller:
             self.ready.set_exception(OSError(reason))
             return
         self._tally.errors[reason] += 1
-        # Under another name: what became of the request is not known.
+        # The outcome of the failed request is unknown, so continue with another lock.
         self._renamed += 1
         self._dialect.rename(f"{self._name}-{self._renamed}")
         self._loop.call_later(PAUSE, self._again)

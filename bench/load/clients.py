@@ -1,7 +1,7 @@
-"""Callers that use what a Python program would use: our client, redis-py, kazoo.
+"""Callers that use Python client libraries: raftcoord's, redis-py and kazoo.
 
-All callers of a run are in one process and share one client, as the tasks or threads of a program
-do. A deed is `lock` (each caller its own) or `queue` (all the same one).
+All callers share one client in one process, like the tasks or threads of a program. The operation
+is `lock` (a lock per caller) or `queue` (one lock for all).
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from bench.load.jobs import PAUSE, Caller, Job, Tally
 
 TTL = 60
 Cycle = Callable[[str], Awaitable[None]]
-"""Take the lock of this name and give it back."""
+"""Function that acquires and releases the named lock."""
 
 
 class TaskCaller:
-    """A task of the event loop."""
+    """Caller that runs as an asyncio task."""
 
     def __init__(self, cycle: Cycle, name: str, tally: Tally, errors: type[Exception]) -> None:
         self._cycle = cycle
@@ -53,7 +53,7 @@ class TaskCaller:
 
 
 class ThreadCaller:
-    """A thread, for a client that blocks."""
+    """Caller that runs in a thread, for blocking clients."""
 
     def __init__(
         self, cycle: Callable[[str], None], name: str, tally: Tally, errors: type[Exception]
@@ -72,7 +72,7 @@ class ThreadCaller:
         threading.Thread(target=self._go, daemon=True).start()
 
     def close(self) -> None:
-        """Daemon threads end with the process, which is all this run's."""
+        """Do nothing: the daemon thread ends with the generator's process."""
 
     def _go(self) -> None:
         while not self._tally.over:
@@ -89,7 +89,7 @@ class ThreadCaller:
 
 @asynccontextmanager
 async def crowd(job: Job, tally: Tally) -> AsyncIterator[Sequence[Caller]]:
-    """The callers of a job, and the client that they share. Raises OSError."""
+    """Open the shared client and yield the job's callers. Raises OSError."""
     names = [job.prefix if job.deed == "queue" else f"{job.prefix}-{n}" for n in range(job.callers)]
     openers = _THREAD_OPENERS if job.threads else _OPENERS
     async with openers[job.system](job, names, tally) as callers:
@@ -113,7 +113,7 @@ async def _raftcoord(job: Job, names: list[str], tally: Tally) -> AsyncIterator[
 async def _redis(job: Job, names: list[str], tally: Tally) -> AsyncIterator[Sequence[Caller]]:
     redis: Any = import_module("redis.asyncio")
 
-    # One connection for each caller: a pool that is too small would be measured otherwise.
+    # One connection per caller, so that the pool is not the bottleneck.
     client = redis.Redis(host=job.host, port=job.port, max_connections=job.callers + 1)
     try:
 

@@ -1,8 +1,8 @@
-"""How each system is asked over HTTP: the same deed in its own words, prebuilt as bytes.
+"""The HTTP requests of each operation for each system, prebuilt as bytes.
 
-A deed is a conversation: a generator that yields requests and is sent each answer. It ends where
-the deed is done, and raises `Refused` where an answer is not what was asked for. So one generator
-of load drives every system and every deed.
+An operation is a conversation: a generator that yields requests and is sent their responses. It
+raises `UnexpectedResponse` if a request fails. This lets one load generator drive every system and
+operation.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ RING = "bench"
 """The ring in which keys are looked up; `bench.scenarios.loads` fills it."""
 _SHOWN = 160
 _KEPT = 5
-"""Seconds that a transaction of which nothing is to stay is kept."""
+"""Retention of short-lived transactions, in seconds."""
 
 
 class Refused(Exception):
-    """An answer that is not what was asked for.
+    """A response that reports a failure.
 
-    busy: the system has too much to do, and says so before it does anything.
+    Attributes:
+        busy: the system rejected the request as overloaded, without executing it.
     """
 
     def __init__(self, what: str, answer: Answer) -> None:
@@ -39,7 +40,7 @@ class Refused(Exception):
 
 
 def found(what: str, pattern: re.Pattern[bytes], answer: Answer) -> bytes:
-    """The part of a good answer that the pattern's group has. Raises Refused."""
+    """Return the pattern's group from a 200 response, or raise UnexpectedResponse."""
     match = pattern.search(answer[1]) if answer[0] == 200 else None
     if match is None:
         raise Refused(what, answer)
@@ -47,19 +48,19 @@ def found(what: str, pattern: re.Pattern[bytes], answer: Answer) -> bytes:
 
 
 def good(what: str, answer: Answer) -> None:
-    """Raises Refused where the status is not 200."""
+    """Raise UnexpectedResponse unless the status is 200."""
     if answer[0] != 200:
         raise Refused(what, answer)
 
 
 class Dialect:
-    """What one caller says.
+    """The requests of one caller.
 
     Args:
         host: "host:port".
-        name: the caller's own; letters, digits and - only. Its lock has the same name.
-        ttl: seconds.
-        crowd: the name of what all callers want at once.
+        name: name of the caller and of its lock; only letters, digits and "-".
+        ttl: lease duration in seconds.
+        shared_lock: name of the lock for which all callers contend.
     """
 
     def __init__(self, host: str, name: str, ttl: int, crowd: str = "crowd") -> None:
@@ -69,16 +70,16 @@ class Dialect:
         self.rename(name)
 
     def rename(self, name: str) -> None:
-        """Be another caller from now on: what became of the last request is not known."""
+        """Switch to another caller name and lock."""
         self.name = name
 
     def introduction(self) -> Conversation:
-        """What is asked once before the first deed; nothing where nothing is."""
+        """Yield the requests that precede the first operation."""
         yield from ()
 
     @property
     def deeds(self) -> dict[str, Callable[[], Conversation]]:
-        """Name → how it is done. `lock`: take the own one and give it back."""
+        """Return the operations by name. `lock` acquires and releases the caller's own lock."""
         raise NotImplementedError
 
 
@@ -128,7 +129,7 @@ class RaftcoordDialect(Dialect):
         yield from self._committed((yield self._begin))
 
     def _committed(self, begun: Answer) -> Generator[bytes, Answer, str]:
-        """Vote and commit; the path of the transaction."""
+        """Vote and commit. Return the transaction's path."""
         path = f"/v1/transactions/{found('begin', self._ID, begun).decode()}"
         for participant in (b"a", b"b"):
             vote = b'{"participant":"%b","vote":"commit"}' % participant
@@ -137,14 +138,14 @@ class RaftcoordDialect(Dialect):
         return path
 
     def _settled(self) -> Conversation:
-        """A transaction of which nothing stays: everybody acknowledges, and it is forgotten."""
+        """Commit and acknowledge a transaction, so that the cluster soon forgets it."""
         path = yield from self._committed((yield self._begin_short))
         for participant in (b"a", b"b"):
             body = b'{"participant":"%b"}' % participant
             good("acknowledge", (yield post(self.host, f"{path}/acks", body)))
 
     def _session(self) -> Conversation:
-        """A session, a lock that it holds, and its end, which frees the lock."""
+        """Open a session, acquire a lock, and release the lock by closing the session."""
         session = int(found("open", self._ID, (yield self._open)))
         taken = json.dumps({"owner": self.name, "session": session}).encode()
         good("acquire", (yield post(self.host, f"/v1/locks/{self.name}/acquire", taken)))
@@ -205,9 +206,9 @@ class EtcdDialect(Dialect):
 
 
 def encoded(name: str) -> str:
-    """As the gateway wants keys and values."""
+    """Encode a key or value for etcd's JSON gateway."""
     return base64.b64encode(name.encode()).decode()
 
 
 DIALECTS: dict[str, type[Dialect]] = {"raftcoord": RaftcoordDialect, "etcd": EtcdDialect}
-"""System → how it is spoken to."""
+"""The dialect of each system."""

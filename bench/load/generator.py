@@ -1,13 +1,11 @@
-"""The load: callers that do the same deed again and again, as fast as they are answered.
+"""Closed-loop load: each caller repeats one operation as fast as the system responds.
 
-It runs as a process of its own (`python3 -m bench.load.generator`, the job as JSON on standard
-input, the outcome as JSON on standard output), so that neither the runner's work nor its garbage
-collector stands in a latency. The same code drives every system; only the bytes, or the client,
-differ.
+The generator runs in its own process, so that the runner's work and garbage collection do not add
+to latencies: `python3 -m bench.load.generator` reads the job from stdin and writes the outcome to
+stdout, both as JSON.
 
-What counts are deeds (of a lock: taken and given back, both answered and right) whose last answer
-arrived inside the window, which opens after the warm-up. After it nothing new is begun; what is
-still held is given back, and what stays unanswered for DRAIN seconds is an error.
+An operation counts if it succeeds inside the window, which opens after the warm-up. After the
+window, callers finish their current operation. One that takes over DRAIN seconds is an error.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ T = TypeVar("T")
 
 
 async def run(job: Job) -> Outcome:
-    """Measure. Raises OSError or TimeoutError when the callers cannot even connect."""
+    """Run a job. Raise OSError or TimeoutError if the callers cannot connect."""
     tally = Tally()
     if job.client:
         async with crowd(job, tally) as callers:
@@ -41,7 +39,7 @@ async def run(job: Job) -> Outcome:
 
 
 async def drive(callers: Sequence[Caller], job: Job, tally: Tally) -> Outcome:
-    """Let them begin, open the window, and wait until all are done."""
+    """Start the callers, measure one window, and wait for them to finish."""
     try:
         await asyncio.gather(*(caller.connect() for caller in callers))
         for caller in callers:
@@ -84,7 +82,7 @@ def _outcome(tally: Tally, seconds: float, processor: float) -> Outcome:
 
 
 def main() -> int:
-    """Read the job, run it on uvloop where that is installed, write the outcome."""
+    """Read the job, run it, and write the outcome."""
     job = Job(**json.load(sys.stdin))
     try:
         outcome = run_fast(run(job))
@@ -96,7 +94,7 @@ def main() -> int:
 
 
 def run_fast(what: Coroutine[Any, Any, T]) -> T:
-    """Run it on uvloop, where that is installed."""
+    """Run a coroutine, on uvloop if it is installed."""
     factory: Any = None
     try:
         import uvloop

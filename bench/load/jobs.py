@@ -1,4 +1,4 @@
-"""What a generator is told, what it counts, and what it answers."""
+"""Input, counters and output of the load generator."""
 
 from __future__ import annotations
 
@@ -9,26 +9,27 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 DRAIN = 10.0
-"""Seconds an answer may take after the window."""
+"""Seconds to wait for responses after the window."""
 PAUSE = 0.02
-"""Seconds before a caller whose request failed tries again, so that errors do not become load."""
+"""Seconds before a retry, so that errors do not add load."""
 CONNECT = 10.0
-"""Seconds to open all connections and be introduced."""
+"""Timeout for connecting and setup, in seconds."""
 
 
 @dataclass(frozen=True)
 class Job:
-    """What to measure.
+    """One measurement.
 
     Args:
-        system: whose words are spoken.
-        deed: see `bench.load.dialects`, or for a client `lock` or `queue`.
-        port: of the node that is asked, on `host`.
-        callers: how many deeds are under way at once.
-        seconds, warmup: of the window, and before it.
-        prefix: of the names of callers and locks.
-        client: through the system's Python client instead of plain HTTP.
-        threads: with `client`: one thread per caller, through the client that blocks.
+        system: name of the measured system.
+        operation: see `bench.load.dialects`; with `client`, `lock` or `queue`.
+        port: the node's port on `host`.
+        callers: number of concurrent operations.
+        seconds: length of the window.
+        warmup: seconds before the window.
+        prefix: prefix of caller and lock names.
+        client: use the system's Python client instead of plain HTTP.
+        threads: with `client`, use the blocking client and one thread per caller.
     """
 
     system: str
@@ -45,11 +46,14 @@ class Job:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What was measured. Latencies in milliseconds per deed; errors: reason → how often.
+    """Result of a job. Latencies are milliseconds per operation.
 
-    deeds: inside the window; in_all: with those before and after it. refused: times that a caller
-    was told to come again, for there was too much to do.
-    processor: share of one core that the generator itself used inside the window.
+    Attributes:
+        operations: number completed inside the window.
+        total: number completed, including those before and after the window.
+        processor: share of one core that the generator used inside the window.
+        refused: number of requests rejected as overloaded.
+        errors: count for each reason.
     """
 
     deeds: int
@@ -69,7 +73,7 @@ class Outcome:
 
 @dataclass
 class Tally:
-    """What all callers of a run add to."""
+    """Counters shared by all callers of a job."""
 
     open: bool = False
     over: bool = False
@@ -79,22 +83,22 @@ class Tally:
     errors: Counter[str] = field(default_factory=Counter)
 
     def add(self, seconds: float) -> None:
-        """Count a deed that was done."""
+        """Count a completed operation."""
         self.in_all += 1
         if self.open:
             self.latencies.append(seconds)
 
 
 class Caller(Protocol):
-    """Does its deed again and again until the tally says that it is over."""
+    """A caller, which repeats its operation until `Tally.over` is set."""
 
     done: asyncio.Future[None]
 
     async def connect(self) -> None:
-        """Be ready to begin. Raises OSError, TimeoutError."""
+        """Prepare for the first operation. Raises OSError or TimeoutError."""
 
     def begin(self) -> None:
         """Start the first deed."""
 
     def close(self) -> None:
-        """Leave, whatever is under way."""
+        """Disconnect without waiting for pending requests."""

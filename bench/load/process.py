@@ -1,4 +1,4 @@
-"""The generator seen from the runner: a process for each measurement, bounded in time."""
+"""Running the load generator as a subprocess with a time limit."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ _START = 10.0
 
 
 def generate(job: Job, source: Path = ROOT) -> Outcome:
-    """Run the generator and wait for it.
+    """Run a job in a generator process and return its outcome.
 
     Args:
-        job: what to measure.
-        source: folder from which it imports `bench` and, for jobs with `client`, our client.
+        source: folder from which the process imports `bench` and the raftcoord client.
 
-    Raises BenchError with its last words when it fails or does not end in time; it is gone then.
+    Raises:
+        BenchError: the process failed, or timed out and was killed.
     """
     bound = job.warmup + job.seconds + CONNECT + DRAIN + _START
-    # subprocess.run kills the process before it passes on an interrupt or the end of the time.
+    # subprocess.run kills the process on a timeout or an interrupt.
     try:
         done = subprocess.run(
             [sys.executable, "-m", "bench.load.generator"],

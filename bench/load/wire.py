@@ -1,9 +1,8 @@
-"""One keep-alive HTTP/1.1 connection that costs its process as little as Python allows.
+"""A minimal keep-alive HTTP/1.1 connection with very low overhead.
 
-One request is in flight at a time; the answer arrives by a plain call, so that no task, future or
-parser object stands between the socket and the stopwatch. It reads what the measured systems
-send: a status line, a header with Content-Length or chunks (RFC 9112 §6.2, §7.1), a body. Anything
-else ends the connection as "unreadable", which the caller counts as an error.
+One request is in flight at a time. The response goes to a callback, so that no task, future or
+parser object adds to the measured time. Responses must have a Content-Length or be chunked (RFC
+9112 §6.2, §7.1). Any other response closes the connection and counts as an error.
 """
 
 from __future__ import annotations
@@ -14,29 +13,29 @@ from collections.abc import Callable
 from typing import cast
 
 _LENGTH = re.compile(rb"\r\ncontent-length:[ \t]*(\d+)", re.IGNORECASE)
-_USUAL_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")  # found faster than in any case
+_USUAL_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")  # faster than ignoring case
 _CHUNKED = re.compile(rb"\r\ntransfer-encoding:[ \t]*chunked", re.IGNORECASE)
 _END = b"\r\n\r\n"
 _LAST_CHUNK = b"\r\n0\r\n\r\n"
 _MAX_HEAD = 16384
-"""Bytes; a longer header is unreadable."""
+"""Largest response header in bytes."""
 
 OnAnswer = Callable[[int, bytes], None]
 OnLost = Callable[[str], None]
 
 
 def get(host: str, path: str) -> bytes:
-    """The bytes of a GET."""
+    """Return a GET request."""
     return f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
 
 
 def delete(host: str, path: str) -> bytes:
-    """The bytes of a DELETE."""
+    """Return a DELETE request."""
     return f"DELETE {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
 
 
 def post(host: str, path: str, body: bytes) -> bytes:
-    """The bytes of a POST with a JSON body."""
+    """Return a POST request with a JSON body."""
     return post_template(host, path) % (len(body), body)
 
 
@@ -68,7 +67,7 @@ class Connection(asyncio.Protocol):
             self._transport.write(request)
 
     def close(self) -> None:
-        """End it without a report."""
+        """Close the connection without calling `on_lost`."""
         self._on_lost = None
         if self._transport is not None:
             self._transport.abort()

@@ -1,1 +1,1 @@
-"""What a run found out, and the ways to show it."""
+"""Results of a run, and their output as tables, plots and manual pages."""

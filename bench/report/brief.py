@@ -1,4 +1,4 @@
-"""The few figures of a first page: lock cycles beside one other system, and a leader's death."""
+"""Headline figures for the README: lock cycles beside etcd, and failover time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CALLERS = (1, 16, 64)
 
 
 def sentences(results: Results) -> Iterator[str]:
-    """Where and how it was measured, before the table."""
+    """Yield the description of the machine and the method."""
     here = results.surroundings
     memory = f"{here['memory_mib'] / 1024:.1f} GiB"
     disk = f"{here['file_system']}, fdatasync of 256 bytes {results.floor.in_place:.3f} ms"
@@ -26,7 +26,7 @@ def sentences(results: Results) -> Iterator[str]:
 
 
 def cycles(results: Results) -> Grid:
-    """One row for each way to the nodes. Raises ValueError where none was measured."""
+    """Return a row per node role and connection count. Raise ValueError if one is missing."""
     rows = []
     for where in ("leader", "follower"):
         for callers in CALLERS:
@@ -44,7 +44,7 @@ def cycles(results: Results) -> Grid:
 
 
 def deaths(results: Results) -> Iterator[str]:
-    """One sentence, behind the table; none where no leader was killed."""
+    """Yield the sentence about failover time, if it was measured."""
     killed = [figure for figure in results.figures if figure.case == "killed (SIGKILL)"]
     said = [
         f"{figure.system}: median {figure.value:.3f} s, at most {max(figure.values):.3f} s"

@@ -1,4 +1,4 @@
-"""What changed from one run to another, and whether that is more than chance."""
+"""Differences between two runs, and whether they exceed the noise."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from bench.report.results import Figure, Results
 
 
 class Change(NamedTuple):
-    """One figure then and now. beyond: no repetition of one run reached any of the other."""
+    """Change of one figure. `beyond` is true if the ranges of the two runs do not overlap."""
 
     case: str
     system: str
@@ -20,7 +20,8 @@ class Change(NamedTuple):
 
 
 def changes(old: Results, new: Results) -> Iterator[Change]:
-    """Each figure that both runs have, without errors in it; and the processor time behind it."""
+    """Yield the change in value and processor time of each error-free figure that both runs
+    have."""
     for now in new.figures:
         then = old.find(now.scenario, now.case, now.system)
         if then is None or then.errors or now.errors:
@@ -39,7 +40,7 @@ def _change(
 ) -> Change:
     before, after = sorted(then)[len(then) // 2], sorted(now)[len(now) // 2]
     share = f"{after / before - 1:+.0%}" if before else "from nothing"
-    # One repetition has no spread of its own: half of it up or down says nothing yet.
+    # A single repetition has no range, so assume ±50 %.
     alone = min(len(then), len(now)) == 1
     low, high = (0.5, 1.5) if alone else (1.0, 1.0)
     beyond = min(now) > max(then) * high or max(now) < min(then) * low

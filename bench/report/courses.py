@@ -1,4 +1,4 @@
-"""A plot of how figures went on: a line for each, over one that counts from 1."""
+"""Line charts as SVG."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from bench.report.grids import number
 from bench.report.plots import STYLE, WIDTH
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#d55e00", "#cc79a7")
-"""Those that colour-blind people tell apart (Okabe and Ito, 2008)."""
+"""A palette that is safe for colour-blind readers (Okabe and Ito, 2008)."""
 _LEFT, _TOP, _HEIGHT, _BELOW = 56, 56, 200, 24
 
 
 def courses(title: str, values: Mapping[str, Sequence[float]]) -> str:
-    """An SVG document. values: name → figures, of the same length, from 0 up."""
+    """Return an SVG with one line per named series. All series have the same length."""
     most = max(max(course) for course in values.values()) or 1.0
     count = max(len(course) for course in values.values())
     said = "; ".join(

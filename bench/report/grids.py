@@ -1,4 +1,4 @@
-"""Figures as rows of text, the same for a terminal and for a page."""
+"""Figures as tables of text, for both the terminal and the manual."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _ERRORS = 12
 
 
 class Grid(NamedTuple):
-    """A table: its heads, and rows as long as these. The first two columns are words."""
+    """A table with column headings and rows."""
 
     heads: list[str]
     rows: list[list[str]]
 
 
 def number(value: float) -> str:
-    """Three digits that count, and commas between thousands."""
+    """Format a number with about three significant digits and thousands separators."""
     if value >= 100:
         return f"{value:,.0f}"
     if value >= 10:
@@ -28,7 +28,7 @@ def number(value: float) -> str:
 
 
 def grid(results: Results, scenario: str) -> Grid:
-    """One row for each case and system. Columns in which nothing stands are left out."""
+    """Return a table with one row per case and system, without empty columns."""
     found = [figure for _, figures in results.cases(scenario) for figure in figures]
     heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "µs of processors"]
     heads += ["refused", "ratio"]
@@ -68,7 +68,7 @@ def _row(figure: Figure, beside: str) -> list[str]:
 
 
 def machine(results: Results) -> Iterator[tuple[str, str]]:
-    """What the figures depend on: a word, and a sentence."""
+    """Yield (label, text) pairs that describe the machine and the run."""
     here, floor = results.surroundings, results.floor
     python = f"{here['python']}, uvloop {here['uvloop']}, aiohttp {here['aiohttp']}"
     memory = f"{here['memory_mib'] / 1024:.1f} GiB"
@@ -95,7 +95,7 @@ def _load_cost(figure: Figure) -> float:
 
 
 def remarks(results: Results) -> Iterator[tuple[str, str]]:
-    """What is to be known before a figure is believed: a word, and a sentence."""
+    """Yield (label, text) warnings about load, noise, skipped parts and errors."""
     if results.others > BUSY:
         share = f"{results.others:.0%} of the processors went to other work"
         yield "loaded", f"{share}: these figures are not to be trusted"
@@ -112,7 +112,7 @@ def remarks(results: Results) -> Iterator[tuple[str, str]]:
 
 
 def stages(results: Results) -> Grid:
-    """Where the time of a lock+unlock goes: part, and microseconds on each node."""
+    """Return the microseconds of a lock+unlock by part of the node."""
     nodes = list(results.stages)
     parts = sorted(
         {part for spent in results.stages.values() for part in spent},

@@ -1,9 +1,8 @@
-"""Figures put into a page of the documentation, so that nobody types one.
+"""Writing measured figures into the manual, so that none is typed by hand.
 
-A page says where: what stands between `<!-- bench: NAMES -->` and `<!-- /bench -->` is written
-anew. NAMES are scenarios, `all` of them, `machine`, `stages`, or `brief` for a first page. With
-`all` come plots, in a folder beside the page that has its name. `soak` has a run of its own
-(`bench.soak`), and others leave it as it is.
+The text between `<!-- bench: NAMES -->` and `<!-- /bench -->` is replaced. NAMES are scenarios,
+`all`, `machine`, `stages`, or `brief` for the README. `all` also writes plots into a folder named
+after the page. Only `bench.soak` fills the section `soak`.
 """
 
 from __future__ import annotations
@@ -23,9 +22,10 @@ _ELSEWHERE = "soak"
 
 
 def fill(page: Path, results: Results) -> int:
-    """Write a run's figures into a page; how many places it has.
+    """Write a run's figures into a page, and return the number of filled sections.
 
-    Raises OSError, and ValueError where the page has no place or names what was not measured.
+    Raises:
+        ValueError: the page has no marked section, or names a scenario that was not measured.
     """
     plots = page.with_suffix("")
     asked = {
@@ -43,9 +43,9 @@ def fill(page: Path, results: Results) -> int:
 
 
 def put(page: Path, lines: Callable[[str], Iterable[str] | None]) -> int:
-    """Write what `lines` has for each name into a page's places; how many were written.
+    """Fill each marked section with `lines(name)`, and return the number of filled sections.
 
-    A place stays as it is where there is None for its names. Raises OSError, ValueError.
+    A section stays unchanged if `lines` returns None for all its names.
     """
     before, places = page.read_text(encoding="utf-8"), 0
 
@@ -70,7 +70,8 @@ def _split(names: str) -> list[str]:
 
 
 def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[str]:
-    """The lines of a name. asked: all names of the page; `all` is what has no other place in it."""
+    """Yield the lines for one name. `all` covers the scenarios that have no section of their
+    own."""
     if name == "machine":
         yield from (f"- {word}: {sentence}" for word, sentence in machine(results))
         yield from (f"- {word}: {sentence}" for word, sentence in remarks(results) if word)
@@ -98,7 +99,7 @@ def _section(scenario: str, results: Results, plots: str) -> Iterator[str]:
 
 
 def markdown(shown: Grid, words: int) -> Iterator[str]:
-    """A grid as the lines of a table. words: how many of its columns are no numbers."""
+    """Yield a Markdown table. Its first `words` columns are left-aligned text."""
     yield f"| {' | '.join(shown.heads)} |"
     yield f"|{'---|' * words}{'---:|' * (len(shown.heads) - words)}"
     for row in shown.rows:

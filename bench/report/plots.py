@@ -1,8 +1,7 @@
-"""Plots as SVG, written by hand: bars with their values, and a line from least to most.
+"""Bar charts as SVG. Each bar shows its median, and a line shows its range.
 
-They are read by eye, by a screen reader (title, description, and each bar's text) and on light and
-dark ground alike: the colours are those that colour-blind people tell apart (Okabe and Ito, 2008),
-and text follows the reader's scheme.
+The charts have a title and description for screen readers, follow the reader's light or dark
+scheme, and use a palette that is safe for colour-blind readers (Okabe and Ito, 2008).
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ COLOURS = {
     "uhashring": "#cc79a7",
 }
 WIDTH, _VALUES, _LETTER = 720, 70, 7
-"""Pixels; a letter takes a little less."""
+"""Pixels for the chart, the value labels and one letter."""
 _BAR, _GAP, _TOP = 15, 9, 62
 STYLE = (
     "text{font:12px system-ui,sans-serif;fill:#1f2328}.t{font-weight:600;font-size:13px}"
@@ -31,7 +30,7 @@ STYLE = (
 
 
 def plot(results: Results, scenario: str) -> str:
-    """One scenario as an SVG document."""
+    """Return the SVG for one scenario."""
     cases = list(results.cases(scenario))
     figures = [figure for _, found in cases for figure in found]
     systems = list(dict.fromkeys(figure.system for figure in figures))
@@ -85,7 +84,7 @@ def _bars(cases: list[tuple[str, list[Figure]]], most: float, left: int) -> Iter
 
 
 def write_plots(results: Results, folder: Path) -> list[Path]:
-    """A file for each scenario that was measured. Raises OSError."""
+    """Write one SVG file per measured scenario."""
     folder.mkdir(parents=True, exist_ok=True)
     written = []
     for scenario in results.titles:

@@ -1,4 +1,4 @@
-"""Everything a run found out, as it is written to JSON and read again."""
+"""The results of a run and their JSON format."""
 
 from __future__ import annotations
 
@@ -19,10 +19,13 @@ OURS = "raftcoord"
 class Sample(Struct, frozen=True, omit_defaults=True):
     """One measurement.
 
-    value: in the unit of its figure. p50, p99, longest: milliseconds that a deed took.
-    cpu: microseconds of all nodes' processors for each deed. generator: share of one core that the
-    load took. refused: share of the requests that were told to come again. others: share of all
-    processors that went to what is no part of the run.
+    Attributes:
+        value: in the unit of its figure.
+        p50, p99, longest: latency of an operation in milliseconds.
+        cpu: processor time of all nodes per operation, in microseconds.
+        generator: share of one core that the load generator used.
+        refused: share of requests rejected as overloaded.
+        others: share of all processors that unrelated processes used.
     """
 
     value: float
@@ -37,7 +40,7 @@ class Sample(Struct, frozen=True, omit_defaults=True):
 
 
 class Figure(Struct, frozen=True):
-    """What one system reached in one case, repetition by repetition."""
+    """The samples of one system in one case."""
 
     scenario: str
     case: str
@@ -56,12 +59,12 @@ class Figure(Struct, frozen=True):
 
     @property
     def spread(self) -> float:
-        """(largest - smallest) / median."""
+        """Return (largest - smallest) / median."""
         return spread(self.values)
 
     @property
     def noisy(self) -> bool:
-        """Whether repetitions differ so much that their median says little."""
+        """Return whether the samples differ too much for a reliable median."""
         return self.spread > NOISY
 
     @property
@@ -73,19 +76,22 @@ class Figure(Struct, frozen=True):
         return found
 
     def typical(self, what: str) -> float | None:
-        """The median of another field of the samples, None where they have none."""
+        """Return the median of a field of the samples, or None if a sample lacks it."""
         values = [getattr(sample, what) for sample in self.samples]
         return median(values) if None not in values else None
 
 
 class Results(Struct, kw_only=True):
-    """One run.
+    """Results of one run.
 
-    took: seconds. spent: scenario → seconds. titles: scenario → what it measures.
-    skipped: system or scenario → why.
-    failed: scenario and case → why.
-    idle: system → share of one core that its nodes use without callers.
-    stages: where the time of a request goes: node → room → microseconds for each lock+unlock.
+    Attributes:
+        took: duration in seconds.
+        spent: seconds per scenario.
+        titles: description of each scenario.
+        skipped: reason for each skipped system or scenario.
+        failed: reason for each failed case.
+        idle: share of one core that each system uses without load.
+        stages: microseconds per lock+unlock, by node and part.
     """
 
     format: int = FORMAT
@@ -105,7 +111,7 @@ class Results(Struct, kw_only=True):
     stages: dict[str, dict[str, float]] = field(default_factory=dict)
 
     def add(self, figure: Figure, sample: Sample) -> None:
-        """Add a sample to what there is of its figure, or to the new figure."""
+        """Add a sample to its figure, and the figure to the results if it is new."""
         known = self.find(figure.scenario, figure.case, figure.system)
         if known is None:
             self.figures.append(figure)
@@ -113,12 +119,12 @@ class Results(Struct, kw_only=True):
         known.samples.append(sample)
 
     def find(self, scenario: str, case: str, system: str) -> Figure | None:
-        """A figure by its names."""
+        """Return the matching figure, if any."""
         names = (scenario, case, system)
         return next((f for f in self.figures if (f.scenario, f.case, f.system) == names), None)
 
     def cases(self, scenario: str) -> Iterator[tuple[str, list[Figure]]]:
-        """Each case of a scenario with the figures of all systems, ours first."""
+        """Yield each case of a scenario with the figures of all systems, raftcoord first."""
         cases: dict[str, list[Figure]] = {}
         for figure in self.figures:
             if figure.scenario == scenario:
@@ -136,7 +142,7 @@ class Results(Struct, kw_only=True):
 
     @property
     def errors(self) -> dict[str, int]:
-        """Where and what → how often, over everything."""
+        """Return the count of each error of the run."""
         found = {f"{where}: {why}": 1 for where, why in self.failed.items()}
         for figure in self.figures:
             for reason, times in figure.errors.items():
@@ -145,19 +151,19 @@ class Results(Struct, kw_only=True):
 
 
 def ratio(ours: Figure, theirs: Figure) -> Ratio | None:
-    """How many times better ours is, pair by pair: above 1 is better, whatever the unit."""
+    """Return the ratio of pairs. Above 1, `ours` is better, whatever the unit."""
     pair = (ours, theirs) if ours.more_is_better else (theirs, ours)
     return ratio_of_pairs(pair[0].values, pair[1].values)
 
 
 def write(results: Results, file: Path) -> None:
-    """As JSON. Raises OSError."""
+    """Write the results as JSON."""
     text = msgspec.json.format(msgspec.json.encode(results), indent=1)
     file.write_bytes(text + b"\n")
 
 
 def read(file: Path) -> Results:
-    """What `write` wrote. Raises OSError, and ValueError where it is something else."""
+    """Read results. Raise ValueError if the file has another format."""
     try:
         found = msgspec.json.decode(file.read_bytes(), type=Results)
     except msgspec.DecodeError as error:

@@ -1,4 +1,4 @@
-"""The figures for a terminal."""
+"""Terminal output of the results."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from bench.report.grids import Grid, grid, machine, remarks, stages
 from bench.report.results import Results
 
 _WIDE = 132
-"""Columns where nobody says how many there are."""
+"""Line width if the output is not a terminal."""
 
 
 def console() -> Console:
-    """Of standard output; what is not a terminal gets whole lines."""
+    """Return the console for standard output."""
     found = Console(highlight=False)
     return found if found.is_terminal else Console(highlight=False, width=_WIDE)
 
 
 def show(results: Results, to: Console) -> None:
-    """The whole report."""
+    """Print the whole report."""
     _words(machine(results), to)
     if results.spent:
         longest = sorted(results.spent.items(), key=lambda item: -item[1])
@@ -40,7 +40,7 @@ def show(results: Results, to: Console) -> None:
 
 
 def show_changes(changes: Iterable[Change], to: Console) -> None:
-    """What is better or worse than before, and how much was not."""
+    """Print the significant changes, and the number of the others."""
     found = list(changes)
     beyond = [change for change in found if change.beyond]
     rows = [
@@ -57,7 +57,7 @@ def show_comparison(results: Results, compared: Grid, to: Console) -> None:
     _words(machine(results), to)
     table("the checkout beside another revision", compared, 2, to)
     to.print()
-    # The range stands in the table, so the remark about marks of noisy figures does not apply.
+    # The table shows ranges instead of noise marks.
     _words((remark for remark in remarks(results) if remark[0] != "noisy"), to)
 
 
@@ -67,7 +67,7 @@ def _words(lines: Iterable[tuple[str, str]], to: Console) -> None:
 
 
 def table(title: str, shown: Grid, words: int, to: Console) -> None:
-    """A grid under its title. words: how many of its columns are no numbers."""
+    """Print a table. Its first `words` columns are left-aligned text."""
     made = Table(title=Text(title), title_justify="left", title_style="bold", box=None)
     for column, head in enumerate(shown.heads):
         made.add_column(Text(head), justify="left" if column < words else "right", no_wrap=True)

@@ -1,4 +1,4 @@
-"""What can be measured, in the order of a run and of its table."""
+"""All scenarios, in the order in which they are run and reported."""
 
 from bench.scenarios.failover import Failover
 from bench.scenarios.loads import Clients, Contended, Locks, Reads, Transactions
@@ -19,6 +19,5 @@ ALL: dict[str, Scenario] = {
         Held(), Memory(), Restart(), Download(), Backup(),
     )
 }  # fmt: skip
-"""Name → scenario."""
 
 __all__ = ["ALL", "Case", "Plan", "Scenario"]

@@ -1,11 +1,9 @@
-"""How long nobody can write after the leader is killed, or falls silent.
+"""Time without writes after the leader is killed or stops responding.
 
-Killed is SIGKILL: its connections break, which the others notice. Silent is SIGSTOP: as where a
-cable is pulled, its connections stay open, and nothing comes. From that moment a new write (a lock
-nobody has) begins every STEP seconds at each of the surviving nodes, without waiting for the
-earlier ones: a system that lets a request hang over the election is not measured by the patience
-of that one request. The time runs until the first of these writes is accepted. Then the node lives
-again, and the next failure waits until all three follow one leader.
+SIGKILL closes the leader's connections, which the followers notice. SIGSTOP leaves them open, like
+a pulled cable. From then on, each surviving node gets a new acquire every STEP seconds, so that one
+request hanging through the election does not determine the result. The measurement ends with the
+first accepted write. The node is then restored, and the cluster settles before the next failure.
 """
 
 from __future__ import annotations
@@ -27,12 +25,12 @@ from bench.systems.nodes import HOST, Node, System
 
 STEP = 0.01
 LIMIT = 20.0
-"""Seconds after which a failure counts as never survived."""
+"""Seconds after which the failover counts as failed."""
 _TTL = 60
 
 
 def introduce(dialect: Dialect, answer: Answer | None) -> None:
-    """Tell it what another connection was answered to the same introduction."""
+    """Complete the dialect's setup with the response that another connection received."""
     talk = dialect.introduction()
     if next(talk, None) is not None and answer is not None:
         with suppress(StopIteration):
@@ -51,7 +49,7 @@ class _Probe:
         self.idle = True
 
     async def write(self, name: str) -> None:
-        """Send one; `_on_answer` takes it from there. Raises OSError."""
+        """Send one write. Raises OSError if it cannot connect."""
         self.idle = False
         if self._connection is None:
             loop = asyncio.get_running_loop()
@@ -72,7 +70,7 @@ class _Probe:
             self._talk.send((status, body))
         except Refused:
             self._writes.refused[f"status {status}"] += 1
-        else:  # it would release the lock now, so it has it
+        else:  # the conversation continues with the release, so the lock was granted
             self._writes.accept()
 
     def _on_lost(self, reason: str) -> None:
@@ -82,7 +80,7 @@ class _Probe:
 
 
 class _Writes:
-    """The writes that begin after one failure. refused: reason → how many."""
+    """The writes after one failure. `refused` counts the failed ones by reason."""
 
     def __init__(self, system: str, name: str, introduction: Answer | None) -> None:
         self.system = system
@@ -98,7 +96,7 @@ class _Writes:
             self._accepted.set_result(perf_counter())
 
     async def until_accepted(self, ports: Sequence[int]) -> float:
-        """Begin writes until one is accepted; when that was. Raises TimeoutError."""
+        """Send writes until one is accepted, and return that time. Raises TimeoutError."""
         writer = asyncio.create_task(self._write(ports))
         try:
             return await asyncio.wait_for(asyncio.shield(self._accepted), LIMIT)
@@ -155,9 +153,10 @@ async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: 
 
 
 def fail_leader(silent: bool, system: System, number: int) -> Sample:
-    """Let the leader fail once; seconds to the next accepted write. It lives again afterwards.
+    """Fail the leader, return the seconds to the next accepted write, and restore the node.
 
-    Raises BenchError when the cluster does not come together again.
+    Raises:
+        BenchError: the cluster does not settle afterwards.
     """
     leader, others = system.roles()
     try:

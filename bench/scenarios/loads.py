@@ -1,4 +1,4 @@
-"""Callers that do one deed again and again: deeds a second, and how long each took."""
+"""Throughput and latency of callers that repeat one operation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MEMBERS = 16
 
 @dataclass(frozen=True)
 class Deed:
-    """What callers do, through which node, and how. systems: None for all that can."""
+    """An operation, with the number of callers, their node and their kind of client."""
 
     name: str
     callers: int
@@ -34,7 +34,7 @@ class Deed:
     threads: bool = False
 
     def measure(self, plan: Plan, system: System, number: int) -> Sample:
-        """Let the generator do it. An error in it, or another leader, is in the sample."""
+        """Run the generator once. The sample records errors and leader changes."""
         leader, others = system.roles()
         node = leader if self.where == "leader" or not others else others[0]
         if self.name == "lookup":
@@ -54,7 +54,7 @@ class Deed:
         )
         before, begun = system.cpu_seconds(), monotonic()
         outcome = generate(job, system.source)
-        # While the generator starts the nodes are idle, which is no work for its callers.
+        # Subtract the nodes' idle cost, which also accrues while the generator starts.
         spent = system.cpu_seconds() - before - system.idle * (monotonic() - begun)
         errors = dict(outcome.errors)
         if system.roles()[0] is not leader:
@@ -72,7 +72,7 @@ class Deed:
 
 
 def _fill_ring(port: int) -> None:
-    """The ring in which keys are looked up; putting a member again changes nothing."""
+    """Create the ring for lookups. This is idempotent."""
     for number in range(MEMBERS):
         path = f"/v1/rings/{RING}/members/cache-{number}"
         if ask("PUT", port, path, json.dumps({}).encode()) is None:
@@ -80,7 +80,7 @@ def _fill_ring(port: int) -> None:
 
 
 def case(label: str, deed: Deed, plan: Plan, systems: Sequence[str]) -> Case:
-    """A row in which these systems do the same deed."""
+    """Return a case in which these systems run the same operation."""
     return Case(label, {system: partial(deed.measure, plan) for system in systems})
 
 
@@ -98,7 +98,7 @@ class Locks(Scenario):
 
 
 class Clients(Scenario):
-    """Our client goes to the leader by itself, so there is no case through a follower."""
+    """Python clients. There is no follower case, because the client finds the leader itself."""
 
     name = "clients"
     title = "lock+unlock through Python clients, each task or thread with its own lock"

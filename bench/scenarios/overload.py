@@ -1,9 +1,8 @@
-"""What a cluster does with more than it can do.
+"""Behaviour under overload.
 
-First callers ask as fast as they are answered: so many locks a second are what it sustains. Then
-callers come whether others were answered or not (`arrivals`): a tenth of that, for what a lock
-takes where there is room, and three times that. Sessions are kept alive meanwhile, and count as
-errors where one ends. The leader has to be the same all the time.
+A closed-loop load first measures the capacity. An open-loop load (`arrivals`) then runs at a tenth
+of the capacity as a baseline, and at three times the capacity. Sessions are renewed meanwhile. An
+expired session or a leader change is an error.
 """
 
 from __future__ import annotations
@@ -29,25 +28,25 @@ CONNECTIONS = 2_000
 """With too few, requests queue in the load generator, where the node cannot reject them."""
 SESSIONS, TTL = 100, 3.0
 COME = 1.0
-"""Seconds that a load goes on before it is measured."""
+"""Seconds of load before the measurement."""
 LOADS = {"a tenth of what it sustains": 0.1, "three times what it sustains": 3.0}
 
 
 @dataclass(frozen=True)
 class Measured:
-    """rate: that came a second, for so many seconds."""
+    """Results of `rate` arrivals per second for `seconds`."""
 
     rate: float
     seconds: float
     seen: Seen
 
     def within(self, share: float) -> float:
-        """Milliseconds within which such a share of those who were served had their lock."""
+        """Return a latency percentile of the granted requests, in milliseconds."""
         return percentile(sorted(self.seen.served), share) * 1000 if self.seen.served else 0.0
 
     @property
     def refused(self) -> float:
-        """The share of those who were refused."""
+        """Return the share of rejected requests."""
         answered = len(self.seen.served) + len(self.seen.refused)
         return len(self.seen.refused) / answered if answered else 0.0
 
@@ -55,7 +54,7 @@ class Measured:
 async def measure(
     node: Node, rates: Sequence[float], seconds: float, errors: Counter[str]
 ) -> list[Measured]:
-    """Let callers come to a node at these rates, one after the other. Raises OSError."""
+    """Measure a node at each of these arrival rates."""
     tally = Tally()
     keeper = StreamKeeper(node.port, SESSIONS, tally, TTL)
     arrivals = Arrivals(HOST, [node.port], CONNECTIONS)
@@ -78,7 +77,7 @@ async def measure(
 
 
 def sustained(node: Node, seconds: float) -> float:
-    """Locks a second that callers get who wait for their answers. Raises BenchError."""
+    """Return the lock cycles per second under closed-loop load."""
     job = Job("raftcoord", "lock", HOST, node.port, CALLERS, seconds, 0.0, "sustained")
     outcome = generate(job)
     if outcome.errors:
@@ -87,7 +86,7 @@ def sustained(node: Node, seconds: float) -> float:
 
 
 def served(plan: Plan, factor: float, system: System, number: int) -> Sample:
-    """Locks a second that were given to those who came. Raises BenchError."""
+    """Measure the grants per second at `factor` times the capacity."""
     leader, _ = system.roles()
     rate = factor * sustained(leader, plan.seconds)
     errors: Counter[str] = Counter()

@@ -1,8 +1,7 @@
-"""What it costs to hand a lock on, by the number of those who wait for it.
+"""Cost of passing a lock to the next waiter, by queue length.
 
-So many callers wait for one lock through three nodes, over `/v1/stream`, and release it as soon as
-they have it. Neither the time from one holder to the next nor the nodes' work for it may grow with
-the queue.
+Callers wait for one lock through three nodes over `/v1/stream`, and release it at once. Neither the
+time between holders nor the processor time should grow with the queue.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from bench.systems.processes import BenchError
 
 WAITING = (10, 1_000, 9_000)
 FEWEST = 500
-"""Grants of one figure: a short queue is made anew as often as that takes."""
+"""Minimum number of grants per figure. A short queue is refilled until it is reached."""
 ON_ONE = 1_000
-"""Requests that wait on one connection; 1,024 may."""
+"""Waiting requests per connection. The limit is 1,024."""
 TOGETHER = 100
-"""Requests that are sent before those stand in the queue."""
+"""Requests to send before waiting for them to appear in the queue."""
 PAUSE = 0.05
-"""Seconds until who was refused because there is too much to do asks again."""
+"""Seconds before retrying a request that was rejected as overloaded."""
 LONG = 600
 
 
 class Queue:
-    """Callers that wait for one lock, each until it had it once."""
+    """Callers that each acquire the same lock once."""
 
     def __init__(self, clients: Sequence[StreamClient], waiting: int) -> None:
         self._clients = clients
@@ -40,7 +39,7 @@ class Queue:
         self._served = 0
 
     async def fill(self) -> None:
-        """Line all of them up behind a first holder."""
+        """Queue all callers behind a first holder."""
         first = self._clients[0]
         self._first = await first.ask(
             "POST", "/v1/locks/queue/acquire", {"owner": "first", "ttl": LONG}
@@ -52,7 +51,7 @@ class Queue:
         await self._stand(self._waiting)
 
     async def _stand(self, waiting: int) -> None:
-        """Wait until so many stand in the queue. Raises BenchError where one is refused."""
+        """Wait until the queue has this length. Raise BenchError if a request fails."""
         found = 0
         while found < waiting:
             reply = await self._clients[0].ask("GET", "/v1/locks/queue")
@@ -61,7 +60,7 @@ class Queue:
                 await self._done
 
     async def serve(self) -> None:
-        """Let them have it, until the last one had. Raises BenchError where one is refused."""
+        """Release the lock and wait until all callers have had it."""
         self._release(self._clients[0], "first", self._first)
         await self._done
 
@@ -113,7 +112,7 @@ async def _serve(system: System, waiting: int) -> Sample:
 
 
 def hand_on(waiting: int, system: System, number: int) -> Sample:
-    """Milliseconds from one holder to the next, as a mean."""
+    """Measure the mean milliseconds from one holder to the next."""
     return asyncio.run(_serve(system, waiting))
 
 

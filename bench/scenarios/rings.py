@@ -1,7 +1,4 @@
-"""What it costs to find a key's member: asked of a node, and in the client's own table.
-
-Beside uhashring, the hash ring that Python programs use most, where that is installed.
-"""
+"""Ring lookups on a node and in the client's local table, beside uhashring if it is installed."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ TIMES = 50
 
 
 def in_process(make: Callable[[], Callable[[list[str]], Any]]) -> Sample:
-    """Lookups a second of one core; the best of many rounds."""
+    """Measure lookups per second on one core, as the best of many rounds."""
     owners = make()
     took = []
     for _ in range(TIMES):
@@ -34,13 +31,13 @@ def in_process(make: Callable[[], Callable[[list[str]], Any]]) -> Sample:
 
 
 def ours(algorithm: str, batch: bool) -> Callable[[list[str]], Any]:
-    """What looks many keys up in our table, together or one by one."""
+    """Return a function that looks keys up in raftcoord's table, in a batch or one by one."""
     table = Table(HashRing(dict.fromkeys(MEMBERS, 1.0), algorithm=algorithm))
     return table.owners if batch else partial(_each, table.owner)
 
 
 def uhashring() -> Callable[[list[str]], Any]:
-    """The same in uhashring."""
+    """Return a function that looks keys up in uhashring."""
     return partial(_each, importlib.import_module("uhashring").HashRing(nodes=MEMBERS).get_node)
 
 

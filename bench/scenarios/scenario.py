@@ -1,4 +1,4 @@
-"""What a scenario is: cases, and for each system the way to measure it once."""
+"""Base types of scenarios."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ from bench.report.results import Sample
 from bench.systems.nodes import System
 
 Measure = Callable[[System, int], Sample]
-"""(system, number of the repetition) → one sample. Raises BenchError."""
+"""Function that takes one sample, given the system and the repetition number."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """How long and how much.
+    """Durations and sizes of a run.
 
-    seconds: of the window of each load. repeat: rounds at most. minutes: after which nothing else
-    is begun. kills: of each leader. locks: that are held when a node starts again.
+    Attributes:
+        seconds: length of each measurement window.
+        repeat: largest number of rounds.
+        minutes: time after which no measurement starts.
+        kills: leader failures per system.
+        locks: held locks in the restart and backup scenarios.
     """
 
     seconds: float = 1.0
@@ -31,16 +35,18 @@ class Plan:
 
     @property
     def warmup(self) -> float:
-        """Seconds before a window."""
+        """Return the seconds of warm-up before a window."""
         return min(0.5, self.seconds / 4)
 
 
 @dataclass(frozen=True)
 class Case:
-    """One row of the table: a label, and who can be measured in it.
+    """One case of a scenario.
 
-    measures: system → how. libraries: the same for what needs no nodes. times: how often, in a
-    scenario that does not take part in the rounds.
+    Attributes:
+        measures: the measuring function for each system.
+        libraries: the measuring function for each library that needs no nodes.
+        times: repetitions, if the scenario runs outside the rounds.
     """
 
     label: str
@@ -50,11 +56,14 @@ class Case:
 
 
 class Scenario(ABC):
-    """One thing that is measured.
+    """A group of related measurements.
 
-    name: for `--only`. title: what is measured, and how. unit: of its values.
-    repeats: whether it takes part in each round; others come once, behind the rounds.
-    fills: whether it leaves many locks held. Such scenarios come last and have time reserved.
+    Attributes:
+        name: the name for `--only`.
+        title: a one-line description.
+        unit: the unit of its values.
+        repeats: whether it runs in each round. Other scenarios run once, after the rounds.
+        fills: whether it leaves many locks held. Such scenarios run last and have time reserved.
     """
 
     name: str
@@ -66,4 +75,4 @@ class Scenario(ABC):
 
     @abstractmethod
     def cases(self, plan: Plan) -> Iterator[Case]:
-        """In the order of the table."""
+        """Yield the cases in table order."""

@@ -1,8 +1,7 @@
-"""What it costs to keep sessions alive, while nothing else is asked.
+"""Processor time for keeping sessions alive on an otherwise idle cluster.
 
-Opens many sessions on three nodes, each through one of them, and renews each three times within
-its TTL, as clients do. Measured is the processor time of the nodes meanwhile; that no session ends
-is a condition for the figure to count. In etcd a session is a lease.
+The sessions are spread over three nodes and renewed three times per TTL, as clients do. An expired
+session invalidates the figure. In etcd, a session is a lease.
 """
 
 from __future__ import annotations
@@ -28,18 +27,18 @@ TTL = 12
 RENEWALS = 3
 """How often within its TTL a client renews a session."""
 CONNECTIONS = 200
-"""To each node: an answer takes as long as keepalives are gathered, and a connection waits."""
+"""Connections per node. Many are needed, because each waits while keepalives are batched."""
 WINDOW = 8.0
 """Seconds of the measurement: each session is renewed twice in it."""
 AT_ONCE = 16
 """Sessions that are opened together on one stream."""
 REFUSED = 503
-"""The status of who comes where there are too many, which is so only at the beginning."""
+"""Status for overload, which is expected only while the sessions are being opened."""
 
 
 @dataclass
 class Tally:
-    """renewed: answered keepalives. latest: seconds that one came behind its time, at most."""
+    """Number of successful keepalives, their largest delay in seconds, and errors."""
 
     renewed: int = 0
     latest: float = 0.0
@@ -48,7 +47,7 @@ class Tally:
 
 
 class Words(Protocol):
-    """How a session is opened, and kept alive by the id that the answer had."""
+    """A system's requests for opening and renewing a session."""
 
     def open(self) -> bytes: ...
     def keep(self, opened: Any) -> bytes: ...
@@ -71,7 +70,7 @@ class EtcdWords:
 
 
 class Keeper:
-    """One connection with some sessions: renews each in its time, and opens new ones between."""
+    """One HTTP connection that opens sessions and renews them on schedule."""
 
     def __init__(self, words: Words, port: int, count: int, tally: Tally) -> None:
         self._loop = asyncio.get_running_loop()
@@ -121,7 +120,7 @@ class Keeper:
         self._go_on()
 
     def _opened(self, body: bytes) -> None:
-        # The first time sooner, each at another moment: clients do not come all at once.
+        # Randomize the first renewal, because real clients are not synchronized.
         soon = self._loop.time() + self._tally.random.random() * TTL / RENEWALS
         self._due = deque(sorted([*self._due, (soon, self._words.keep(json.loads(body)))]))
         self._missing -= 1
@@ -140,7 +139,7 @@ class Keeper:
 
 
 class StreamKeeper:
-    """One stream with some sessions, each renewed in its time, as our client does."""
+    """One stream that renews sessions on schedule, like the Python client."""
 
     def __init__(self, port: int, count: int, tally: Tally, ttl: float = TTL) -> None:
         self._port = port
@@ -192,7 +191,7 @@ class StreamKeeper:
 
 
 Make = Callable[[int, int, Tally], Keeper | StreamKeeper]
-"""(port, sessions, tally) → who keeps them."""
+"""Factory of a keeper, given the port, the number of sessions and the tally."""
 
 
 async def _keep(system: System, ports: Sequence[int], sessions: int, make: Make) -> Sample:
@@ -218,7 +217,7 @@ async def _keep(system: System, ports: Sequence[int], sessions: int, make: Make)
 
 
 def keep_alive(sessions: int, make: Make, system: System, number: int) -> Sample:
-    """Percent of one core that all nodes together take."""
+    """Measure the processor use of all nodes, in percent of one core."""
     leader, others = system.roles()
     ports = [node.port for node in (leader, *others)]
     try:

@@ -1,4 +1,4 @@
-"""Where the processor time of a request goes, by part of a node, from nodes that count it."""
+"""Processor time of a request by part of the node, from profiled nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STAGES = "processor time of a lock+unlock by part of the node, 64 clients of the
 CALLERS = 64
 PATIENCE = 20.0
 _LEAST = 4.0
-"""Seconds: samples are a millisecond apart."""
+"""Shortest measurement in seconds, since there is only one sample per millisecond."""
 
 
 class Sampled(Raftcoord):
@@ -30,11 +30,11 @@ class Sampled(Raftcoord):
         return [sys.executable, "-m", "bench.sampled", str(self.counts(name)), *rest]
 
     def counts(self, name: str) -> Path:
-        """The file of a node's sums."""
+        """Return the path of a node's profile."""
         return self.folder / f"{name}.json"
 
     def seconds(self, node: Node) -> dict[str, float]:
-        """Part → processor seconds so far."""
+        """Return a node's processor seconds so far, by part."""
         file = self.counts(node.child.name)
         file.unlink(missing_ok=True)
         node.child.signal(signal.SIGUSR2)
@@ -44,16 +44,13 @@ class Sampled(Raftcoord):
 
 
 def stages(plan: Plan, folder: Path) -> dict[str, dict[str, float]]:
-    """Node → part → microseconds for each lock+unlock of 64 callers on the leader.
-
-    Raises BenchError.
-    """
+    """Return the microseconds per lock+unlock by node and part, with 64 clients of the leader."""
     system = Sampled(folder)
     with running([system]):
         leader, others = system.roles()
         seconds = max(plan.seconds, _LEAST)
         job = Job("raftcoord", "lock", HOST, leader.port, CALLERS, 0.5, 0.2, "stages")
-        generate(job)  # what is done for the first time is not what a request costs
+        generate(job)  # warm-up
         nodes = {"the leader": leader, "a follower": others[0]}
         before = {label: system.seconds(node) for label, node in nodes.items()}
         outcome = generate(replace(job, seconds=seconds, prefix="stages-again"))

@@ -1,7 +1,4 @@
-"""The same nodes, run otherwise: whether that makes a request cheaper.
-
-Each variant is a cluster of its own, beside the others only while it is measured.
-"""
+"""Cost of a request with other interpreter options. Each variant starts its own cluster."""
 
 from __future__ import annotations
 
@@ -25,12 +22,12 @@ VARIANTS: dict[str, tuple[tuple[str, ...], str]] = {
     "without assertions (python -O)": (("-O",), ""),
     "without garbage collection": ((), "import gc; gc.enable = gc.disable; gc.disable()"),
 }
-"""Name → options of the interpreter, and what is done before the node starts."""
+"""For each variant: interpreter options, and code that runs before the node starts."""
 START = "from raftcoord.cli import main; main(prog_name='raftcoord')"
 
 
 class Variant(Raftcoord):
-    """Nodes that are started in one of these ways."""
+    """Nodes that run with one variant's options."""
 
     def __init__(self, folder: Path, variant: str, source: Path) -> None:
         super().__init__(folder, source=source)
@@ -43,7 +40,7 @@ class Variant(Raftcoord):
 
 
 def measure(plan: Plan, variant: str, system: System, number: int) -> Sample:
-    """Microseconds of all nodes' processors for one lock+unlock of 64 callers."""
+    """Measure the processor time of all nodes per lock+unlock of 64 clients, in microseconds."""
     with TemporaryDirectory(dir=system.folder) as folder:
         other = Variant(Path(folder) / "variant", variant, system.source)
         with running([other]):

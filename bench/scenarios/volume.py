@@ -1,8 +1,7 @@
-"""What many held locks cost: work, memory, a node that starts again, a backup under load.
+"""Cost of many held locks: processor time, memory, restarts and backups.
 
-The locks are taken many at a time, as many as the system allows in one request, by as many sessions
-as are asked for, and stay: these scenarios come last. In etcd a lock is a key with a lease, as its
-lock service makes them.
+Sessions acquire the locks in batches of the largest size that each system allows. The locks stay
+held, so these scenarios run last. In etcd, a lock is a key with a lease, as in its lock service.
 """
 
 from __future__ import annotations
@@ -31,16 +30,16 @@ from bench.systems.processes import ROOT, BenchError, Child, wait_for
 
 OVERLOADED = 503
 PAUSE, TRIES = 0.05, 200
-"""Seconds until who was refused because there is too much to do asks again."""
+"""Seconds between retries after an overload response, and the number of retries."""
 LINES = 32
 """Connections over which the locks are taken."""
 TTL = 86_400
 WINDOWS = 5
-"""Measurements of which the middle one counts, where a scenario is not repeated."""
+"""Windows for the median of a scenario that is not repeated."""
 STARTED = 120.0
-"""Seconds that a node may take to come back."""
+"""Timeout for a restart, in seconds."""
 TOGETHER = {"raftcoord": 64, "etcd": 128}
-"""System → locks that one request takes: what it allows by default."""
+"""Locks per request: each system's default limit."""
 
 
 def _name(number: int) -> str:
@@ -48,14 +47,14 @@ def _name(number: int) -> str:
 
 
 def _open(system: str) -> bytes:
-    """Open a session, or what is one there."""
+    """Return the request that opens a session or lease."""
     if system == "raftcoord":
         return post(HOST, "/v1/sessions", json.dumps({"ttl": TTL}).encode())
     return post(HOST, "/v3/lease/grant", json.dumps({"TTL": str(TTL)}).encode())
 
 
 def _take(system: str, names: list[str], opened: bytes) -> bytes:
-    """Take locks for the session that `opened` tells of."""
+    """Return the request that acquires locks for the session in the response `opened`."""
     session = json.loads(opened)
     if system == "raftcoord":
         body: Any = {"names": names, "owner": "filler", "session": session["id"]}
@@ -95,7 +94,7 @@ async def _fill(system: System, port: int, count: int, sessions: int) -> None:
 
 
 def fill(system: System, count: int, sessions: int) -> None:
-    """Let sessions take locks until so many are held. Raises BenchError."""
+    """Acquire locks until `count` are held."""
     if system.held < count:
         leader, _ = system.roles()
         before = [node.child.resident() for node in system.nodes]
@@ -112,7 +111,7 @@ def fill(system: System, count: int, sessions: int) -> None:
 
 
 def _knows(system: str, port: int, name: str) -> bool:
-    """Whether a node says, linearizably, that this lock is held."""
+    """Return whether a linearizable read on this node shows the lock as held."""
     if system == "raftcoord":
         found = ask("GET", port, f"/v1/locks/{name}")
         return bool(found and found["holders"])
@@ -135,7 +134,7 @@ class Held(Scenario):
 
 
 def worked(plan: Plan, locks: int, system: System, number: int) -> Sample:
-    """Processor time of a cycle as the value; the median of some windows."""
+    """Measure the processor time of a cycle, as the median of several windows."""
     fill(system, locks, plan.sessions)
     samples = [
         Deed("lock", 16).measure(plan, system, WINDOWS * number + at) for at in range(WINDOWS)
@@ -159,13 +158,13 @@ class Memory(Scenario):
 
 
 def weighed(plan: Plan, system: System, number: int) -> Sample:
-    """By how much the node grew that grew most."""
+    """Measure the bytes per lock on the node that grew most."""
     fill(system, plan.locks, plan.sessions)
     return Sample(system.lock_size)
 
 
 def restart(plan: Plan, system: System, number: int) -> Sample:
-    """Seconds from the start of a follower that was killed to its first linearizable answer."""
+    """Measure the seconds from a killed follower's restart to its first linearizable response."""
     fill(system, plan.locks, plan.sessions)
     _, others = system.roles()
     node = others[0]
@@ -219,7 +218,7 @@ def downloaded(plan: Plan, system: System, number: int) -> Sample:
 
 
 def backed_up(plan: Plan, system: System, number: int) -> Sample:
-    """The longest cycle of callers while the leader gives one backup after the other."""
+    """Measure the longest lock cycle while backups are downloaded from the leader."""
     fill(system, plan.locks, plan.sessions)
     leader, _ = system.roles()
     log = leader.child.log.with_name(f"backups-{os.getpid()}-{number}.log")
@@ -237,13 +236,13 @@ def backed_up(plan: Plan, system: System, number: int) -> Sample:
 
 
 def alone(plan: Plan, system: System, number: int) -> Sample:
-    """The same without a backup."""
+    """Measure the longest lock cycle without backups."""
     fill(system, plan.locks, plan.sessions)
     return by_longest(Deed("lock", 16).measure(plan, system, number))
 
 
 def by_longest(sample: Sample) -> Sample:
-    """The longest deed as the value."""
+    """Return the sample with its longest latency as the value."""
     return structs.replace(sample, value=sample.longest or 0.0)
 
 

@@ -1,8 +1,7 @@
-"""How long it takes until many watchers know of a change.
+"""Time for a change to reach many watchers.
 
-All of them watch through one node, each on a connection of its own, as browsers and simple clients
-do. A lock is taken and released again and again; the time runs from the request to the moment in
-which the last of the watchers has read of it.
+Each watcher has its own connection to the same node, as browsers and simple clients do. The time
+runs from an acquire request until the last watcher has read the event.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from bench.systems.nodes import HOST, System
 PATIENCE = 20.0
 """Seconds for all to connect, and for one change to reach all."""
 CHANGES = 10
-"""That are told within one measurement."""
+"""Changes per measurement."""
 _KEPT = 4096
 _PREFIX = "fan"
 
@@ -39,7 +38,7 @@ def _request(system: str, host: str) -> bytes:
 
 
 class _Watcher(asyncio.Protocol):
-    """Reads what it is told and says when a name was in it."""
+    """Connection that calls back when the expected bytes arrive."""
 
     def __init__(self, request: bytes, heard: Callable[[], None]) -> None:
         self._request = request
@@ -62,7 +61,7 @@ class _Watcher(asyncio.Protocol):
 
 
 class _Audience:
-    """All watchers, and how many have not heard yet."""
+    """All watchers, with the number that still await the current event."""
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -87,7 +86,7 @@ class _Audience:
             watcher.expect(wanted)
 
     async def heard(self) -> None:
-        """Wait until the last has heard. Raises TimeoutError."""
+        """Wait until all watchers have the event. Raises TimeoutError."""
         await asyncio.wait_for(self._all.wait(), PATIENCE)
 
     def close(self) -> None:
@@ -113,7 +112,7 @@ async def _changes(system: str, port: int, watchers: int, asker: Asker) -> list[
         await audience.gather(_request(system, f"{HOST}:{port}"), port)
         await asker.converse(dialect.introduction())
         for number in range(CHANGES):
-            # Nine bytes are twelve in base64, whatever follows them.
+            # Nine bytes encode to the same twelve base64 characters, regardless of any suffix.
             name = f"{_PREFIX}{os.getpid() % 1000:03}{number:03}"
             dialect.rename(name)
             audience.expect((encoded(name) if system == "etcd" else name).encode())
@@ -128,7 +127,7 @@ async def _changes(system: str, port: int, watchers: int, asker: Asker) -> list[
 
 
 def fan_out(watchers: int, system: System, number: int) -> Sample:
-    """Milliseconds until the last one knows, the median of some changes."""
+    """Measure the median milliseconds until the last watcher has a change."""
     leader, _ = system.roles()
     before = system.cpu_seconds()
     try:

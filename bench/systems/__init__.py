@@ -1,4 +1,4 @@
-"""The systems under measurement: their processes, and nothing else that is ever signalled."""
+"""Starting and stopping the measured systems."""
 
 from bench.systems.etcd import Etcd
 from bench.systems.nodes import System
@@ -7,6 +7,6 @@ from bench.systems.redis import Redis
 from bench.systems.zookeeper import Zookeeper
 
 KINDS: dict[str, type[System]] = {kind.name: kind for kind in (Raftcoord, Etcd, Redis, Zookeeper)}
-"""All that can be measured, ours first."""
+"""All supported systems, raftcoord first."""
 
 __all__ = ["KINDS", "System"]

@@ -14,7 +14,7 @@ PROGRAM = "etcd"
 
 
 class Etcd(System):
-    """The `etcd` of the PATH three times, spoken to through its JSON gateway (3.4 or newer)."""
+    """Three `etcd` processes from the PATH, used through the JSON gateway (3.4 or newer)."""
 
     name = "etcd"
     package = "etcd-server"

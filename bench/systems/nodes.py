@@ -24,7 +24,7 @@ _CLOSE = 100
 
 @dataclass(frozen=True)
 class View:
-    """What a node says of itself. me, leader: names in the system's own words."""
+    """A node's status. `me` and `leader` are ids in the system's own format."""
 
     me: str
     leader: str
@@ -33,14 +33,14 @@ class View:
 
 @dataclass
 class Node:
-    """One process and where it answers callers."""
+    """A process and its client port."""
 
     child: Child
     port: int
 
 
 def ask(method: str, port: int, path: str, body: bytes | None = None) -> Any:
-    """A JSON answer with status 200, or None for anything else (also: nobody there)."""
+    """Return the JSON body of a 200 response, or None after any failure."""
     connection = http.client.HTTPConnection(HOST, port, timeout=2.0)
     try:
         headers = {"Content-Type": "application/json"} if body is not None else {}
@@ -55,11 +55,14 @@ def ask(method: str, port: int, path: str, body: bytes | None = None) -> Any:
 
 
 class System(ABC):
-    """Some nodes of one kind, which follow a leader.
+    """A cluster of one kind.
 
-    name: also the key of its words (`bench.load.dialects`, `bench.load.clients`).
-    size: how many nodes. ports: how many each of them listens at; callers use the first.
-    package: what to install where it is missing. library: the Python client, if one is needed.
+    Attributes:
+        name: also its key in `bench.load.dialects` and `bench.load.clients`.
+        size: number of nodes.
+        ports: ports per node. Clients use the first.
+        package: the Debian package that provides it.
+        library: its Python client, if one is needed.
     """
 
     name: str
@@ -74,20 +77,20 @@ class System(ABC):
         """Folder from which the load generator imports `bench` and our Python client."""
         self.nodes: list[Node] = []
         self.idle = 0.0
-        """Share of one core that the nodes use without callers, once that is known."""
+        """Share of one core that the nodes use without load."""
         self.held = 0
-        """Locks that a scenario took and left."""
+        """Number of locks that scenarios have left held."""
         self.lock_size = 0.0
-        """Bytes that each of these took, on the node that grew most."""
+        """Bytes per held lock, on the node that grew most."""
 
     @classmethod
     @abstractmethod
     def installed(cls) -> bool:
-        """Whether this machine has it."""
+        """Return whether the system is installed."""
 
     @classmethod
     def missing(cls) -> str | None:
-        """What to do where it is not on this machine; None where it is."""
+        """Return installation advice, or None if nothing is missing."""
         if not cls.installed():
             return f"{cls.name} is not installed, so it is left out: apt-get install {cls.package}"
         if cls.library and find_spec(cls.library) is None:
@@ -97,18 +100,18 @@ class System(ABC):
 
     @abstractmethod
     def version(self) -> str:
-        """For the report; asked of a running node where possible."""
+        """Return the name and version for the report."""
 
     @abstractmethod
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
-        """Write what the nodes need; `ports` has those of each node one after the other."""
+        """Write the nodes' configurations. `ports` lists the ports of all nodes in order."""
 
     def _after_first_start(self) -> None:  # noqa: B027 (most systems have nothing to do)
-        """Change what a later start of a node must not repeat."""
+        """Remove options that only the first start may use."""
 
     @abstractmethod
     def view(self, node: Node) -> View | None:
-        """What a node says; None while it does not answer or knows no leader."""
+        """Return a node's status, or None if it does not respond or knows no leader."""
 
     def start(self) -> None:
         """Start all nodes and wait until they are settled. Raises BenchError."""
@@ -127,9 +130,10 @@ class System(ABC):
             node.child.stop()
 
     def settle(self) -> Node:
-        """Wait until all nodes live, follow one leader and have caught up; returns the leader.
+        """Wait until all nodes follow one leader and have caught up, and return the leader.
 
-        Raises BenchError, with the last words of a node that ended.
+        Raises:
+            BenchError: a node exited, or the wait timed out.
         """
         found: list[Node] = []
 
@@ -157,18 +161,18 @@ class System(ABC):
         return [node for node, view in pairs if view.me == view.leader]
 
     def roles(self) -> tuple[Node, list[Node]]:
-        """The leader and the others, once settled."""
+        """Wait for the cluster to settle, and return the leader and the followers."""
         leader = self.settle()
         return leader, [node for node in self.nodes if node is not leader]
 
     def cpu_seconds(self) -> float:
-        """Processor time of all nodes so far."""
+        """Return the processor time of all nodes so far."""
         return sum(node.child.cpu_seconds() for node in self.nodes)
 
 
 @contextlib.contextmanager
 def running(systems: Sequence[System]) -> Any:
-    """Start them one after the other; stop all of them whatever happens."""
+    """Start the systems in order, and stop all of them on exit."""
     try:
         for system in systems:
             system.start()

@@ -1,7 +1,7 @@
-"""Processes that the bench starts, and nothing else that it may ever signal.
+"""Child processes of the benchmark. It never signals any other process.
 
-Each runs in a session of its own, so that Ctrl-C reaches only the bench, which then stops them in
-order; on Linux the kernel kills them too when the bench itself is killed.
+Each runs in its own session, so that Ctrl-C reaches only the benchmark, which stops them in order.
+On Linux they also die if the benchmark is killed.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ _LIBC = ctypes.CDLL(None, use_errno=True) if sys.platform == "linux" else None
 
 
 class BenchError(Exception):
-    """The bench cannot go on; the text is one sentence for the user."""
+    """A fatal error. The message is one sentence for the user."""
 
 
 def die_with_parent() -> None:
-    """In a child before exec: be killed when the parent ends (prctl(2), PR_SET_PDEATHSIG)."""
+    """Request SIGKILL for this child when its parent exits (prctl(2), PR_SET_PDEATHSIG)."""
     if _LIBC is not None:
         _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 class Child:
-    """A process that can be started again after it ended.
+    """A restartable process.
 
     Args:
-        name: for people.
+        name: its name in messages.
         command: program and arguments.
-        log: file that takes its output, appended.
+        log: file to which its output is appended.
         folder: its working directory.
     """
 
@@ -59,11 +59,11 @@ class Child:
 
     @property
     def pid(self) -> int | None:
-        """Process id while it lives."""
+        """Return the process id, or None if it is not running."""
         return self._process.pid if self._process is not None and self.alive else None
 
     def start(self) -> None:
-        """Start it. Raises BenchError when it still lives or the program cannot be run."""
+        """Start the process. Raise BenchError if it is running or cannot be started."""
         if self.alive:
             raise BenchError(f"{self.name} already runs")
         try:
@@ -86,12 +86,12 @@ class Child:
         self._command = tuple(command)
 
     def kill(self) -> None:
-        """SIGKILL, without waiting."""
+        """Send SIGKILL without waiting."""
         if self._process is not None:
             self._process.kill()
 
     def signal(self, number: signal.Signals) -> None:
-        """Send it a signal. With SIGSTOP it falls silent, and its connections stay open."""
+        """Send a signal."""
         if self._process is not None:
             self._process.send_signal(number)
 
@@ -104,7 +104,7 @@ class Child:
                 raise BenchError(f"{self.name} does not end though it was killed") from error
 
     def stop(self) -> None:
-        """SIGTERM, then SIGKILL after STOP seconds; nothing where it already ended."""
+        """Send SIGTERM, and SIGKILL after STOP seconds."""
         self.ask_to_stop()
         if self._process is None:
             return
@@ -115,7 +115,7 @@ class Child:
             self.wait()
 
     def ask_to_stop(self) -> None:
-        """SIGTERM, without waiting."""
+        """Send SIGTERM without waiting."""
         if self._process is not None:
             self._process.terminate()
 
@@ -131,7 +131,7 @@ class Child:
             return 0.0
 
     def resident(self) -> float:
-        """Memory that it has now, MiB; 0 where the system does not tell."""
+        """Return the resident memory in MiB; 0 if unknown."""
         try:
             pages = int(Path(f"/proc/{self.pid}/statm").read_text(encoding="ascii").split()[1])
         except OSError:
@@ -139,7 +139,7 @@ class Child:
         return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
 
     def last_words(self, lines: int = 8) -> str:
-        """The end of its output."""
+        """Return the last lines of the log."""
         try:
             text = self.log.read_text(encoding="utf-8", errors="replace")
         except OSError:
@@ -148,13 +148,13 @@ class Child:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that nobody else gets while this process runs, all different."""
+    """Reserve consecutive ports on 127.0.0.1 for the life of this process."""
     first = free_port(count)
     return [*range(first, first + count)]
 
 
 def wait_for(what: str, condition: Callable[[], bool], seconds: float) -> None:
-    """Ask until it holds. Raises BenchError, naming `what`, when it does not in time."""
+    """Poll until the condition holds. Raise BenchError on timeout."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() >= deadline:

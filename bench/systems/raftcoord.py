@@ -12,15 +12,15 @@ from bench.systems.nodes import HOST, Node, System, View, ask
 from bench.systems.processes import ROOT, Child
 
 REFUSING_NOBODY = "[limits]\npatience = 60\n"
-"""For the configuration: so long a request takes never."""
+"""Configuration that disables overload rejection. All releases accept this key."""
 
 
 class Raftcoord(System):
-    """`python -m raftcoord serve` three times; --init at the first start only.
+    """Three `python -m raftcoord serve` processes.
 
     Args:
-        more: what the configuration says besides.
-        source: folder whose `raftcoord` package the nodes run.
+        more: additional TOML configuration.
+        source: folder with the `raftcoord` package to run.
     """
 
     name = "raftcoord"

@@ -1,4 +1,4 @@
-"""One Redis that syncs each write before it answers: what a lock in Redis rests on at best."""
+"""One Redis server that syncs each write before it responds, its most durable setting."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PROGRAM = "redis-server"
 
 
 class Redis(System):
-    """A single `redis-server`: nothing is replicated, and its loss is the loss of all locks."""
+    """A single `redis-server` without replicas."""
 
     name = "redis"
     size = 1

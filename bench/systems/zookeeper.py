@@ -68,7 +68,7 @@ class Zookeeper(System):
         return said.decode("utf-8", "replace")
 
     def view(self, node: Node) -> View | None:
-        """A follower does not say whom it follows, only that it does."""
+        """Return the status. ZooKeeper does not name the leader, so a placeholder is used."""
         mode = _MODE.search(self._status(node))
         if mode is None:
             return None

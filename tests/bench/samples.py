@@ -1,4 +1,4 @@
-"""Made-up results, to try what is done with them."""
+"""Invented results for testing the reports."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from bench.surroundings import SyncFloor
 def figure(
     system: str, *values: float, case: str = "leader, 64", scenario: str = "locks", cpu: float = 500
 ) -> Figure:
-    """Cycles a second, one for each repetition."""
+    """Return a figure with one sample per value."""
     samples = [
         Sample(value, p50=2.0, p99=9.0, longest=20.0, cpu=cpu, generator=0.01) for value in values
     ]
@@ -17,7 +17,7 @@ def figure(
 
 
 def results(*figures: Figure) -> Results:
-    """A run that found these."""
+    """Return results with these figures."""
     return Results(
         command="python3 -m bench",
         started="2026-01-01T00:00:00+00:00",

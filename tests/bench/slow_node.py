@@ -13,7 +13,7 @@ EXTRA = 12
 
 
 def slow_down() -> None:
-    """From now on, in this process."""
+    """Patch the state machine of this process."""
     apply = Machine.apply
 
     def applied(self: Machine, *entry: Any) -> Any:

@@ -1,7 +1,7 @@
-"""A lock server in a few lines, to try the bench against: right by default, wrong on request.
+"""A minimal lock server for testing the benchmark. Tests can make it respond wrongly.
 
-As a program (`python -m tests.bench.stub PORT ALL_PORTS`) it is a node of a make-believe cluster:
-the first node of the list that listens leads, every node takes writes.
+Run as `python -m tests.bench.stub PORT ALL_PORTS`, it is a node of a fake cluster: the first
+listening node of the list is the leader, and every node accepts writes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 Answer = bytes | None
 Misbehave = Callable[[str, int], Answer]
-"""(path, how many requests before) → another answer than the right one; None: the right one."""
+"""Override of the response, given the path and the request number. None keeps the correct one."""
 
 HANG_UP = b""
 SILENCE = b"silence"
@@ -30,7 +30,7 @@ def response(status: int, body: object, *, head: str = "") -> bytes:
 
 
 class LockServer:
-    """Grants locks with growing tokens and counts; a wrong release is a 409."""
+    """Server that grants locks with increasing tokens, and responds 409 to a wrong release."""
 
     def __init__(self, misbehave: Misbehave | None = None) -> None:
         self.requests: Counter[str] = Counter()
@@ -86,13 +86,13 @@ class LockServer:
                 if said != SILENCE:
                     writer.write(said)
         except (asyncio.IncompleteReadError, ConnectionError):
-            pass  # the caller is gone, which is how each connection ends
+            pass  # the client disconnected
         finally:
             writer.close()
 
 
 class Member(LockServer):
-    """A node of the make-believe cluster."""
+    """A node of the fake cluster."""
 
     def __init__(self, port: int, ports: list[int]) -> None:
         super().__init__(self._not_yet)

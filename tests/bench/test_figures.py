@@ -1,4 +1,4 @@
-"""The statistics, held against the standard library and by hand."""
+"""The statistics, compared with the standard library and with known values."""
 
 from __future__ import annotations
 

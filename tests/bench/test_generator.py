@@ -1,4 +1,4 @@
-"""The generator counts what was answered and right, and nothing else."""
+"""The generator counts only successful operations."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_counts_each_cycle_once_and_leaves_nothing_held() -> None:
     assert outcome.errors == {}
     assert server.held == {}
     assert server.requests["acquire"] == server.requests["release"]
-    # What is still in flight at the end of the window is answered after it and not counted.
+    # Operations still in flight at the end of the window complete, but do not count.
     assert server.requests["release"] == outcome.in_all
     assert 0 <= outcome.in_all - outcome.deeds <= 4
     assert outcome.deeds > 4
@@ -80,7 +80,7 @@ def test_a_wrong_answer_is_an_error_and_no_cycle(answer: bytes, only: str, reaso
     outcome, server = load(every_fifth(answer, only))
     assert list(outcome.errors) != []
     assert all(found.startswith(reason) for found in outcome.errors), outcome.errors
-    # It goes on under another name, and right answers still count.
+    # The caller continues under another name, and its later successes count.
     assert outcome.deeds > 0
     assert outcome.deeds <= server.requests["release"]
 
@@ -129,7 +129,7 @@ def test_reads_an_answer_that_comes_in_chunks() -> None:
 
 
 def said(talk: Conversation, *answers: tuple[int, bytes]) -> list[bytes]:
-    """The requests of a conversation that is given these answers, which end it."""
+    """Run a conversation with these responses and return its requests."""
     requests = [next(talk), *(talk.send(answer) for answer in answers[:-1])]
     with pytest.raises(StopIteration):
         talk.send(answers[-1])
@@ -182,7 +182,7 @@ def test_a_wrong_answer_is_refused(
 
 @pytest.fixture
 def server() -> Iterator[LockServer]:
-    """The stub in a thread, for callers that are processes."""
+    """Run the stub in a thread, for generators in other processes."""
     stub = LockServer()
     started = threading.Event()
     loop = asyncio.new_event_loop()

@@ -1,4 +1,4 @@
-"""More load than a cluster can do, on real nodes: with what they do against it, and without."""
+"""Real nodes under overload, with and without early rejection."""
 
 import asyncio
 from collections import Counter
@@ -12,11 +12,11 @@ from bench.systems.raftcoord import REFUSING_NOBODY, Raftcoord
 
 TIMES = 3
 CALM = "[raft]\nelection_timeout = 3\n"
-"""Other work on the machine shall not look like a leader that fell."""
+"""Prevents elections caused by other load on the machine."""
 
 
 def loaded(folder: Path, more: str) -> Measured:
-    """What comes of it; no session may end meanwhile, and the leader not change."""
+    """Overload a cluster, and check that sessions and the leader survive."""
     system = Raftcoord(folder, CALM + more)
     with running([system]):
         leader, _ = system.roles()

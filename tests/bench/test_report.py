@@ -1,4 +1,4 @@
-"""From results to a table, plots, a page, and what changed."""
+"""Tables, plots, pages and comparisons made from results."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_page_is_filled_and_filled_again(tmp_path: Path) -> None:
     assert "- load: one Python process: 33.3 µs for raftcoord, 100 µs for etcd" in text
     assert "![lock+unlock over HTTP](speed/locks.svg)" in text
     assert "| Raft | 200 | 0.00 |" in text
-    assert text.count("| otherwise |") == 1  # where the page asks for it, and not among all
+    assert text.count("| otherwise |") == 1  # in its own section, not also under `all`
     assert (tmp_path / "speed" / "locks.svg").exists()
     assert fill(page, found) == 3
     assert page.read_text(encoding="utf-8") == text

@@ -1,4 +1,4 @@
-"""Whole runs against a make-believe cluster: three processes, kills, the report, the clean-up."""
+"""Complete runs against a fake cluster: processes, kills, the report and the cleanup."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OURS = "raftcoord"
 
 
 class MakeBelieve(Raftcoord):
-    """Answers like raftcoord, as far as the bench asks."""
+    """Fake nodes that implement the routes that the benchmark uses."""
 
     module = "tests.bench.stub"
 
@@ -57,7 +57,7 @@ class MakeBelieve(Raftcoord):
 
 @pytest.fixture(autouse=True)
 def _any_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where temporary files are kept in memory these tests run all the same."""
+    """Allow a temporary folder that is in memory."""
     monkeypatch.setattr(folders, "in_memory", lambda kind: kind == "refused")
 
 
@@ -175,7 +175,7 @@ def test_nothing_outlives_an_interrupted_run(tmp_path: Path, number: signal.Sign
         time.sleep(0.01)
     assert not any(alive(pid) for pid in pids)
     if number == signal.SIGKILL:
-        # What it left is removed by the next run.
+        # The next run removes the leftover data.
         assert list(data.glob("run-*")) != []
         with data_folder(data):
             assert len(list(data.glob("run-*"))) == 1
@@ -237,7 +237,7 @@ def test_it_says_what_can_be_measured(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 class Counting(Scenario):
-    """Counts its rounds."""
+    """Scenario that counts its rounds."""
 
     name, title, unit = "counting", "rounds", "rounds"
     rounds = 0
@@ -294,7 +294,7 @@ SHORT = [
     *("--quick", "--seconds", "1", "--kills", "1", "--locks", "500"),
     *("--sessions", "60", "--watchers", "9"),
 ]
-"""Long enough that something is answered on a busy machine."""
+"""Long enough for some responses on a busy machine."""
 
 
 @pytest.mark.slow

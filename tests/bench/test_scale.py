@@ -1,4 +1,4 @@
-"""The model of several groups obeys what can be reckoned by hand."""
+"""The model of several groups, compared with cases that can be calculated by hand."""
 
 from __future__ import annotations
 

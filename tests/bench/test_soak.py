@@ -1,4 +1,4 @@
-"""A soak measures real nodes, and says what must not be."""
+"""The soak test measures real nodes and reports growth, elections and errors."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_page_is_written_and_stays(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert len(root.findall(f"{name}polyline")) == 2
     assert "n2: first 70.0" in (root.findtext(f"{name}desc") or "")
 
-    assert fill(page, results()) == 1  # another run leaves it
+    assert fill(page, results()) == 1  # a benchmark report keeps the soak section
     assert "30,000 deeds" in page.read_text(encoding="utf-8")
 
     file.write_bytes(json.encode(made([70.0], term=4)))

@@ -1,7 +1,8 @@
-"""A node of the released build; of this one, with every sentence reworded, where `n1.new` stands
-beside the configuration. `n1.odd` beside that makes its state another than the others'.
+"""A node that runs either the released build or the checkout, for upgrade tests.
 
-The first argument is the folder of the released build.
+The first argument is the folder of the released build. Marker files beside the configuration select
+the behaviour: `n1.new` runs the checkout with all error sentences reworded, and `n1.odd` makes the
+node's digest differ from the others'.
 """
 
 import importlib
@@ -14,7 +15,7 @@ CHECKPOINT = 50
 
 
 def reword() -> None:
-    """Let this build say everything differently."""
+    """Replace all error sentences."""
     from raftcoord.commands import refusals
 
     for key in refusals.SENTENCES:
@@ -22,7 +23,7 @@ def reword() -> None:
 
 
 def differ() -> None:
-    """Let this node's state be another one than what the log makes."""
+    """Falsify this node's state digest."""
     from raftcoord.machine import Machine
 
     digest = Machine.digest

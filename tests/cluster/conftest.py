@@ -10,7 +10,7 @@ from tests.cluster.harness import LocalCluster
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """A cluster of fake nodes, not started."""
+    """Yield a cluster of fake nodes that is not started yet."""
     made = LocalCluster(tmp_path)
     yield made
     made.close()

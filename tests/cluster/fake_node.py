@@ -1,8 +1,8 @@
-"""A program that behaves towards its supervisor like a node, without consensus behind it.
+"""A fake node without consensus, for testing the supervisor.
 
-Who holds a lock file in the cluster's folder leads; terms are counted in it. What a test wants to
-go wrong stands in files beside the configuration: `n2.exit` (a code and a line to say at the start)
-and `n2.stubborn` (ignores SIGTERM).
+The holder of a lock file in the cluster's folder is the leader, and the file counts the terms.
+Files beside the configuration inject faults: `n2.exit` (an exit code and a line to print at
+startup) and `n2.stubborn` (ignore SIGTERM).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def main() -> int:
 
 
 class Leadership:
-    """Who leads, by a lock file."""
+    """Leader election by a lock file."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.file = open(folder / "leader", "a+")  # noqa: SIM115

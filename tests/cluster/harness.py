@@ -1,4 +1,4 @@
-"""Runs `python3 -m cluster` as a user does, in a folder and on ports of its own."""
+"""Harness that runs `python3 -m cluster` like a user, with its own folder and ports."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from cluster.places import free_port
 from cluster.up import PROGRAM
 
 PATIENCE = 60.0
-"""Seconds for what must happen, on a machine that does much else."""
+"""Timeout in seconds, generous enough for a busy machine."""
 CALM = "[raft]\nelection_timeout = 2\n"
-"""For tests in which a leader stays: other work on the machine shall not look like its fall."""
+"""Prevents elections caused by other load on the machine."""
 FAKE_PROGRAM = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("fake_node.py"))])
 
 
@@ -34,7 +34,7 @@ def wait_for(condition: Callable[[], Any], what: str, seconds: float = PATIENCE)
 
 
 class Screen:
-    """A running command; what it wrote so far can be read while it runs."""
+    """A running command with access to its output so far."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -58,20 +58,20 @@ class Screen:
 
 
 class LocalCluster:
-    """A data folder, and the commands on it. `fake`: with fake_node instead of the real node."""
+    """A data folder and the commands on it. With `fake`, the nodes are `fake_node`."""
 
     def __init__(self, folder: Path, *, fake: bool = True) -> None:
         self.folder = folder / "cluster"
         self.port = free_port(3)
         self.screens: list[Screen] = []
         self.environment = dict(os.environ)
-        # As a user's shell has it: what a command does not flush is not seen.
+        # Buffer output as in a user's shell, so that a missing flush shows.
         self.environment.pop("PYTHONUNBUFFERED", None)
         if fake:
             self.environment[PROGRAM] = FAKE_PROGRAM
 
     def run(self, *arguments: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
-        """Run a command to its end; `code` None = any."""
+        """Run a command and check its exit status, unless `code` is None."""
         done = subprocess.run(
             [sys.executable, "-m", "cluster", *arguments, "--data", str(self.folder)],
             cwd=ROOT,
@@ -86,14 +86,14 @@ class LocalCluster:
         return done
 
     def refused(self, *arguments: str) -> str:
-        """The one sentence with which a command fails."""
+        """Run a command that must fail, and return its message."""
         error = self.run(*arguments, code=1).stderr
         assert error.startswith("cluster: ")
         assert error.count("\n") == 1, error
         return error
 
     def start(self, *arguments: str) -> Screen:
-        """`up` on a terminal that goes on."""
+        """Start `up` without waiting."""
         return self.start_command("up", *arguments)
 
     def start_command(self, *arguments: str) -> Screen:
@@ -111,7 +111,7 @@ class LocalCluster:
         return self.screens[-1]
 
     def up(self, *arguments: str) -> Screen:
-        """`up`, ready."""
+        """Start `up` and wait until the nodes are ready."""
         screen = self.start("--port", str(self.port), *arguments)
         screen.shows("nodes are ready")
         return screen
@@ -120,7 +120,8 @@ class LocalCluster:
         return json.loads(self.run("status", "--json", code=None).stdout)
 
     def shows_in_status(self, text: str, times: int) -> None:
-        """Wait until all is well, and said so often: who answers late is shown as who does not."""
+        """Wait for a healthy status that contains `text` this many times. Slow nodes look
+        silent."""
 
         def shown() -> bool:
             done = self.run("status", code=None)
@@ -132,12 +133,12 @@ class LocalCluster:
         return next(node for node in self.status()["nodes"] if node["node"] == name)
 
     def starts(self, name: str) -> list[str]:
-        """The flags of each start of a (fake) node."""
+        """Return the flags of each start of a fake node."""
         lines = (self.folder / "started").read_text().splitlines()
         return [line.partition(" ")[2] for line in lines if line.startswith(f"{name} ")]
 
     def processes(self) -> list[int]:
-        """Every process that works in our folder: the supervisor and the nodes."""
+        """Return the process ids of the supervisor and the nodes."""
         found = []
         for entry in Path("/proc").iterdir():
             with contextlib.suppress(OSError):
@@ -147,7 +148,7 @@ class LocalCluster:
         return found
 
     def close(self) -> None:
-        """Leave nothing behind, whatever the test did."""
+        """Stop all processes of the cluster."""
         for screen in self.screens:
             if screen.process.poll() is None:
                 screen.process.send_signal(signal.SIGTERM)
@@ -162,7 +163,7 @@ class LocalCluster:
 
 @contextlib.contextmanager
 def real_cluster(folder: Path) -> Iterator[LocalCluster]:
-    """Three real nodes, ready."""
+    """Yield a ready cluster of three real nodes."""
     made = LocalCluster(folder, fake=False)
     try:
         made.up()

@@ -1,4 +1,4 @@
-"""Callers that write through all nodes, and what must be true of it afterwards."""
+"""A write load through all nodes, and a check that no grant was lost."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from tests.cluster.harness import PATIENCE, LocalCluster, wait_for
 
 
 class Load:
-    """Callers that take locks through these nodes, each under a name of its own, and keep them. One
-    that is turned away goes to the next node."""
+    """Clients that acquire new locks and keep them. After a rejection, they try the next node."""
 
     def __init__(
         self,
@@ -62,7 +61,7 @@ class Load:
                 answer = connection.getresponse()
                 read = json.loads(answer.read())
             except (OSError, http.client.HTTPException, ValueError):
-                connection = None  # it may have been granted; nobody was told
+                connection = None  # the outcome is unknown
                 continue
             if answer.status == 200:
                 self.granted[name] = read["token"]
@@ -82,7 +81,7 @@ class Load:
         wait_for(lambda: len(self.granted) >= target, f"{count} more grants")
 
     def longest_pause(self, since: float) -> float:
-        """Seconds, the longest that any caller had no grant for since then (time.monotonic)."""
+        """Return the longest time in seconds that a client had no grant, after `since`."""
         longest = 0.0
         for times in self._granted_at:
             seen = [at for at in times if at >= since]
@@ -96,8 +95,7 @@ class Load:
 
 
 def answered(port: int, method: str, path: str, body: Any = None) -> Reply:
-    """The first answer but 503, with which nothing was done: an election may take a busy machine
-    longer than a node lets a caller wait."""
+    """Retry a request while it gets 503. On a busy machine an election can outlast a request."""
     until = time.monotonic() + PATIENCE
     while True:
         reply = asyncio.run(request(port, method, path, body, timeout=PATIENCE))
@@ -112,7 +110,7 @@ def ask(port: int, method: str, path: str, body: Any = None) -> Any:
 
 
 def listed(port: int, prefix: str) -> dict[str, int]:
-    """Every held lock of a prefix, with its token, page by page."""
+    """Return the token of every held lock with this prefix."""
     found: dict[str, int] = {}
     after = ""
     while True:
@@ -125,7 +123,7 @@ def listed(port: int, prefix: str) -> dict[str, int]:
 
 
 def judged(cluster: LocalCluster, load: Load) -> None:
-    """Whoever was told of a grant holds it, on every node, under its own token."""
+    """Check that every node has every acknowledged grant, with its token."""
     load.end()
     assert not load.conflicts, load.conflicts[:3]
     assert len(set(load.tokens)) == len(load.tokens)

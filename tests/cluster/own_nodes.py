@@ -89,7 +89,7 @@ class OwnNodes:
         return found
 
     def leader(self) -> str:
-        """Return who leads, once the running nodes agree."""
+        """Return the leader, once the running nodes agree on it."""
         found: set[str | None] = set()
 
         def agreed() -> bool:
@@ -106,7 +106,7 @@ class OwnNodes:
         return CliRunner().invoke(main, [*words, "--nodes", nodes])
 
     def shown(self, *at: str) -> dict[str, Any]:
-        """Return what `raftcoord cluster show` knows, asked of these nodes."""
+        """Return the output of `raftcoord cluster show` for these nodes."""
         found: dict[str, Any] = json.loads(
             self.command("cluster", "show", "--json", at=at or NAMES).stdout
         )

@@ -19,7 +19,7 @@ Made = Callable[[], LocalCluster]
 
 @pytest.fixture
 def another(tmp_path: Path) -> Iterator[Made]:
-    """Makes clusters."""
+    """Yield a factory of clusters."""
     made: list[LocalCluster] = []
 
     def make() -> LocalCluster:

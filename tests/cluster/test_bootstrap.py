@@ -1,4 +1,4 @@
-"""The bootstrap, on a project of its own whose only package is a wheel made here: no network."""
+"""The bootstrap, on a test project with a single locally built wheel and no network."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Project:
 
 @pytest.fixture
 def project(installed: Project) -> Project:
-    """A project whose environment is complete, whatever the tests before this one did."""
+    """Return the project with a complete environment, regardless of earlier tests."""
     installed.pin("tinypin==2.0")
     code, _, err = installed.run()
     assert code == 0, err
@@ -139,7 +139,7 @@ def test_from_then_on_its_share_is_under_a_fifth_of_a_second(project: Project) -
     assert (code, err) == (0, ""), "silent when there is nothing to do"
 
     def seconds(command: list[str]) -> float:
-        """Of work: how long others kept the machine from it does not count."""
+        """Return the command's processor time, which other load hardly changes."""
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         subprocess.run(
             command,
@@ -151,7 +151,7 @@ def test_from_then_on_its_share_is_under_a_fifth_of_a_second(project: Project) -
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
-    # The fastest of several counts: work takes longer while others are at work, too.
+    # Take the fastest run, because other load also inflates processor time.
     whole, bare = [], []
     for _ in range(20):
         whole.append(seconds([PYTHON, "-m", "probe"]))
@@ -190,7 +190,7 @@ def test_the_environment_knows_the_project_from_any_folder(project: Project) -> 
         [project.venv / "bin" / "python", "-m", "raftcoord", "serve", "--dev"],
         [project.venv / "bin" / "raftcoord", "serve", "--dev"],
     )
-    # Also an environment that was made whole before, or in a folder that had another name.
+    # This also holds for an existing environment, and after the folder was renamed.
     site = next(project.venv.glob("lib/python*/site-packages"))
     (site / "raftcoord-project.pth").write_text("/nowhere\n")
     (project.venv / "bin" / "raftcoord").unlink()

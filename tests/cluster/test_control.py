@@ -15,7 +15,7 @@ async def obey(order: dict[str, Any], say: Any) -> None:
 
 
 def test_a_socket_in_a_temporary_folder_leaves_nothing(tmp_path: Path) -> None:
-    """A data folder whose path is too long for a socket gets one elsewhere."""
+    """If the data folder's path is too long for a socket, a temporary folder is used."""
     server = ControlServer(Places(tmp_path / ("long" * LONGEST_PATH)), obey)
     folder = server.path.parent
     assert folder.parent != tmp_path

@@ -1,4 +1,4 @@
-"""A node that had data is never initialised again, whatever was killed or removed, and when."""
+"""A node that had data is never initialized again, after any crash or removal."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_wipe_removes_what_up_made_and_nothing_else(cluster: LocalCluster) -> No
 
 
 class Folder:
-    """A data folder without processes: what would each node be started with?"""
+    """A data folder without processes, for checking the nodes' start flags."""
 
     def __init__(self, folder: Path) -> None:
         self.places = Places(folder / "cluster")
@@ -116,8 +116,9 @@ def test_killed_before_a_node_wrote_its_first_byte_it_is_initialised_the_next_ti
 def test_killed_between_any_two_steps_no_data_is_initialised_over(
     tmp_path: Path, steps: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The start is cut off after each of its steps on the disk in turn, then made again while the
-    nodes have data or not; what a node wrote once is never followed by --init on an empty folder.
+    """Crash the start after each disk operation and repeat it, with and without node data.
+
+    A node that has written data must never get --init on an empty folder.
     """
     folder = Folder(tmp_path)
     cut = Cut(monkeypatch, steps)
@@ -135,7 +136,7 @@ def test_killed_between_any_two_steps_no_data_is_initialised_over(
 
 
 class Cut:
-    """Ends the process, as it were, at the n-th call that changes the disk."""
+    """Simulated crash at the n-th call that changes the disk."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, steps: int) -> None:
         self.monkeypatch = monkeypatch
@@ -211,7 +212,7 @@ def test_an_interrupted_wipe_must_be_finished(tmp_path: Path) -> None:
 
 
 def test_ports_that_somebody_got_are_not_given_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also while none of his nodes listens there."""
+    """Ports stay reserved even while no node listens on them."""
     first, draw = free_port(3), random.randrange
     drawn = iter((first,))
     monkeypatch.setattr(random, "randrange", lambda *among: next(drawn, 0) or draw(*among))
@@ -221,7 +222,7 @@ def test_ports_that_somebody_got_are_not_given_again(monkeypatch: pytest.MonkeyP
 
 
 def test_a_users_settings_are_in_every_nodes_configuration(tmp_path: Path) -> None:
-    """Also in the sections that a node has anyway."""
+    """Settings are also merged into the generated sections."""
     places = Places(tmp_path)
     http = '[http]  # callers\nsimple_protocol = false\nhosts = ["a"]\n'
     places.settings.write_text(f"# mine\n{http}\n[raft]\nheartbeat = 0.1\n")

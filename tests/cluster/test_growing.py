@@ -37,7 +37,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @contextmanager
 def joined(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
-    """More nodes, each beside the three that there are, until all vote."""
+    """Start additional nodes and wait until they are voters."""
     nodes = []
     for number in numbers:
         port = cluster.port + number - 1
@@ -91,7 +91,7 @@ class Workers:
                 self.failures.append(error)
 
     def more(self, count: int = 60) -> None:
-        """Wait until so much more was done."""
+        """Wait for `count` more lock cycles."""
         target = self.done + count
         wait_for(lambda: self.done >= target or self.failures, f"{count} more", 60)
         assert not self.failures, self.failures[0]
@@ -117,7 +117,7 @@ def test_three_become_five_and_three_again(cluster: LocalCluster) -> None:
                     command(cluster, stays, "remove", f"n{number}")
                     workers.more()
                 assert voters(cluster, stays) == {f"n{stays}", "n4", "n5"}
-                # Those who were taken out run on, and know nobody who would listen to them.
+                # The removed nodes keep running, but the cluster ignores them.
                 workers.more(300)
                 assert ask(cluster.port + stays - 1, "GET", "/v1/status")["term"] == term
                 cluster.run("stop", str(out[0]))

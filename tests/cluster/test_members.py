@@ -18,7 +18,7 @@ from tests.cluster.load import Load, ask, judged
 PAUSE = 0.3
 """Seconds that writers may have to wait when leadership is handed over."""
 TIMES = 8
-"""In which that has to be seen: at times others keep this machine busy for longer."""
+"""Attempts to stay within PAUSE, because other load can stall the machine for longer."""
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def address(cluster: LocalCluster, number: int) -> str:
 
 
 def command(cluster: LocalCluster, number: int, *words: str, code: int = 0) -> str:
-    """`raftcoord cluster …`, asked of one node."""
+    """Run `raftcoord cluster …` against one node."""
     done = CliRunner().invoke(main, ["cluster", *words, "--nodes", address(cluster, number)])
     assert done.exit_code == code, done.output
     return done.output
@@ -44,7 +44,7 @@ def shown(cluster: LocalCluster, number: int = 1, code: int = 0) -> dict[str, An
 
 
 def roles(cluster: LocalCluster) -> list[int]:
-    """The leader's number, then the others'."""
+    """Return the node numbers, the leader first."""
     leader = int(shown(cluster)["leader"].removeprefix("n"))
     return [leader, *sorted({1, 2, 3} - {leader})]
 
@@ -55,7 +55,7 @@ def test_leadership_is_handed_over_under_load(cluster: LocalCluster) -> None:
     pauses: list[float] = []
     while sum(pause <= PAUSE for pause in pauses) < 3:
         assert len(pauses) < TIMES, pauses
-        # Asked of a follower, the command finds the leader.
+        # The command finds the leader through a follower.
         (_, follower, _), since = roles(cluster), time.monotonic()
         moved = json.loads(command(cluster, follower, "transfer", f"n{follower}", "--json"))
         assert moved["leader"] == f"n{follower}"
@@ -128,7 +128,7 @@ def test_all_nodes_are_restarted_one_after_the_other_under_load(cluster: LocalCl
 
 
 def view(node: str, leader: str | None, term: int, *problems: str) -> dict[str, Any]:
-    """What /v1/cluster says at a node of n1, n2 and n3."""
+    """Return a node's /v1/cluster response for the members n1, n2 and n3."""
     members = [{"id": name, "http": f"{name}:80", "role": None} for name in ("n1", "n2", "n3")]
     known: dict[str, Any] = {"cluster": "t", "node": node, "leader": leader, "term": term}
     return {**known, "members": members, "problems": list(problems)}
@@ -139,7 +139,7 @@ def view(node: str, leader: str | None, term: int, *problems: str) -> dict[str, 
     [
         # n1 is cut off, and named first.
         ([view("n1", None, 4, "alone"), view("n2", "n3", 5), view("n3", "n3", 5)], "n3", ["alone"]),
-        # n1 led until it was cut off, and does not know yet that it does not.
+        # n1 is cut off and still considers itself the leader.
         ([view("n1", "n1", 4), view("n3", "n3", 5, "n1 is gone")], "n3", ["n1 is gone"]),
         (
             [view("n1", None, 4, "alone")],
@@ -184,7 +184,7 @@ def test_a_node_that_is_alone_does_not_speak_for_the_others(cluster: LocalCluste
 
 
 def test_a_stopped_member_stays_where_it_was(cluster: LocalCluster) -> None:
-    """Also if it led: the next leader knows how far it was."""
+    """The next leader also knows the log position of a stopped leader."""
     leader, asked, last = roles(cluster)
     for number in (last, leader):
         cluster.run("stop", str(number))

@@ -21,7 +21,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnNodes]:
 
 
 def recorded(nodes: OwnNodes) -> bool:
-    """Whether the running nodes' logs have the present addresses of all."""
+    """Return whether the running nodes' logs have all current addresses."""
     wanted = {
         name: (f"{nodes.hosts[name]}:{peer}", f"{nodes.hosts[name]}:{http}")
         for name, (peer, http) in nodes.ports.items()

@@ -1,4 +1,4 @@
-"""The nodes' deaths and what follows, seen at the terminal and by the other commands."""
+"""Node failures and restarts, as the terminal and the commands show them."""
 
 from __future__ import annotations
 

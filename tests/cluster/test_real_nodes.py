@@ -1,4 +1,4 @@
-"""The local cluster with real nodes: what they decided outlives their processes."""
+"""The local cluster with real nodes: its state survives their processes."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_wiped_voter_comes_back_as_a_learner_and_votes_again(cluster: LocalClu
     cluster.start().shows("2 of 3 nodes are ready")
     assert "n2 is a voter again" in cluster.run("rejoin", "2").stdout
     assert ask(cluster, 2, "GET", LOCK)["holders"][0]["owner"] == "me"
-    # It counts: with another one gone, the two of them decide.
+    # Its vote counts: with another node down, the remaining two still commit.
     cluster.run("stop", "3")
     ask(cluster, 2, "POST", "/v1/locks/other/acquire", {"owner": "me", "ttl": 60})
     cluster.run("start", "3")
@@ -113,7 +113,7 @@ def test_the_demo_interrupted_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_the_demo_fails_where_something_is_not_so(tmp_path: Path) -> None:
-    """Nodes that lead and follow but keep nothing."""
+    """The fake nodes elect a leader but store nothing."""
     environment = {**os.environ, "TMPDIR": str(tmp_path), PROGRAM: FAKE_PROGRAM}
     done = subprocess.run(
         [sys.executable, "-m", "cluster", "demo"],

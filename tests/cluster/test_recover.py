@@ -1,4 +1,4 @@
-"""A cluster whose majority is lost goes on with one node, as a new one."""
+"""Recovery of a new cluster from one node after the majority is lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`up --secure`: real nodes that speak TLS with each other and with everybody."""
+"""`up --secure`: real nodes that use TLS for peers and clients."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytest.importorskip("cryptography")
 
 
 class Secure:
-    """A cluster, its nodes' URLs and who signs their certificates."""
+    """A secure cluster with its URLs and its CA."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster

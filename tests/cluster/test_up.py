@@ -1,4 +1,4 @@
-"""`up`: started once, everything is still there the second time, stopped without a trace."""
+"""The `up` command: first start, restart with the same data, signals and cleanup."""
 
 from __future__ import annotations
 
@@ -216,7 +216,7 @@ def test_a_file_in_place_of_the_folder_is_named(cluster: LocalCluster) -> None:
 
 
 def test_only_processes_that_are_surely_ours_are_ended(cluster: LocalCluster) -> None:
-    """A number written down by a killed supervisor may belong to somebody else by now."""
+    """A process id recorded by a killed supervisor may have been reused."""
     stranger = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     orphan = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     try:

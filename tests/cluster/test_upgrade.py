@@ -48,7 +48,7 @@ def exchange(cluster: LocalCluster, number: int, *, new: bool) -> None:
 
 
 def revision(cluster: LocalCluster) -> int:
-    """The newest of any node that answers."""
+    """Return the highest revision of the nodes that respond."""
     found = [0]
     for number in NUMBERS:
         with suppress(NoAnswer):
@@ -57,7 +57,7 @@ def revision(cluster: LocalCluster) -> int:
 
 
 def stopped(cluster: LocalCluster) -> list[str]:
-    """The nodes that ended themselves because their state was not the others'."""
+    """Return the nodes that exited because of a digest mismatch."""
     files = [cluster.folder / f"n{number}.log" for number in NUMBERS]
     return [
         file.stem for file in files if "its state differs from the majority's" in file.read_text()
@@ -65,7 +65,7 @@ def stopped(cluster: LocalCluster) -> list[str]:
 
 
 class Load:
-    """Acquires and releases a lock through each node in turn, and has requests refused."""
+    """Load that acquires and releases a lock through each node, and provokes rejections."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.tokens: list[int] = []
@@ -90,7 +90,7 @@ class Load:
                 if taken.status == 200:
                     self.tokens.append(taken.body["token"])
                     release = {"owner": f"w{turn}", "token": taken.body["token"]}
-                    for _ in range(2):  # the second one is refused, which the state keeps
+                    for _ in range(2):  # the second is rejected, and the state stores that
                         ask(self._cluster, number, "POST", "/v1/locks/job/release", release)
             except NoAnswer:
                 continue
@@ -107,7 +107,7 @@ class Load:
 
 
 def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster) -> None:
-    """The new build words every sentence differently: no node takes that for a damaged state."""
+    """The new build rewords all error sentences, which must not cause a digest mismatch."""
     cluster.up()
     assert {levels(cluster, number) for number in NUMBERS} == {(1, 1)}
     load = Load(cluster)

@@ -1,5 +1,5 @@
-"""Bytes that nobody meant, at every place where bytes come in.
+"""Fuzzing of every input that a node parses.
 
-`python3 -m tests.fuzz --minutes 10` goes on for so long with each target; the default tests do the
-same for a moment.
+`python3 -m tests.fuzz --minutes 10` runs each target for that long. The default tests run each
+briefly.
 """

@@ -1,4 +1,4 @@
-"""What a node reads from its disk, or from a backup that somebody gives it."""
+"""Fuzz targets for log entries, snapshots and backups."""
 
 import zlib
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ ENTRIES = st.builds(
 
 @cache
 def furnished(seed: int) -> tuple[bytes, ...]:
-    """A machine in which much has happened, packed."""
+    """Return the packed state of a machine with a long random history."""
     machine = Machine()
     maker = LogMaker(Random(seed), machine)
     for _ in range(120):
@@ -40,7 +40,7 @@ def furnished(seed: int) -> tuple[bytes, ...]:
 
 
 def entry(payload: bytes) -> None:
-    """Known or not; and whatever is known is written and read as it is, and answered."""
+    """Check that an entry is either rejected, or round-trips and gets a reply."""
     if not payload:
         return  # an entry without a command, which is not decoded
     try:
@@ -50,11 +50,11 @@ def entry(payload: bytes) -> None:
     try:
         again = encode(envelope)
     except Malformed:
-        return  # it raises the level to one that there cannot be
+        return  # it raises the feature level to an unknown one
     try:
-        assert encode(decode(again)) == again  # bytes, for NaN is not NaN
+        assert encode(decode(again)) == again  # compare bytes, because NaN != NaN
     except NodeTooOld:
-        return  # a version of the command that is to come
+        return  # a future version of the command
     machine = Machine()
     machine.restore(furnished(len(payload) % 8))
     try:
@@ -68,7 +68,7 @@ def entry(payload: bytes) -> None:
 
 
 def bodies(packed: bytes) -> Iterator[bytes]:
-    """The frames of a packed state, without length and checksum."""
+    """Yield the frames of a packed state, without length and checksum."""
     while packed:
         size = int.from_bytes(packed[:4])
         yield packed[8 : 8 + size]
@@ -77,7 +77,7 @@ def bodies(packed: bytes) -> Iterator[bytes]:
 
 @st.composite
 def states(draw: st.DrawFn) -> bytes:
-    """A packed state with something wrong in it, with checksums that do not know of it, or do."""
+    """Draw a corrupted packed state, with or without matching checksums."""
     whole = b"".join(furnished(draw(st.integers(0, 7))))
     if draw(st.booleans()):
         return draw(damaged(st.just(whole)))
@@ -88,7 +88,7 @@ def states(draw: st.DrawFn) -> bytes:
 
 
 def state(packed: bytes) -> None:
-    """Taken whole, or refused with everything as it was."""
+    """Check that a state is either restored completely, or rejected without any change."""
     machine = Machine()
     try:
         machine.restore([packed])
@@ -100,7 +100,7 @@ def state(packed: bytes) -> None:
 
 
 class Memory:
-    """A file."""
+    """An in-memory file."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
@@ -122,7 +122,7 @@ META = SnapshotMeta("blue", 7, 2, b"members", 1_000)
 
 
 def written(chunks: list[bytes]) -> bytes:
-    """A snapshot file."""
+    """Return a snapshot file with these chunks."""
     file = Memory()
     write_all(file, META, chunks)  # type: ignore[arg-type]
     return bytes(file.data)
@@ -132,7 +132,7 @@ SNAPSHOTS = damaged(st.lists(st.binary(max_size=40), max_size=4).map(written))
 
 
 def snapshot(data: bytes) -> None:
-    """Refused, or exactly what is written of the same state."""
+    """Check that a snapshot file is either rejected or round-trips exactly."""
     reader = Reader(lambda _: Memory(data), "kept.snap")  # type: ignore[arg-type, return-value]
     try:
         meta, chunks = reader.meta(None), list(reader.chunks())

@@ -1,4 +1,4 @@
-"""What callers send: over HTTP, as JSON and as MessagePack, and on the stream."""
+"""Fuzz targets for the HTTP API (JSON and MessagePack) and the stream."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ from tests.server.wire import Wire, furnished, quiet
 
 PACKED = "application/msgpack"
 NOT_HERE = ("/v1/snapshot", "/v1/watch", "/v1/stream", "/v1/cluster")
-"""Routes of a whole node, and those that answer without end."""
+"""Routes that need a real node or have endless responses."""
 ROUTES = [route for route in ALL if not route.path.startswith(NOT_HERE)]
 LIVES = b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
 BUG = ERRORS["internal-error"].status
@@ -52,7 +52,7 @@ def _json(value: Any) -> bytes:
 
 @st.composite
 def requests(draw: st.DrawFn, packed: bool) -> bytes:
-    """One request, whose body is nearly right."""
+    """Draw one request with an almost valid body."""
     route = draw(st.sampled_from(ROUTES))
     pack = msgspec.msgpack.encode if packed else _json
     data = draw(damaged(_body(route).map(pack)))
@@ -67,13 +67,13 @@ def requests(draw: st.DrawFn, packed: bool) -> bytes:
 
 
 def plays(packed: bool) -> st.SearchStrategy[bytes]:
-    """Some requests behind each other; now and then not even the heads are right."""
+    """Return a strategy for pipelined requests, sometimes with corrupted headers."""
     whole = st.lists(requests(packed), min_size=1, max_size=4).map(b"".join)
     return st.one_of(whole, whole, whole, damaged(whole))
 
 
 class _Bugs(logging.Handler):
-    """What is logged as an error: exceptions that nobody expected end there."""
+    """Collector of logged errors, which include all unexpected exceptions."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -85,7 +85,7 @@ class _Bugs(logging.Handler):
 
 @contextmanager
 def no_bugs() -> Iterator[None]:
-    """Fail where an error is logged."""
+    """Fail if an error is logged."""
     bugs, log = _Bugs(), logging.getLogger()
     log.addHandler(bugs)
     try:
@@ -96,7 +96,7 @@ def no_bugs() -> Iterator[None]:
 
 
 async def _serve(data: bytes, greeting: bytes) -> bytes:
-    """All that is answered; afterwards the next caller is served as if nothing had been."""
+    """Return all responses to the data, and check that the next client is served normally."""
     house: House = furnished()
     manager = opened(house)
     wire = Wire(house)
@@ -123,14 +123,14 @@ async def _serve(data: bytes, greeting: bytes) -> bytes:
 
 
 def http(data: bytes) -> None:
-    """Every request is answered, and none by a bug."""
+    """Check that every request gets a response, and none is an internal error."""
     with no_bugs():
         answers = asyncio.run(_serve(data, b""))
     assert b"HTTP/1.1 %d " % BUG not in answers, answers[-400:]
 
 
 def frame(data: bytes) -> bytes:
-    """A whole binary frame of a client (RFC 6455 §5.2), under a mask that changes nothing."""
+    """Return a binary client frame with an all-zero mask (RFC 6455 §5.2)."""
     size = len(data)
     head = bytes((0x82, 0x80 | size)) if size < 126 else b"\x82\xfe" + size.to_bytes(2)
     return head + bytes(4) + data
@@ -161,7 +161,7 @@ STREAMS = st.one_of(
 
 
 def stream(data: bytes) -> None:
-    """Answers, or an end with a reason; and none by a bug."""
+    """Check that the stream responds or closes with a reason, without an internal error."""
     with no_bugs():
         said = asyncio.run(_serve(data, GREETING))
     assert b"internal-error" not in said, said[-400:]

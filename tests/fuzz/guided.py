@@ -1,7 +1,7 @@
-"""`python3 -m tests.fuzz.guided TARGET SECONDS`: one target, led by what its inputs reach.
+"""Coverage-guided fuzzing of one target: `python3 -m tests.fuzz.guided TARGET SECONDS`.
 
-It needs atheris (`pip install atheris`), which changes the code as it is imported, so it has a
-process of its own. What it finds is left as a file whose name it prints.
+It needs atheris (`pip install atheris`), which instruments code on import and therefore gets its
+own process. A failing input is saved to a file, and the file's name is printed.
 """
 
 import contextlib
@@ -16,12 +16,12 @@ with atheris.instrument_imports(include=["raftcoord"]):
     from tests.fuzz.targets import TARGETS, Target
 
 SEEDS = 300
-"""Inputs that hypothesis makes for a beginning."""
+"""Size of the initial corpus, which hypothesis generates."""
 LONGEST = 4_096
 
 
 def main(name: str, seconds: int) -> None:
-    """Ends the process: 0 where nothing was found."""
+    """Fuzz a target and exit, with status 0 if no input failed."""
     target = TARGETS[name]
     folder = Path(tempfile.mkdtemp(prefix=f"fuzz-{name}-"))
     seeds = folder / "inputs"

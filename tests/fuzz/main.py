@@ -1,8 +1,8 @@
-"""`python3 -m tests.fuzz`: goes on with each target for some minutes, and counts.
+"""`python3 -m tests.fuzz`: fuzz each target for some minutes.
 
-Where atheris is installed (`pip install atheris`) it leads the inputs to code that none has
-reached; else they are hypothesis's, some hundred times fewer. What breaks something is printed, or
-left in a file whose name is printed; exit status 1.
+If atheris is installed (`pip install atheris`), fuzzing is coverage-guided. Otherwise hypothesis
+generates the inputs, a few hundred times more slowly. A failing input is printed or saved to a
+file, and the exit status is 1.
 """
 
 import argparse
@@ -18,13 +18,13 @@ from hypothesis import HealthCheck, given, settings
 from tests.fuzz.targets import TARGETS, Target
 
 ROUND = 1_000
-"""Inputs between two looks at the clock."""
+"""Inputs between two checks of the clock."""
 MEMORY = 1 << 30
-"""Bytes that no target may need: beyond them it ends with MemoryError."""
+"""Memory limit in bytes. A target that exceeds it fails with MemoryError."""
 
 
 def main(argv: list[str]) -> int:
-    """Exit status: 0 where nothing was found."""
+    """Run the command. Return 0 if no input failed."""
     parser = argparse.ArgumentParser(prog="python3 -m tests.fuzz", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1, help="for each target (default: 1)")
     parser.add_argument("target", nargs="*", help=f"of {', '.join(TARGETS)} (default: all)")
@@ -76,7 +76,7 @@ def _passes(name: str, seconds: float) -> bool:
 
 
 def play(target: Target, inputs: int) -> tuple[int, float]:
-    """Try so many inputs: how many there were, and seconds of processor for the slowest."""
+    """Run up to `inputs` inputs. Return their number and the slowest one's processor seconds."""
     count, slowest = 0, 0.0
 
     def once(data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""What comes to the port of the members: from strangers, and from members with another build."""
+"""Fuzz targets for the peer port: input from non-members and from members with another build."""
 
 import asyncio
 import struct
@@ -35,12 +35,12 @@ _encode = msgspec.msgpack.encode
 
 
 def zeros(count: int) -> bytes:
-    """The nonces of both sides, so that what is right is known."""
+    """Return an all-zero nonce, which makes the valid handshake predictable."""
     return bytes(count)
 
 
 def spoken() -> tuple[bytes, bytes]:
-    """All that a dialer and an acceptor say when both are right."""
+    """Return the bytes that the dialer and the acceptor send in a valid handshake."""
     dialer, acceptor = Dialer(OTHER, SECRET, zeros, "n1"), Acceptor(ME, SECRET, zeros)
     asked, answered = [dialer.open()], []
     left = asked[0]
@@ -59,7 +59,7 @@ HANDSHAKES = damaged(st.sampled_from([ASKED, ANSWERED]))
 
 
 def handshake(data: bytes) -> None:
-    """Nobody is believed but who says exactly what is right."""
+    """Check that only the exact valid handshake is accepted."""
     for called in (True, False):
         _handshake(data, called)
 
@@ -82,7 +82,7 @@ HELLOS = damaged(st.just(Hello.of(OTHER, "n1", bytes(16)).pack()))
 
 
 def hello(data: bytes) -> None:
-    """One way to write each."""
+    """Check that each hello has exactly one encoding."""
     if len(data) == len(Hello.of(OTHER, "n1", bytes(16)).pack()):
         try:
             found = Hello.unpack(data)
@@ -92,7 +92,7 @@ def hello(data: bytes) -> None:
 
 
 def framed(messages: list[Any]) -> bytes:
-    """As a member writes them."""
+    """Encode messages as frames."""
     writer = FrameWriter()
     for message in messages:
         writer.add(message)
@@ -100,7 +100,7 @@ def framed(messages: list[Any]) -> bytes:
 
 
 def body(data: bytes) -> bytes:
-    """A frame that is right, whatever is in it."""
+    """Wrap arbitrary bytes in a valid frame."""
     size = struct.pack("!I", len(data))
     return size + struct.pack("!II", zlib.crc32(size), zlib.crc32(data)) + data
 
@@ -113,7 +113,7 @@ FRAMES = st.one_of(
 
 
 def read(parts: list[bytes]) -> list[Message]:
-    """All messages that a reader finds before something is wrong."""
+    """Return the messages that a reader decodes before the first error."""
     reader = FrameReader(AnyMessage)
     found: list[Message] = []
     for part in parts:
@@ -129,7 +129,7 @@ def read(parts: list[bytes]) -> list[Message]:
 
 
 def frames(data: bytes) -> None:
-    """Messages that are some, or one error; and what was read can be written and read again."""
+    """Check that decoding gives valid messages or one error, and that messages round-trip."""
     try:
         found = read(pieces(data))
     except BadFrame:
@@ -140,7 +140,7 @@ def frames(data: bytes) -> None:
 
 
 class _Owner:
-    """Stands for the transport, and for the socket."""
+    """Fake transport and socket."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -207,5 +207,5 @@ async def _connect(data: bytes) -> None:
 
 
 def connection(data: bytes) -> None:
-    """A whole connection, as a socket brings it: nothing is delivered before the handshake."""
+    """Check that a connection delivers nothing before the handshake."""
     asyncio.run(_connect(data))

@@ -1,4 +1,4 @@
-"""All places where bytes come in, with bytes for each, and what must hold of any."""
+"""The list of fuzz targets."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -9,7 +9,7 @@ from tests.fuzz import data, doors, peers
 
 
 class Target(NamedTuple):
-    """inputs: bytes that are nearly right. check: fails where something is wrong with any."""
+    """A strategy for almost valid inputs, and a check that must hold for any input."""
 
     inputs: st.SearchStrategy[bytes]
     check: Callable[[bytes], None]

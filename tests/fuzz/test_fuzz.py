@@ -1,4 +1,4 @@
-"""A moment of `python3 -m tests.fuzz` for each target."""
+"""A short run of each fuzz target."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.fuzz.targets import TARGETS
 
 INPUTS = 40
 SLOW = 2.0
-"""Seconds of processor that no input may take; the slowest take 0.05 s."""
+"""Limit on processor seconds per input. The slowest take 0.05 s."""
 
 
 @pytest.mark.parametrize("name", TARGETS)

@@ -1,4 +1,4 @@
-"""Strategies: values as a decoder of a given shape takes them, and bytes that are nearly right."""
+"""Hypothesis strategies for values of a given type and for corrupted bytes."""
 
 import zlib
 from functools import cache
@@ -14,7 +14,7 @@ EXTREMES = (-1, (1 << 63) - 1, 1 << 63, (1 << 64) - 1)
 
 
 def numbers(low: int | None = None, high: int | None = None) -> st.SearchStrategy[int]:
-    """Whole numbers, those around which code breaks first."""
+    """Return a strategy for integers that favours boundary values."""
     known = [it for it in (*NUMBERS, *EXTREMES) if (low or 0) <= it <= (high or (1 << 64) - 1)]
     least = -(1 << 63) if low is None else low
     most = (1 << 64) - 1 if high is None else high
@@ -36,7 +36,7 @@ ANYTHING: st.SearchStrategy[Any] = st.recursive(
 
 @cache
 def like(shape: Any) -> st.SearchStrategy[Any]:
-    """Plain values (dicts, lists, numbers, text, bytes) of which msgspec makes a `shape`."""
+    """Return a strategy for built-in values that msgspec converts to `shape`."""
     return _like(types.type_info(shape))
 
 
@@ -96,7 +96,7 @@ def _struct(kind: types.StructType) -> st.SearchStrategy[Any]:
 
 @st.composite
 def damaged(draw: st.DrawFn, whole: st.SearchStrategy[bytes]) -> bytes:
-    """Right bytes, and then up to three places where others stand, or some more, or none."""
+    """Draw valid bytes, and replace, insert or delete bytes in up to three places."""
     data = bytearray(draw(whole))
     for _ in range(draw(st.sampled_from([0, 1, 1, 1, 2, 3]))):
         at = draw(st.integers(0, len(data)))
@@ -107,6 +107,6 @@ def damaged(draw: st.DrawFn, whole: st.SearchStrategy[bytes]) -> bytes:
 
 
 def pieces(data: bytes) -> list[bytes]:
-    """The same bytes in three pieces, as a socket may bring them; always the same ones."""
+    """Split bytes deterministically into three pieces, as a socket might deliver them."""
     first, second = sorted(zlib.crc32(data, seed) % (len(data) + 1) for seed in (1, 2))
     return [part for part in (data[:first], data[first:second], data[second:]) if part]
