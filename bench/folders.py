@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from bench.surroundings import file_system, in_memory
+from bench.machine_info import file_system, in_memory
 from bench.systems.processes import BenchError
 
 DATA = Path(__file__).resolve().parent.parent / ".bench"

@@ -14,10 +14,10 @@ from time import monotonic, sleep
 
 from msgspec import structs
 
+from bench.machine_info import busy_share, describe, processor_times, sync_floor
 from bench.report.results import Figure, Results, Sample
 from bench.scenarios import Case, Plan, Scenario
 from bench.scenarios.stages import STAGES, stages
-from bench.surroundings import busy_share, describe, processor_times, sync_floor
 from bench.systems import KINDS, System
 from bench.systems.nodes import running
 from bench.systems.processes import BenchError

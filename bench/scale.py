@@ -31,12 +31,12 @@ from cluster import bootstrap
 if __name__ == "__main__":
     bootstrap.enter("runtime")
 
-from bench.figures import percentile
 from bench.report import results as files
-from bench.report.grids import Grid
 from bench.report.pages import markdown, put
 from bench.report.results import OURS, Results
+from bench.report.tables import Grid
 from bench.report.terminal import console, table
+from bench.stats import percentile
 from raftcoord.hashring import HashRing, Table
 
 NODES = (3, 10, 100, 1_000)

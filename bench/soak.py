@@ -21,15 +21,15 @@ if __name__ == "__main__":
 import msgspec
 from msgspec import Struct, field
 
-from bench.figures import median
 from bench.folders import DATA, data_folder
-from bench.report.courses import courses
-from bench.report.grids import Grid, number
+from bench.machine_info import describe
+from bench.report.line_chart import courses
 from bench.report.pages import markdown, put
+from bench.report.tables import Grid, number
 from bench.report.terminal import console, table
 from bench.scenarios.loads import Deed
 from bench.scenarios.scenario import Plan
-from bench.surroundings import describe
+from bench.stats import median
 from bench.systems.nodes import System, ask, running
 from bench.systems.processes import BenchError
 from bench.systems.raftcoord import Raftcoord

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from msgspec import structs
 
-from bench.report.grids import Grid, number
+from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, Sample, ratio
+from bench.report.tables import Grid, number
 from bench.runner import Say, describe_run, run
 from bench.scenarios import Case, Plan, Scenario
-from bench.surroundings import BUSY
 from bench.systems import KINDS
 from bench.systems.nodes import System
 from bench.systems.processes import ROOT, BenchError

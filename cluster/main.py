@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from cluster.places import DEFAULT_FOLDER, LAST_PORT, MOST_NODES, Places
-from cluster.problem import Problem
+from cluster.data.layout import DEFAULT_FOLDER, LAST_PORT, MOST_NODES, Places
+from cluster.errors import Problem
 
 NODE_COMMANDS = {
     "kill": "kill a node with SIGKILL; the supervisor starts it again after a second",
@@ -149,7 +149,7 @@ def _count(text: str) -> int:
 
 
 def _up(options: argparse.Namespace) -> int:
-    from cluster.up import UpOptions, detach, up
+    from cluster.commands.up import UpOptions, detach, up
 
     wanted = UpOptions(
         options.places,
@@ -164,14 +164,14 @@ def _up(options: argparse.Namespace) -> int:
 
 
 def _status(options: argparse.Namespace) -> int:
-    from cluster.commands import status
+    from cluster.commands.manage import status
 
     return status(options.places, as_json=options.json)
 
 
 def _logs(options: argparse.Namespace) -> int:
-    from cluster.commands import nodes_of
-    from cluster.logs import logs
+    from cluster.commands.logs import logs
+    from cluster.commands.manage import nodes_of
 
     nodes = nodes_of(options.places, options.node)
     return logs(options.places, nodes, lines=options.lines, follow=options.follow)
@@ -179,7 +179,7 @@ def _logs(options: argparse.Namespace) -> int:
 
 def _order(name: str) -> Callable[[argparse.Namespace], int]:
     def run(options: argparse.Namespace) -> int:
-        from cluster.control import ask
+        from cluster.supervision.control import ask
 
         ask(options.places, {"do": name, "node": options.node})
         return 0
@@ -188,24 +188,24 @@ def _order(name: str) -> Callable[[argparse.Namespace], int]:
 
 
 def _down(options: argparse.Namespace) -> int:
-    from cluster.commands import down
+    from cluster.commands.manage import down
 
     return down(options.places)
 
 
 def _wipe(options: argparse.Namespace) -> int:
-    from cluster.commands import wipe
+    from cluster.commands.manage import wipe
 
     return wipe(options.places, options.node, yes=options.yes)
 
 
 def _recover(options: argparse.Namespace) -> int:
-    from cluster.recovering import recover
+    from cluster.commands.recover import recover
 
     return recover(options.places, options.node, yes=options.yes)
 
 
 def _demo(options: argparse.Namespace) -> int:
-    from cluster.demo import demo
+    from cluster.commands.demo import demo
 
     return demo()

@@ -19,10 +19,10 @@ from dataclasses import asdict
 from time import perf_counter, process_time
 from typing import Any, TypeVar
 
-from bench.figures import percentile
 from bench.load.callers import HttpCaller
 from bench.load.clients import crowd
 from bench.load.jobs import DRAIN, Caller, Job, Outcome, Tally
+from bench.stats import percentile
 
 T = TypeVar("T")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.report.grids import Grid, number
 from bench.report.results import OURS, Figure, Results, ratio
+from bench.report.tables import Grid, number
 
 BESIDE = "etcd"
 CALLERS = (1, 16, 64)

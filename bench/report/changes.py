@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from bench.report.grids import number
 from bench.report.results import Figure, Results
+from bench.report.tables import number
 
 
 class Change(NamedTuple):

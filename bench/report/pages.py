@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from bench.report import brief
-from bench.report.grids import Grid, grid, machine, remarks, stages
 from bench.report.plots import write_plots
 from bench.report.results import Results
+from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from html import escape
 from pathlib import Path
 
-from bench.report.grids import number
 from bench.report.results import Figure, Results
+from bench.report.tables import number
 
 COLOURS = {
     "raftcoord": "#0072b2",

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct, field
 
-from bench.figures import NOISY, Ratio, median, ratio_of_pairs, spread
-from bench.surroundings import SyncFloor
+from bench.machine_info import SyncFloor
+from bench.stats import NOISY, Ratio, median, ratio_of_pairs, spread
 
 FORMAT = 2
 OURS = "raftcoord"

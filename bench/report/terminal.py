@@ -9,8 +9,8 @@ from rich.table import Table
 from rich.text import Text
 
 from bench.report.changes import Change
-from bench.report.grids import Grid, grid, machine, remarks, stages
 from bench.report.results import Results
+from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _WIDE = 132
 """Line width if the output is not a terminal."""

@@ -16,8 +16,8 @@ from contextlib import suppress
 from functools import partial
 from time import perf_counter
 
-from bench.load.asking import Asker
 from bench.load.dialects import DIALECTS, Answer, Dialect, Refused
+from bench.load.sequential import Asker
 from bench.load.wire import Connection
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario

@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from bench.figures import percentile
 from bench.load.arrivals import Arrivals, Seen
 from bench.load.generator import run_fast
 from bench.load.jobs import Job
@@ -20,6 +19,7 @@ from bench.load.process import generate
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.scenarios.sessions import StreamKeeper, Tally
+from bench.stats import percentile
 from bench.systems.nodes import HOST, Node, System
 from bench.systems.processes import BenchError
 

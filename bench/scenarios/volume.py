@@ -18,9 +18,9 @@ from typing import Any
 
 from msgspec import structs
 
-from bench.load.asking import Asker
 from bench.load.backups import download
 from bench.load.dialects import encoded
+from bench.load.sequential import Asker
 from bench.load.wire import post
 from bench.report.results import Sample
 from bench.scenarios.loads import Deed

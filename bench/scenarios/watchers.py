@@ -13,12 +13,12 @@ from functools import partial
 from time import perf_counter
 from typing import cast
 
-from bench.figures import median, percentile
-from bench.load.asking import Asker
 from bench.load.dialects import DIALECTS, Refused, encoded
+from bench.load.sequential import Asker
 from bench.load.wire import get, post
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
+from bench.stats import median, percentile
 from bench.systems.nodes import HOST, System
 
 PATIENCE = 20.0

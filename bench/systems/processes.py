@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 """The checkout that this bench belongs to."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from bench.machine_info import SyncFloor
 from bench.report.results import Figure, Results, Sample
-from bench.surroundings import SyncFloor
 
 
 def figure(

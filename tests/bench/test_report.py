@@ -10,10 +10,10 @@ from msgspec import structs
 
 from bench.main import main
 from bench.report.changes import changes
-from bench.report.grids import grid, remarks
 from bench.report.pages import fill
 from bench.report.plots import plot
 from bench.report.results import Sample, ratio, read, write
+from bench.report.tables import grid, remarks
 from tests.bench.samples import figure, results
 
 PAGE = """# Figures

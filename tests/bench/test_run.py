@@ -13,11 +13,11 @@ import pytest
 
 from bench import folders, runner
 from bench.folders import data_folder
+from bench.machine_info import in_memory
 from bench.main import NAMES, main
 from bench.report.results import Sample, read
 from bench.runner import _Course
 from bench.scenarios import ALL, Case, Plan, Scenario
-from bench.surroundings import in_memory
 from bench.systems import KINDS
 from bench.systems.nodes import Node
 from bench.systems.processes import BenchError, Child, wait_for

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from cluster.commands.up import PROGRAM
+from cluster.data.layout import free_port
 from cluster.environment import ROOT
-from cluster.places import free_port
-from cluster.up import PROGRAM
 
 PATIENCE = 60.0
 """Timeout in seconds, generous enough for a busy machine."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from cluster.places import free_port
+from cluster.data.layout import free_port
 from raftcoord.cli import main
 from tests.cluster.harness import wait_for
 from tests.server.test_process import Serving, request

@@ -6,8 +6,8 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from cluster.control import LONGEST_PATH, ControlServer
-from cluster.places import Places
+from cluster.data.layout import Places
+from cluster.supervision.control import LONGEST_PATH, ControlServer
 
 
 async def obey(order: dict[str, Any], say: Any) -> None:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.folder import DataFolder, held
-from cluster.places import NodePlace, Places, free_port, is_free
-from cluster.problem import Problem
-from cluster.state import State
+from cluster.data.folder import DataFolder, held
+from cluster.data.layout import NodePlace, Places, free_port, is_free
+from cluster.data.state import State
+from cluster.errors import Problem
 from tests.cluster.harness import LocalCluster
 
 

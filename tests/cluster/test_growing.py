@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from cluster.data.layout import free_port
 from cluster.environment import ROOT
-from cluster.places import free_port
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 from tests.cluster.harness import CALM, LocalCluster, wait_for

@@ -13,8 +13,8 @@ import sys
 
 import pytest
 
+from cluster.data.layout import DEFAULT_FOLDER, HOST, Places
 from cluster.environment import ROOT
-from cluster.places import DEFAULT_FOLDER, HOST, Places
 from cluster.processes import Identity
 from tests.cluster.harness import PATIENCE, LocalCluster, wait_for
 
@@ -72,7 +72,7 @@ def test_a_signal_that_comes_with_the_first_line_is_heeded(cluster: LocalCluster
     program = """
 import signal, sys
 from cluster.main import main
-from cluster.up import Voice
+from cluster.commands.up import Voice
 say = Voice.say
 def say_and_signal(self, line):
     say(self, line)

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from cluster.commands.up import PROGRAM
 from cluster.http import NoAnswer, Reply
-from cluster.up import PROGRAM
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import answered

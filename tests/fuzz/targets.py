@@ -5,7 +5,8 @@ from typing import NamedTuple
 
 from hypothesis import strategies as st
 
-from tests.fuzz import data, doors, peers
+from tests.fuzz import api as doors
+from tests.fuzz import data, peers
 
 
 class Target(NamedTuple):

@@ -9,10 +9,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from cluster.member import Member
-from cluster.problem import Problem
-from cluster.supervisor import Supervisor
-from cluster.watch import Say
+from cluster.supervision.member import Member
+from cluster.errors import Problem
+from cluster.supervision.supervisor import Supervisor
+from cluster.supervision.monitor import Say
 
 UNTIL_READY = 60.0
 """Seconds that a command waits for a node to be ready. The node keeps starting after a timeout."""

@@ -21,7 +21,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-from cluster.problem import Problem
+from cluster.errors import Problem
 
 Stage = Literal["new", "begun", "made", "joining"]
 STAGES: tuple[Stage, ...] = ("new", "begun", "made", "joining")

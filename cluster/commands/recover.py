@@ -6,13 +6,13 @@ same command has completed the recovery.
 
 from __future__ import annotations
 
-from cluster.commands import confirm, nodes_of
-from cluster.folder import DataFolder, held
-from cluster.lock import is_held
-from cluster.places import NodePlace, Places
-from cluster.problem import Problem
-from cluster.state import new_name
-from cluster.up import let_program
+from cluster.commands.manage import confirm, nodes_of
+from cluster.data.folder import DataFolder, held
+from cluster.data.lock import is_held
+from cluster.data.layout import NodePlace, Places
+from cluster.errors import Problem
+from cluster.data.state import new_name
+from cluster.commands.up import let_program
 
 UNSURE = 74
 """Exit status after a disk error, which may have left the data partly changed."""

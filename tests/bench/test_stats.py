@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.figures import Ratio, median, percentile, ratio_of_pairs, spread
+from bench.stats import Ratio, median, percentile, ratio_of_pairs, spread
 
 VALUES = st.lists(st.floats(0.001, 1e6), min_size=1, max_size=50)
 

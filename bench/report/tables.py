@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from bench.machine_info import BUSY
 from bench.report.results import OURS, Figure, Results, ratio
-from bench.surroundings import BUSY
 
 _ERRORS = 12
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 
-from bench.report.grids import number
 from bench.report.plots import STYLE, WIDTH
+from bench.report.tables import number
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#d55e00", "#cc79a7")
 """A palette that is safe for colour-blind readers (Okabe and Ito, 2008)."""

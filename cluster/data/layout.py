@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.environment import ROOT
-from cluster.problem import Problem
+from cluster.errors import Problem
 
 HOST = "127.0.0.1"
 PEER_OFFSET = 10_000

@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster.lock import acquire
-from cluster.places import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, NodePlace, Places
-from cluster.problem import Problem
+from cluster.data.layout import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, NodePlace, Places
+from cluster.data.lock import acquire
+from cluster.data.state import State, sync_folder, write_whole
+from cluster.errors import Problem
 from cluster.processes import Identity
-from cluster.state import State, sync_folder, write_whole
 
 CONFIG = """\
 [node]

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster.http import NoAnswer, request
-from cluster.member import PATIENCE, Member
+from cluster.supervision.member import PATIENCE, Member
 
 Say = Callable[[str], None]
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal
 
-from cluster.places import NodePlace
+from cluster.data.layout import NodePlace
 
 Phase = Literal["down", "starting", "ready", "waiting", "refused"]
 

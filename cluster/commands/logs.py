@@ -7,8 +7,8 @@ import sys
 import time
 from pathlib import Path
 
-from cluster.places import NodePlace, Places
-from cluster.problem import Problem
+from cluster.data.layout import NodePlace, Places
+from cluster.errors import Problem
 
 
 def logs(places: Places, nodes: list[NodePlace], *, lines: int, follow: bool) -> int:

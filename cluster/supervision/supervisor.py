@@ -13,13 +13,13 @@ import signal
 import time
 from collections.abc import Callable
 
+from cluster.data.folder import DataFolder
+from cluster.data.state import write_whole
 from cluster.environment import ROOT
-from cluster.folder import DataFolder
-from cluster.member import REFUSALS, Member, last_line, trim
-from cluster.problem import Problem
+from cluster.errors import Problem
 from cluster.processes import Identity, describe_end, spawn
-from cluster.state import write_whole
-from cluster.watch import Say, Watch
+from cluster.supervision.member import REFUSALS, Member, last_line, trim
+from cluster.supervision.monitor import Say, Watch
 
 GRACE = 10.0
 """Seconds a node has for a clean stop."""

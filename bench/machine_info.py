@@ -12,7 +12,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from bench.figures import median, percentile
+from bench.stats import median, percentile
 
 BUSY = 0.15
 """Share of the processors that other processes may use; above it the machine counts as loaded."""

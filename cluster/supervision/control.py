@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from cluster.lock import is_held, read_card
-from cluster.places import Places
-from cluster.problem import Problem
+from cluster.data.lock import is_held, read_card
+from cluster.data.layout import Places
+from cluster.errors import Problem
 
 LONGEST_PATH = 100
 """Longest socket path, in bytes, that all systems accept (sun_path has 104 to 108)."""

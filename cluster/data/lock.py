@@ -7,8 +7,8 @@ import json
 import os
 import time
 
-from cluster.places import Places
-from cluster.problem import Problem
+from cluster.data.layout import Places
+from cluster.errors import Problem
 
 
 def acquire(places: Places) -> int:

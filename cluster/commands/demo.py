@@ -15,14 +15,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from cluster.folder import DataFolder, held
+from cluster.data.folder import DataFolder, held
 from cluster.http import NoAnswer, Reply, request
-from cluster.member import Member
-from cluster.places import Places, free_port
-from cluster.problem import Problem
-from cluster.state import State
-from cluster.supervisor import Supervisor
-from cluster.up import node_program
+from cluster.supervision.member import Member
+from cluster.data.layout import Places, free_port
+from cluster.errors import Problem
+from cluster.data.state import State
+from cluster.supervision.supervisor import Supervisor
+from cluster.commands.up import node_program
 
 LONGEST = 28.0
 """Seconds after which the demo counts as failed."""

@@ -15,15 +15,15 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.control import ControlServer
+from cluster.supervision.control import ControlServer
 from cluster.environment import ROOT
-from cluster.folder import DataFolder, cannot_use, held
-from cluster.lock import in_use, is_held
-from cluster.orders import Orders
-from cluster.places import DEFAULT_PORT, LAST_PORT, Places, check_ports
-from cluster.problem import Problem
+from cluster.data.folder import DataFolder, cannot_use, held
+from cluster.data.lock import in_use, is_held
+from cluster.supervision.handlers import Orders
+from cluster.data.layout import DEFAULT_PORT, LAST_PORT, Places, check_ports
+from cluster.errors import Problem
 from cluster.processes import Identity, node_environment
-from cluster.supervisor import Supervisor
+from cluster.supervision.supervisor import Supervisor
 
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
 LIFE = "--days=3650"

@@ -8,13 +8,13 @@ import sys
 import time
 from typing import Any
 
-from cluster.control import ask
-from cluster.folder import held
-from cluster.lock import is_held, read_card
-from cluster.places import NodePlace, Places
-from cluster.problem import Problem
+from cluster.supervision.control import ask
+from cluster.data.folder import held
+from cluster.data.lock import is_held, read_card
+from cluster.data.layout import NodePlace, Places
+from cluster.errors import Problem
 from cluster.processes import Identity
-from cluster.state import State
+from cluster.data.state import State
 
 UNTIL_DOWN = 30.0
 """Seconds to wait for the supervisor to stop its nodes and exit."""

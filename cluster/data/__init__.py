@@ -1,0 +1,1 @@
+"""The data folder: its layout, lock file and state."""

@@ -1,0 +1,1 @@
+"""The supervisor of the node processes, and its control socket."""
