@@ -31,10 +31,10 @@ NAMES = {**ALL, "stages": STAGES}
 
 def main(argv: list[str]) -> int:
     """Run the command. Return 0 on success, 1 on errors or exceeded limits, 130 if interrupted."""
-    asked = _parser().parse_args(argv)
+    options = _parser().parse_args(argv)
     signal.signal(signal.SIGTERM, _interrupt)
     try:
-        return _go(asked)
+        return _go(options)
     except (BenchError, OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
@@ -43,59 +43,59 @@ def main(argv: list[str]) -> int:
         return 130
 
 
-def _go(asked: argparse.Namespace) -> int:
-    if asked.list:
+def _go(options: argparse.Namespace) -> int:
+    if options.list:
         for scenario in ALL.values():
             print(f"{scenario.name:<13} {scenario.title}")
         print(f"{'stages':<13} {STAGES}")
         return 0
-    if asked.smoke:
-        return smoke(asked.data, _say)
-    if asked.versus:
-        return _compare_revisions(asked)
+    if options.smoke:
+        return smoke(options.data, _say)
+    if options.versus:
+        return _compare_revisions(options)
     # Read first, so that an unreadable file does not waste minutes of measuring.
-    old = files.read(asked.compare) if asked.compare else None
-    results = files.read(asked.file) if asked.file else _measure(asked)
-    if asked.report:
-        places = fill(asked.report, results)
-        _say(f"{asked.report}: {places} places are filled")
+    old = files.read(options.compare) if options.compare else None
+    results = files.read(options.file) if options.file else _measure(options)
+    if options.report:
+        places = fill(options.report, results)
+        _say(f"{options.report}: {places} places are filled")
     elif old is None:
         show(results, console())
-    if asked.plots:
-        write_plots(results, asked.plots)
+    if options.plots:
+        write_plots(results, options.plots)
     if old is not None:
         show_changes(changes(old, results), console())
     return 1 if results.errors or not (results.figures or results.stages) else 0
 
 
-def _compare_revisions(asked: argparse.Namespace) -> int:
+def _compare_revisions(options: argparse.Namespace) -> int:
     """Measure the checkout beside another revision, and print the ratios."""
-    commit = commit_of(asked.versus)
-    scenarios = [ALL[name] for name in asked.only or CASES if name in ALL]
-    with data_folder(asked.data) as folder:
-        results = versus(commit, _plan(asked), scenarios, folder, _say)
-    files.write(results, asked.json or asked.data / "versus.json")
+    commit = commit_of(options.versus)
+    scenarios = [ALL[name] for name in options.only or CASES if name in ALL]
+    with data_folder(options.data) as folder:
+        results = versus(commit, _plan(options), scenarios, folder, _say)
+    files.write(results, options.json or options.data / "versus.json")
     show_comparison(results, comparison(results, commit), console())
     return int(bool(results.errors) or not results.figures)
 
 
-def _plan(asked: argparse.Namespace) -> Plan:
-    base = QUICK if asked.quick else Plan()
-    given = {name: getattr(asked, name) for name in Plan.__dataclass_fields__}
+def _plan(options: argparse.Namespace) -> Plan:
+    base = QUICK if options.quick else Plan()
+    given = {name: getattr(options, name) for name in Plan.__dataclass_fields__}
     return Plan(**{name: getattr(base, name) if value is None else value
                    for name, value in given.items()})  # fmt: skip
 
 
-def _measure(asked: argparse.Namespace) -> Results:
-    only = asked.only or list(NAMES)
-    with data_folder(asked.data) as folder:
-        against = (OURS, *(name for name in asked.against if name != OURS))
+def _measure(options: argparse.Namespace) -> Results:
+    only = options.only or list(NAMES)
+    with data_folder(options.data) as folder:
+        against = (OURS, *(name for name in options.against if name != OURS))
         scenarios = [ALL[name] for name in only if name in ALL]
-        results = measure(_plan(asked), scenarios, against, folder, _say, "stages" in only)
-    file = asked.json or asked.data / "last.json"
+        results = measure(_plan(options), scenarios, against, folder, _say, "stages" in only)
+    file = options.json or options.data / "last.json"
     files.write(results, file)
-    write_plots(results, asked.data / "plots")
-    _say(f"all of it is in {file}, and plots are in {asked.data / 'plots'}")
+    write_plots(results, options.data / "plots")
+    _say(f"results are in {file}, and plots are in {options.data / 'plots'}")
     return results
 
 
@@ -141,7 +141,7 @@ def _parser() -> argparse.ArgumentParser:
         "--plots", type=Path, metavar="FOLDER", help="write the plots to this folder too"
     )
     parser.add_argument(
-        "--compare", type=Path, metavar="OLD.json", help="print what changed since that run"
+        "--compare", type=Path, metavar="OLD.json", help="print the changes since that run"
     )
     parser.add_argument(
         "--versus", metavar="REVISION", help="measure the checkout beside another git revision"
@@ -173,7 +173,7 @@ def _names(known: Mapping[str, object]) -> Callable[[str], list[str]]:
         names = [name for name in text.split(",") if name]
         for name in names:
             if name not in known:
-                raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(known)}")
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(known)}")
         return [name for name in known if name in names]
 
     return convert

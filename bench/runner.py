@@ -93,7 +93,7 @@ def run(
         for label, system in systems.items():
             results.versions[label] = system.version()
             system.idle = results.idle[label] = _idle(system)
-        course = _Course(results, plan, systems, say, begun)
+        course = _Scheduler(results, plan, systems, say, begun)
         course.rounds([scenario for scenario in scenarios if scenario.repeats])
         filling = any(scenario.fills for scenario in scenarios)
         for scenario in scenarios:
@@ -110,7 +110,7 @@ def _idle(system: System) -> float:
     return (system.cpu_seconds() - before) / _IDLE
 
 
-class _Course:
+class _Scheduler:
     """Scheduler that takes samples until the run's time budget is spent."""
 
     def __init__(
@@ -137,7 +137,7 @@ class _Course:
         for number in range(self._plan.repeat if scenarios else 0):
             # Assume that the next round takes the average time of the previous ones.
             if number and self._over(ROUNDS * number / (number + 1)):
-                self._say(f"{number} rounds are what {self._plan.minutes:g} minutes have room for")
+                self._say(f"only {number} rounds fit into {self._plan.minutes:g} minutes")
                 return
             for scenario in scenarios:
                 self._say(f"round {number + 1} of {self._plan.repeat}: {scenario.name}")

@@ -25,8 +25,8 @@ LOOP = "event loop: sockets and callbacks"
 THREADS = "other threads: syncing the journal"
 PARTS = {
     "raftcoord/server/process.py": LOOP,
-    "aiohttp/": "front door: reading requests, writing answers",
-    "raftcoord/server/": "front door: reading requests, writing answers",
+    "aiohttp/": "HTTP: reading requests, writing responses",
+    "raftcoord/server/": "HTTP: reading requests, writing responses",
     "raftcoord/commands/": "commands: packing and unpacking",
     "raftcoord/machine/": "state machine: applying entries",
     "raftcoord/consensus/storage/": "journal: writing entries",

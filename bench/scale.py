@@ -51,7 +51,7 @@ WARMUP = 0.06
 LEAST, MOST = 0.05, 0.5
 """Bounds of the measured virtual seconds. Larger clusters get a shorter window."""
 
-Parcel = list[tuple[str, int, "_Request | None"]]
+Messages = list[tuple[str, int, "_Request | None"]]
 """Messages: the action, the group, and the request that depends on it, if any."""
 
 
@@ -98,7 +98,7 @@ def costs(results: Results) -> Costs:
     alone, shared = (figure.typical("cpu") if figure else None for figure in (one, many))
     if not alone or not shared or len(results.stages) != 2:
         raise ValueError(
-            "this run has no lock cycles of ours: python3 -m bench --only locks,stages"
+            "this run has no lock cycles of raftcoord: python3 -m bench --only locks,stages"
         )
     leader, follower = (sum(spent.values()) for spent in results.stages.values())
     share = leader / (leader + 2 * follower)
@@ -137,10 +137,10 @@ class Model:
         self._random = Random(seed)
         ring = HashRing({str(group): 1.0 for group in range(groups)}, algorithm="xxh64")
         self._owner = Table(ring).owner
-        self._inbox: list[Parcel] = [[] for _ in range(nodes)]
+        self._inbox: list[Messages] = [[] for _ in range(nodes)]
         self._working = [False] * nodes
         self._worked = [0.0] * nodes
-        self._events: list[tuple[float, int, int, Parcel | None]] = []
+        self._events: list[tuple[float, int, int, Messages | None]] = []
         self._count = 0
         self._now = 0.0
         self._done: list[float] = []
@@ -150,11 +150,11 @@ class Model:
         for _ in range(CALLERS * self._groups):
             self._ask(self._random.random() * WARMUP / 2)
         while self._events[0][0] < self._end:
-            self._now, _, node, parcel = heappop(self._events)
-            if parcel is None:
+            self._now, _, node, messages = heappop(self._events)
+            if messages is None:
                 self._working[node] = False
             else:
-                self._inbox[node] += parcel
+                self._inbox[node] += messages
             if self._inbox[node] and not self._working[node]:
                 self._turn(node)
         times, window = sorted(self._done), self._end - WARMUP
@@ -186,16 +186,16 @@ class Model:
         for group in groups:
             self._send(at + HOP, group, [("write", group, request)])
 
-    def _send(self, at: float, node: int, parcel: Parcel | None) -> None:
+    def _send(self, at: float, node: int, messages: Messages | None) -> None:
         self._count += 1
-        heappush(self._events, (at, self._count, node % self._nodes, parcel))
+        heappush(self._events, (at, self._count, node % self._nodes, messages))
 
     def _turn(self, node: int) -> None:
         """Handle all waiting messages, and send the resulting ones after the sync."""
-        parcel, self._inbox[node] = self._inbox[node], []
-        cost = self._costs.turn * len({group for _, group, _ in parcel})
-        outgoing: defaultdict[int, Parcel] = defaultdict(list)
-        for what, group, request in parcel:
+        messages, self._inbox[node] = self._inbox[node], []
+        cost = self._costs.turn * len({group for _, group, _ in messages})
+        outgoing: defaultdict[int, Messages] = defaultdict(list)
+        for what, group, request in messages:
             if what == "write":
                 cost += self._costs.leader / 2
                 # The first acknowledgement commits; the second changes nothing, and is left out.
@@ -214,7 +214,7 @@ class Model:
         self._send(done, node, None)
         for receiver, sent in outgoing.items():
             self._send(done + self._costs.sync + HOP, receiver, sent)
-        for what, _, request in parcel:
+        for what, _, request in messages:
             if what == "acknowledged" and request is not None:
                 self._acknowledged(request, done + HOP)
 
@@ -246,7 +246,7 @@ def grid(found: Costs) -> Grid:
     return Grid(["nodes", "groups", "across two groups", "requests/s", "p50 ms", "p99 ms"], rows)
 
 
-def spoken(found: Costs) -> str:
+def describe_costs(found: Costs) -> str:
     """Describe the costs that the model uses."""
     return (
         f"A write costs the leader {found.leader * 1e6:.0f} µs of its processor and each follower "
@@ -264,9 +264,9 @@ def main(argv: list[str]) -> int:
     try:
         found = costs(files.read(asked.file)) if asked.file else ASSUMED
         if asked.report:
-            put(asked.report, lambda _: [spoken(found), "", *markdown(grid(found), 0)])
+            put(asked.report, lambda _: [describe_costs(found), "", *markdown(grid(found), 0)])
         else:
-            print(spoken(found))
+            print(describe_costs(found))
             table("several groups in one cluster, by a model", grid(found), 0, console())
     except (OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)

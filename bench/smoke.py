@@ -19,16 +19,16 @@ from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.systems.nodes import HOST, System, running
 from bench.systems.processes import BenchError
-from bench.systems.raftcoord import REFUSING_NOBODY, Raftcoord
+from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
 from raftcoord.commands import AcquireLock, Envelope, Granted, ReleaseLock, encode
 from raftcoord.hashring import HashRing, Table
 from raftcoord.machine import Machine
 
 ROUNDS = 6
-PATIENCE = 12.0
+TIMEOUT = 12.0
 """Seconds after which no further round of a check is begun."""
 UNITS = 20_000
-DEEDS = 4_000
+OPERATIONS = 4_000
 CALLERS = 64
 SECONDS = 1.2
 
@@ -67,7 +67,7 @@ class Check:
         """Return the lowest cost of several rounds."""
         found: list[float] = []
         begun = monotonic()
-        while not found or (len(found) < ROUNDS and monotonic() < begun + PATIENCE):
+        while not found or (len(found) < ROUNDS and monotonic() < begun + TIMEOUT):
             before = calibrate()
             cost = self.cost()
             found.append(2 * cost / (before + calibrate()))
@@ -86,17 +86,17 @@ def applied(machine: type[Machine] = Machine) -> float:
         return mine.apply(payloads, 1, 0, encode(envelope)).reply
 
     begun = process_time()
-    for number in range(DEEDS):
+    for number in range(OPERATIONS):
         granted = do(AcquireLock(f"lock-{number & 63}", "w", ttl=60_000))
         assert isinstance(granted, Granted)
         do(ReleaseLock(granted.name, "w", granted.token))
-    return (process_time() - begun) / DEEDS
+    return (process_time() - begun) / OPERATIONS
 
 
 def looked_up() -> float:
     """Return the processor seconds of a lookup in a client's ring table."""
     table = Table(HashRing({f"cache-{number}": 1.0 for number in range(100)}, algorithm="md5"))
-    keys = [f"user:{number}" for number in range(10 * DEEDS)]
+    keys = [f"user:{number}" for number in range(10 * OPERATIONS)]
     begun = process_time()
     for key in keys:
         table.owner(key)
@@ -112,7 +112,7 @@ def cycled(system: System) -> float:
     outcome = generate(job)
     if outcome.errors:
         raise BenchError(f"requests failed: {outcome.errors}")
-    return (system.cpu_seconds() - before) / outcome.in_all
+    return (system.cpu_seconds() - before) / outcome.total
 
 
 # 9.3 to 10.7 units on Python 3.11, 12.2 to 13.3 on 3.12, 10.2 to 12.1 on 3.13 to 3.15.
@@ -124,20 +124,20 @@ CYCLE_LIMIT = 50.0
 def smoke(data: Path, say: Callable[[str], None], system: type[Raftcoord] = Raftcoord) -> int:
     """Run all checks. Return 1 if a limit is exceeded."""
     with data_folder(data, anywhere=True) as folder:
-        nodes = system(folder / system.name, REFUSING_NOBODY)
+        nodes = system(folder / system.name, NO_OVERLOAD_CONTROL)
         with running([nodes]):
             cycled(nodes)  # warm-up
             cycle = Check(
                 "a lock+unlock over HTTP, three nodes", CYCLE_LIMIT, lambda: cycled(nodes)
             )
-            dear = [judge(check, say) for check in (MACHINE, LOOKUP, cycle)]
-    return int(any(dear))
+            exceeded = [judge(check, say) for check in (MACHINE, LOOKUP, cycle)]
+    return int(any(exceeded))
 
 
 def judge(check: Check, say: Callable[[str], None]) -> bool:
     """Report a check's cost, and return whether it exceeds the limit."""
     units = check.units()
-    dear = units > check.limit
-    verdict = "TOO MUCH" if dear else "fine"
+    exceeded = units > check.limit
+    verdict = "TOO MUCH" if exceeded else "fine"
     say(f"{check.what}: {units:.3g} units of plain Python, at most {check.limit:g}: {verdict}")
-    return dear
+    return exceeded

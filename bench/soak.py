@@ -23,24 +23,24 @@ from msgspec import Struct, field
 
 from bench.folders import DATA, data_folder
 from bench.machine_info import describe
-from bench.report.line_chart import courses
+from bench.report.line_chart import line_chart
 from bench.report.pages import markdown, put
 from bench.report.tables import Grid, number
 from bench.report.terminal import console, table
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Plan
 from bench.stats import median
-from bench.systems.nodes import System, ask, running
+from bench.systems.nodes import System, fetch_json, running
 from bench.systems.processes import BenchError
 from bench.systems.raftcoord import Raftcoord
 
-DEEDS = (
-    Deed("lock", 64),
-    Deed("settled", 64),
-    Deed("lock", 64, client=True),
-    Deed("session", 64, "follower"),
-    Deed("queue", 64),
-    Deed("lock", 256, "follower"),
+OPERATIONS = (
+    Operation("lock", 64),
+    Operation("settled", 64),
+    Operation("lock", 64, client=True),
+    Operation("session", 64, "follower"),
+    Operation("queue", 64),
+    Operation("lock", 256, "follower"),
 )
 """Operations that alternate every tenth of a minute."""
 WARM = 10
@@ -103,7 +103,7 @@ class Soak(Struct):
             if share > GROWTH:
                 yield f"{node} grew by {share:.0%}"
         if self.elections:
-            yield f"elections though nobody had stopped: {self.elections}"
+            yield f"elections without a node failure: {self.elections}"
         errors: dict[str, int] = {}
         for minute in self.minutes:
             for reason, times in minute.errors.items():
@@ -121,7 +121,7 @@ def run(system: System, minutes: int, done: Callable[[Soak], None], length: floa
         ends, count, longest = begun + (len(found.minutes) + 1) * length, 0.0, 0.0
         errors: dict[str, int] = {}
         while not count or monotonic() < ends:
-            sample = DEEDS[turn % len(DEEDS)].measure(plan, system, turn)
+            sample = OPERATIONS[turn % len(OPERATIONS)].measure(plan, system, turn)
             count += sample.value * plan.seconds
             longest = max(longest, sample.longest or 0.0)
             for reason, times in sample.errors.items():
@@ -135,9 +135,9 @@ def run(system: System, minutes: int, done: Callable[[Soak], None], length: floa
 
 def _term(system: System) -> int:
     leader, _ = system.roles()
-    status = ask("GET", leader.port, "/v1/status")
+    status = fetch_json("GET", leader.port, "/v1/status")
     if status is None:
-        raise BenchError(f"{leader.child.name} does not say its term")
+        raise BenchError(f"{leader.child.name} does not report its term")
     return int(status["term"])
 
 
@@ -148,8 +148,9 @@ def sentence(found: Soak) -> str:
     most = "" if grown is None else f", and no node grew by more than {max(*grown.values(), 0):.1%}"
     machine = f"{found.surroundings['cpu']}, {found.surroundings['cores']} cores"
     return (
-        f"{len(found.minutes)} minutes on {machine}: {done:,} deeds, {found.elections} elections"
-        f"{most}{'' if grown is None else f' behind the first {WARM} minutes'}."
+        f"{len(found.minutes)} minutes on {machine}: {done:,} operations,"
+        f" {found.elections} elections"
+        f"{most}{'' if grown is None else f' after the first {WARM} minutes'}."
     )
 
 
@@ -167,7 +168,7 @@ def grid(found: Soak) -> Grid:
         for at, minute in enumerate(found.minutes, 1)
         if at == 1 or at % every == 0 or at == len(found.minutes)
     ]
-    heads = ["minute", *(f"{node}, MiB" for node in nodes), "deeds", "longest, ms"]
+    heads = ["minute", *(f"{node}, MiB" for node in nodes), "operations", "longest, ms"]
     return Grid(heads, rows)
 
 
@@ -179,7 +180,7 @@ def _page(found: Soak, page: Path) -> None:
         for node in found.minutes[0].resident
     }
     title = "resident size of each node, MiB, minute by minute"
-    (plots / "soak.svg").write_text(courses(title, sizes), encoding="utf-8")
+    (plots / "soak.svg").write_text(line_chart(title, sizes), encoding="utf-8")
     text = [
         sentence(found),
         "",
@@ -194,7 +195,7 @@ def _read(file: Path) -> Soak:
     try:
         return msgspec.json.decode(file.read_bytes(), type=Soak)
     except msgspec.DecodeError as error:
-        raise ValueError(f"{file} is not of `python3 -m bench.soak`: {error}") from error
+        raise ValueError(f"{file} is not a result of `python3 -m bench.soak`: {error}") from error
 
 
 def main(argv: Sequence[str]) -> int:
@@ -204,25 +205,25 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--minutes", type=int, default=60)
     parser.add_argument("--json", type=Path, default=DATA / "soak.json", metavar="FILE")
     parser.add_argument("--report", type=Path, metavar="PAGE", help="write it into a page")
-    asked = parser.parse_args(argv)
+    options = parser.parse_args(argv)
 
     def say(found: Soak) -> None:
-        asked.json.write_bytes(msgspec.json.encode(found))
+        options.json.write_bytes(msgspec.json.encode(found))
         last = found.minutes[-1]
         sizes = ", ".join(f"{node} {number(size)} MiB" for node, size in last.resident.items())
-        words = f"minute {len(found.minutes)}: {sizes}; {last.done:,} deeds, term {last.term}"
+        words = f"minute {len(found.minutes)}: {sizes}; {last.done:,} operations, term {last.term}"
         print(f"bench: {words}", file=sys.stderr, flush=True)
 
     try:
-        if asked.file:
-            found = _read(asked.file)
+        if options.file:
+            found = _read(options.file)
         else:
             with data_folder(DATA) as folder:
                 system = Raftcoord(folder / "raftcoord")
                 with running([system]):
-                    found = run(system, max(1, asked.minutes), say)
-        if asked.report:
-            _page(found, asked.report)
+                    found = run(system, max(1, options.minutes), say)
+        if options.report:
+            _page(found, options.report)
         else:
             table("three nodes under load", grid(found), 0, console())
             print(sentence(found))

@@ -44,13 +44,13 @@ class StreamClient:
             await session.close()
             raise
 
-    def send(self, told: Callable[[Reply], None], *request: Any) -> int:
+    def send(self, on_reply: Callable[[Reply], None], *request: Any) -> int:
         """Send a request (method, target, optional body and headers) and return its id.
 
         `on_reply` is called with each response.
         """
         self._next += 1
-        self._asked[self._next] = told
+        self._asked[self._next] = on_reply
         self.put(self._next, *request)
         return self._next
 
@@ -60,7 +60,7 @@ class StreamClient:
         self._ready.set()
 
     async def ask(self, *request: Any) -> Reply:
-        """Send a request and wait for its answer."""
+        """Send a request and wait for its response."""
         future: asyncio.Future[Reply] = self._loop.create_future()
         self.send(lambda reply: None if future.done() else future.set_result(reply), *request)
         return await future
@@ -76,8 +76,8 @@ class StreamClient:
         try:
             async for message in self.socket:
                 for number, status, revision, value, *_ in msgspec.msgpack.decode(message.data):
-                    told = self._asked[number] if status == MORE else self._asked.pop(number)
-                    told(Reply(status, revision, value))
+                    on_reply = self._asked[number] if status == MORE else self._asked.pop(number)
+                    on_reply(Reply(status, revision, value))
         finally:
             self.closed.set()
 

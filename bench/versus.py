@@ -143,7 +143,7 @@ def _quiet(old: Figure, new: Figure) -> tuple[Figure, Figure]:
 def _processor_time(figure: Figure) -> Figure:
     """Return the figure of the processor time that all nodes took for each operation."""
     samples = [Sample(sample.cpu or 0.0) for sample in figure.samples]
-    return structs.replace(figure, unit="µs of processors", more_is_better=False, samples=samples)
+    return structs.replace(figure, unit="CPU µs", more_is_better=False, samples=samples)
 
 
 def _cells(old: Figure, new: Figure) -> list[str]:

@@ -20,21 +20,21 @@ def enter(group: str) -> None:
     """
     if sys.version_info[:2] < OLDEST:
         sys.exit(_too_old())
-    from cluster.environment import Environment, Unusable
+    from cluster.environment import Environment, SetupError
 
     open_standard_streams()
     try:
         environment = Environment.of_project()
-        standing = environment.standing(group)
-        if standing == "missing":
+        location = environment.locate(group)
+        if location == "missing":
             from cluster.installation import install
 
             install(environment, group)
-        if standing != "here" or environment.is_running():
-            environment.introduce()
-        if standing != "here":
-            environment.move_in()
-    except Unusable as error:
+        if location != "here" or environment.is_running():
+            environment.register_project()
+        if location != "here":
+            environment.reexec()
+    except SetupError as error:
         sys.exit(f"raftcoord: {error}")
     except KeyboardInterrupt:
         sys.stderr.write("\nraftcoord: interrupted; the next start begins the installation anew\n")

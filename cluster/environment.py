@@ -22,10 +22,10 @@ from typing import Literal
 ROOT = Path(__file__).resolve().parent.parent
 GROUPS = {"runtime": ("runtime",), "tests": ("runtime", "tests")}
 OPTIONAL = "optional"
-Standing = Literal["here", "there", "missing"]
+Location = Literal["here", "there", "missing"]
 
 
-class Unusable(Exception):
+class SetupError(Exception):
     """Failure to set up the environment. The message is one sentence for the user."""
 
 
@@ -141,7 +141,7 @@ class Environment:
         except OSError:
             return False
 
-    def standing(self, group: str) -> Standing:
+    def locate(self, group: str) -> Location:
         """Locate the group's packages: "here" (this interpreter), "there" (`.venv`) or
         "missing"."""
         inside = self.is_running()
@@ -156,7 +156,7 @@ class Environment:
         present = installed(sys.path)
         return [pin for pin in self.needed(group) if present.get(pin.marker) is False]
 
-    def introduce(self) -> None:
+    def register_project(self) -> None:
         """Make the project importable in `.venv`, and install the `raftcoord` command there."""
         root = f"{self.folder.parent}\n"
         command = f'#!/bin/sh\nexec {shlex.quote(str(self.python))} -P -m raftcoord "$@"\n'
@@ -164,20 +164,20 @@ class Environment:
         # A read-only `.venv` is still usable.
         with contextlib.suppress(OSError):
             for site in self.folder.glob("lib/python*/site-packages"):
-                write_if_other(site / "raftcoord-project.pth", root)
+                write_if_changed(site / "raftcoord-project.pth", root)
             # Keep a script that the user installed with pip.
             if not script.exists() or script.read_bytes().startswith(b"#!/bin/sh\nexec "):
-                write_if_other(script, command)
+                write_if_changed(script, command)
                 script.chmod(0o755)
 
-    def move_in(self) -> None:
+    def reexec(self) -> None:
         """Re-execute the current command inside `.venv`, unless it already runs there."""
         if not self.is_running():
             # exec keeps the process id, the terminal and the parent.
             os.execv(self.python, [str(self.python), *sys.orig_argv[1:]])
 
 
-def write_if_other(file: Path, text: str) -> None:
+def write_if_changed(file: Path, text: str) -> None:
     """Replace the file atomically if its content differs from `text`."""
     if file.exists() and file.read_text(encoding="utf-8") == text:
         return

@@ -1,5 +1,5 @@
 """The error type of the cluster commands."""
 
 
-class Problem(Exception):
+class ClusterError(Exception):
     """A failed command. The message is one sentence that names the cause and the remedy."""

@@ -13,7 +13,7 @@ from cluster.data.layout import HOST
 LARGEST = 4 << 20
 
 
-class NoAnswer(Exception):
+class NoResponse(Exception):
     """A request that failed with a connection error, a timeout or an invalid response."""
 
 
@@ -54,7 +54,7 @@ async def request(
         async with asyncio.timeout(timeout):
             return _parse(await _exchange(port, message, tls))
     except (OSError, ValueError, asyncio.IncompleteReadError) as error:
-        raise NoAnswer(f"no answer from {HOST}:{port}: {error}") from error
+        raise NoResponse(f"no answer from {HOST}:{port}: {error}") from error
 
 
 async def _exchange(port: int, message: bytes, tls: ssl.SSLContext | None) -> bytes:
@@ -76,7 +76,7 @@ def _parse(answer: bytes) -> Reply:
     head, _, body = answer.partition(b"\r\n\r\n")
     words = head.split(b"\r\n")[0].split()
     if len(words) < 2 or not words[0].startswith(b"HTTP/"):
-        raise ValueError("the answer is no HTTP")
+        raise ValueError("the response is not HTTP")
     try:
         decoded = json.loads(body) if body else None
     except ValueError:

@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster.environment import OPTIONAL, Environment, Unusable
+from cluster.environment import OPTIONAL, Environment, SetupError
 from cluster.pip_progress import run_pip
 
 LOCK = "raftcoord-lock"
@@ -31,21 +31,21 @@ def install(environment: Environment, group: str) -> None:
     """Install the packages of `group`, or raise SetupError."""
     try:
         environment.folder.mkdir(parents=True, exist_ok=True)
-        with _alone(environment.folder / LOCK):
+        with _exclusive(environment.folder / LOCK):
             if environment.is_running() or not environment.complete(group):
-                _install_alone(environment, group)
+                _install_locked(environment, group)
     except OSError as error:
-        raise Unusable(f"cannot write {environment.folder}: {error.strerror or error}") from error
+        raise SetupError(f"cannot write {environment.folder}: {error.strerror or error}") from error
     importlib.invalidate_caches()
 
 
-def _install_alone(environment: Environment, group: str) -> None:
+def _install_locked(environment: Environment, group: str) -> None:
     note = environment.folder / PARTIAL
     interrupted = note.read_text(encoding="utf-8") if note.exists() else ""
     usable = os.access(environment.python, os.X_OK) and interrupted != "new"
     if not usable:
         if environment.is_running():
-            raise Unusable("the folder .venv was not finished; remove it and start again")
+            raise SetupError("the folder .venv was not finished; remove it and start again")
         _clear(environment.folder)
         _write_whole(note, "new")
         _make(environment)
@@ -70,7 +70,7 @@ def _install_optional(environment: Environment, again: list[str]) -> None:
     for pin in environment.pins.get(OPTIONAL, []):
         try:
             run_pip(environment.python, [pin], ["--only-binary=:all:", *again])
-        except Unusable:
+        except SetupError:
             say(f"  {pin} has no wheel for this platform; going on without it")
 
 
@@ -86,7 +86,7 @@ def _make(environment: Environment) -> None:
     )
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()
-        raise Unusable(f"python -m venv failed: {lines[-1] if lines else 'it gave no reason'}")
+        raise SetupError(f"python -m venv failed: {lines[-1] if lines else 'it gave no reason'}")
 
 
 def _can_make() -> bool:
@@ -108,11 +108,11 @@ def _install_venv_support() -> None:
             if _can_make():
                 return
     if apt:
-        raise Unusable(
+        raise SetupError(
             f"this Python lacks ensurepip, which venv needs; `apt install {package}` brings it"
             " (python3-venv for the system's own Python)"
         )
-    raise Unusable(
+    raise SetupError(
         "this Python lacks venv or ensurepip; install the package of your system that holds them"
         " (on Debian and Ubuntu python3-venv)"
     )
@@ -126,7 +126,7 @@ def _ensure_pip(environment: Environment) -> None:
         return
     made = subprocess.run([python, "-m", "ensurepip"], capture_output=True, check=False)
     if made.returncode != 0:
-        raise Unusable("the folder .venv has no pip and none can be made; remove it, start again")
+        raise SetupError("the folder .venv has no pip and none can be made; remove it, start again")
 
 
 def _base_python() -> str:
@@ -151,7 +151,7 @@ def _write_whole(file: Path, text: str) -> None:
 
 
 @contextmanager
-def _alone(file: Path) -> Iterator[None]:
+def _exclusive(file: Path) -> Iterator[None]:
     with file.open("a") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from cluster.data.layout import DEFAULT_FOLDER, LAST_PORT, MOST_NODES, Places
-from cluster.errors import Problem
+from cluster.data.layout import DEFAULT_FOLDER, LAST_PORT, MOST_NODES, ClusterLayout
+from cluster.errors import ClusterError
 
 NODE_COMMANDS = {
     "kill": "kill a node with SIGKILL; the supervisor starts it again after a second",
@@ -31,7 +31,7 @@ def main(argv: list[str]) -> int:
         _check_folder(getattr(options, "places", None))
         status: int = options.run(options)
         sys.stdout.flush()
-    except Problem as problem:
+    except ClusterError as problem:
         print(f"cluster: {problem}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -65,7 +65,7 @@ def _parser() -> argparse.ArgumentParser:
         made.add_argument(
             "--data",
             type=_places,
-            default=Places(DEFAULT_FOLDER),
+            default=ClusterLayout(DEFAULT_FOLDER),
             dest="places",
             metavar="DIR",
             help="the cluster's folder (default: .cluster)",
@@ -73,8 +73,8 @@ def _parser() -> argparse.ArgumentParser:
         return made
 
     up = on_folder("up", _up, "start the nodes and follow them; Ctrl-C stops them")
-    up.add_argument("--detach", action="store_true", help="give the prompt back when all are ready")
-    up.add_argument("--no-restart", action="store_true", help="leave a node dead that died")
+    up.add_argument("--detach", action="store_true", help="run in the background once ready")
+    up.add_argument("--no-restart", action="store_true", help="do not restart nodes that die")
     up.add_argument("--port", type=_port, help="the first node's port (default: 8080)")
     up.add_argument("--nodes", type=_count, help="how many nodes (default: 3)")
     up.add_argument(
@@ -85,12 +85,12 @@ def _parser() -> argparse.ArgumentParser:
     )
     up.add_argument("--report", type=int, help=argparse.SUPPRESS)
 
-    status = on_folder("status", _status, "what runs, who leads, who lags")
-    status.add_argument("--json", action="store_true", help="the same for programs")
+    status = on_folder("status", _status, "show each node's process, role and lag")
+    status.add_argument("--json", action="store_true", help="print JSON")
 
     logs = on_folder("logs", _logs, "the nodes' logs")
     logs.add_argument("node", type=_node, nargs="?", help="only this node's (2 or n2)")
-    logs.add_argument("-f", "--follow", action="store_true", help="go on with what is added")
+    logs.add_argument("-f", "--follow", action="store_true", help="keep printing new lines")
     logs.add_argument("-n", "--lines", type=int, default=20, help="lines of each (default: 20)")
 
     for name, text in NODE_COMMANDS.items():
@@ -101,47 +101,51 @@ def _parser() -> argparse.ArgumentParser:
 
     wipe = on_folder("wipe", _wipe, "remove the data of a stopped cluster, or of one stopped node")
     wipe.add_argument("node", type=_node, nargs="?", help="only this node's data")
-    wipe.add_argument("--yes", action="store_true", help="do not ask")
+    wipe.add_argument("--yes", action="store_true", help="skip the confirmation")
 
     recover = on_folder(
-        "recover", _recover, "go on with one node where the majority's data is lost for ever"
+        "recover", _recover, "start a new cluster from one node after losing the majority"
     )
-    recover.add_argument("node", type=_node, help="whose data a new cluster begins with (2 or n2)")
-    recover.add_argument("--yes", action="store_true", help="do not ask")
+    recover.add_argument("node", type=_node, help="the node that still has its data (2 or n2)")
+    recover.add_argument("--yes", action="store_true", help="skip the confirmation")
 
-    command("demo", _demo, "kill a leader and see what outlives it, in under 30 seconds")
+    command("demo", _demo, "show that the state survives a killed leader, in under 30 seconds")
     return parser
 
 
-def _check_folder(places: Places | None) -> None:
+def _check_folder(places: ClusterLayout | None) -> None:
     if places is not None and places.folder.exists() and not places.folder.is_dir():
-        raise Problem(f"{places.shown()} is no folder; give the cluster's folder with --data")
+        raise ClusterError(
+            f"{places.shown()} is not a folder; give the cluster's folder with --data"
+        )
 
 
-def _places(text: str) -> Places:
+def _places(text: str) -> ClusterLayout:
     if not text:
-        raise argparse.ArgumentTypeError("an empty name is no folder")
-    return Places(Path(text).absolute())
+        raise argparse.ArgumentTypeError("an empty name is not a folder")
+    return ClusterLayout(Path(text).absolute())
 
 
 def _node(text: str) -> int:
     number = text.removeprefix("n")
     if not number.isdecimal() or not 1 <= int(number) <= MOST_NODES:
-        raise argparse.ArgumentTypeError(f"{text!r} is no node; nodes are 1 to {MOST_NODES}")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a node; nodes are 1 to {MOST_NODES}")
     return int(number)
 
 
 def _port(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= LAST_PORT:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is no port from 1 to {LAST_PORT} (peers meet 10,000 above it)"
+            f"{text!r} is not a port from 1 to {LAST_PORT} (peer ports are 10,000 higher)"
         )
     return int(text)
 
 
 def _count(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= MOST_NODES:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of nodes from 1 to {MOST_NODES}")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a number of nodes from 1 to {MOST_NODES}"
+        )
     return int(text)
 
 
@@ -179,9 +183,9 @@ def _logs(options: argparse.Namespace) -> int:
 
 def _order(name: str) -> Callable[[argparse.Namespace], int]:
     def run(options: argparse.Namespace) -> int:
-        from cluster.supervision.control import ask
+        from cluster.supervision.control import call_supervisor
 
-        ask(options.places, {"do": name, "node": options.node})
+        call_supervisor(options.places, {"do": name, "node": options.node})
         return 0
 
     return run

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster.environment import Pin, Unusable, canonical
+from cluster.environment import Pin, SetupError, canonical
 
 _NAMED = re.compile(
     r"^(?:Collecting|Requirement already satisfied:) ([A-Za-z0-9._-]+)"
@@ -47,7 +47,7 @@ def run_pip(python: Path, pins: list[Pin], options: list[str]) -> None:
         finally:
             progress.end()
     if pip.returncode != 0:
-        raise Unusable(_reason(tail))
+        raise SetupError(_reason(tail))
 
 
 def _reason(tail: list[str]) -> str:

@@ -22,7 +22,7 @@ def authority() -> Authority:
     return Authority.make(now - 9 * DAY, now + 9 * DAY)
 
 
-class Office:
+class CertificateFolder:
     """A certificate authority with a folder for its certificates."""
 
     def __init__(self, folder: Path) -> None:

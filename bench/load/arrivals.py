@@ -31,7 +31,7 @@ REFUSALS = frozenset((429, 503))
 
 
 @dataclass
-class Seen:
+class ArrivalResults:
     """Results of an open-loop run.
 
     Attributes:
@@ -49,7 +49,7 @@ class Seen:
     unserved: int = 0
 
 
-class _Line:
+class _PooledConnection:
     """One connection of the pool, with its current request."""
 
     __slots__ = ("_came", "_host", "_load", "_name", "_sent", "connection", "releasing")
@@ -102,12 +102,12 @@ class Arrivals:
     def __init__(self, host: str, ports: Sequence[int], connections: int, seed: int = 1) -> None:
         self._host = host
         self._ports = ports
-        self._lines = [_Line(self, host) for _ in range(connections)]
+        self._lines = [_PooledConnection(self, host) for _ in range(connections)]
         self._free = deque(self._lines)
         self._waiting: deque[float] = deque()
         self._random = Random(seed)
         self._count = 0
-        self.seen = Seen()
+        self.seen = ArrivalResults()
         self._loop = asyncio.get_running_loop()
         self.now = self._loop.time
 
@@ -131,7 +131,7 @@ class Arrivals:
                 )
             )
 
-    def free(self, line: _Line) -> None:
+    def free(self, line: _PooledConnection) -> None:
         """Pass a connection to the next waiting arrival, or return it to the pool."""
         if self._waiting:
             self._count += 1
@@ -139,9 +139,9 @@ class Arrivals:
         else:
             self._free.append(line)
 
-    async def come(self, rate: float, seconds: float) -> Seen:
+    async def run(self, rate: float, seconds: float) -> ArrivalResults:
         """Generate Poisson arrivals at `rate` per second, and return the results."""
-        seen = self.seen = Seen()
+        seen = self.seen = ArrivalResults()
         begun = due = self.now()
         while due < begun + seconds:
             now = self.now()

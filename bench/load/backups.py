@@ -14,19 +14,19 @@ REQUESTS = {
     "etcd": ("POST", "/v3/maintenance/snapshot", b"{}"),
 }
 _PIECE = 1 << 20
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 
 def download(system: str, port: int) -> Iterator[int]:
     """Yield the size of each piece of one backup. Raises OSError if the node refuses or fails."""
     method, path, body = REQUESTS[system]
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_PATIENCE)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=_TIMEOUT)
     try:
         connection.request(method, path, body=body)
-        answer = connection.getresponse()
-        if answer.status != 200:
-            raise OSError(f"{answer.status} {answer.read(200)!r}")
-        while piece := answer.read(_PIECE):
+        response = connection.getresponse()
+        if response.status != 200:
+            raise OSError(f"{response.status} {response.read(200)!r}")
+        while piece := response.read(_PIECE):
             yield len(piece)
     except http.client.HTTPException as error:
         raise OSError(f"the backup ended early: {error!r}") from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from time import perf_counter
 
-from bench.load.dialects import DIALECTS, Conversation, Refused
+from bench.load.dialects import DIALECTS, Conversation, UnexpectedResponse
 from bench.load.jobs import CONNECT, PAUSE, Job, Tally
 from bench.load.wire import Connection
 
@@ -22,17 +22,17 @@ class HttpCaller:
         ttl = 60 + int(job.seconds + job.warmup)
         host = f"{job.host}:{job.port}"
         self._dialect = DIALECTS[job.system](host, self._name, ttl, job.prefix)
-        self._deed = self._dialect.deeds[job.deed]
+        self._operation = self._dialect.operations[job.operation]
         self._connection: Connection | None = None
         self._began = 0.0
-        self._talk: Conversation = self._dialect.introduction()
+        self._conversation: Conversation = self._dialect.setup()
         self.ready: asyncio.Future[None] = self._loop.create_future()
         self.done: asyncio.Future[None] = self._loop.create_future()
 
     async def connect(self) -> None:
         """Connect and run the dialect's setup. Raises OSError or TimeoutError."""
         await self._open()
-        self._say(next(self._talk, None))
+        self._send(next(self._conversation, None))
         await asyncio.wait_for(self.ready, CONNECT)
 
     def begin(self) -> None:
@@ -40,9 +40,9 @@ class HttpCaller:
             if not self.done.done():
                 self.done.set_result(None)
             return
-        self._talk = self._deed()
+        self._conversation = self._operation()
         self._began = perf_counter()
-        self._say(next(self._talk))
+        self._send(next(self._conversation))
 
     def close(self) -> None:
         if self._connection is not None:
@@ -50,10 +50,10 @@ class HttpCaller:
 
     async def _open(self) -> None:
         _, self._connection = await self._loop.create_connection(
-            lambda: Connection(self._on_answer, self._on_lost), self._job.host, self._job.port
+            lambda: Connection(self._on_response, self._on_lost), self._job.host, self._job.port
         )
 
-    def _say(self, request: bytes | None) -> None:
+    def _send(self, request: bytes | None) -> None:
         """Send the next request; None is the end of a conversation."""
         if request is None:
             if self.ready.done():
@@ -64,19 +64,19 @@ class HttpCaller:
         elif self._connection is not None:
             self._connection.send(request)
 
-    def _on_answer(self, status: int, body: bytes) -> None:
+    def _on_response(self, status: int, body: bytes) -> None:
         try:
-            request = self._talk.send((status, body))
+            request = self._conversation.send((status, body))
         except StopIteration:
             request = None
-        except Refused as refused:
+        except UnexpectedResponse as refused:
             if refused.busy:
                 self._tally.refused += 1
                 self._loop.call_later(PAUSE, self.begin)
             else:
                 self._fail(str(refused))
             return
-        self._say(request)
+        self._send(request)
 
     def _on_lost(self, reason: str) -> None:
         self._connection = None

@@ -88,9 +88,11 @@ class ThreadCaller:
 
 
 @asynccontextmanager
-async def crowd(job: Job, tally: Tally) -> AsyncIterator[Sequence[Caller]]:
+async def open_callers(job: Job, tally: Tally) -> AsyncIterator[Sequence[Caller]]:
     """Open the shared client and yield the job's callers. Raises OSError."""
-    names = [job.prefix if job.deed == "queue" else f"{job.prefix}-{n}" for n in range(job.callers)]
+    names = [
+        job.prefix if job.operation == "queue" else f"{job.prefix}-{n}" for n in range(job.callers)
+    ]
     openers = _THREAD_OPENERS if job.threads else _OPENERS
     async with openers[job.system](job, names, tally) as callers:
         yield callers

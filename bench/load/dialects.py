@@ -15,9 +15,9 @@ from typing import Any
 
 from bench.load.wire import delete, get, post, post_template
 
-Answer = tuple[int, bytes]
+Response = tuple[int, bytes]
 """Status and body."""
-Conversation = Generator[bytes, Answer, None]
+Conversation = Generator[bytes, Response, None]
 
 RING = "bench"
 """The ring in which keys are looked up; `bench.scenarios.loads` fills it."""
@@ -26,31 +26,31 @@ _KEPT = 5
 """Retention of short-lived transactions, in seconds."""
 
 
-class Refused(Exception):
+class UnexpectedResponse(Exception):
     """A response that reports a failure.
 
     Attributes:
         busy: the system rejected the request as overloaded, without executing it.
     """
 
-    def __init__(self, what: str, answer: Answer) -> None:
-        status, body = answer
+    def __init__(self, what: str, response: Response) -> None:
+        status, body = response
         self.busy = status == 503 and b'"overloaded"' in body
         super().__init__(f"{what}: {status} {body[:_SHOWN].decode('utf-8', 'replace').strip()}")
 
 
-def found(what: str, pattern: re.Pattern[bytes], answer: Answer) -> bytes:
+def extract(what: str, pattern: re.Pattern[bytes], response: Response) -> bytes:
     """Return the pattern's group from a 200 response, or raise UnexpectedResponse."""
-    match = pattern.search(answer[1]) if answer[0] == 200 else None
+    match = pattern.search(response[1]) if response[0] == 200 else None
     if match is None:
-        raise Refused(what, answer)
+        raise UnexpectedResponse(what, response)
     return match[1]
 
 
-def good(what: str, answer: Answer) -> None:
+def expect_ok(what: str, response: Response) -> None:
     """Raise UnexpectedResponse unless the status is 200."""
-    if answer[0] != 200:
-        raise Refused(what, answer)
+    if response[0] != 200:
+        raise UnexpectedResponse(what, response)
 
 
 class Dialect:
@@ -63,22 +63,22 @@ class Dialect:
         shared_lock: name of the lock for which all callers contend.
     """
 
-    def __init__(self, host: str, name: str, ttl: int, crowd: str = "crowd") -> None:
+    def __init__(self, host: str, name: str, ttl: int, shared_lock: str = "shared_lock") -> None:
         self.host = host
         self.ttl = ttl
-        self.crowd = crowd
+        self.shared_lock = shared_lock
         self.rename(name)
 
     def rename(self, name: str) -> None:
         """Switch to another caller name and lock."""
         self.name = name
 
-    def introduction(self) -> Conversation:
+    def setup(self) -> Conversation:
         """Yield the requests that precede the first operation."""
         yield from ()
 
     @property
-    def deeds(self) -> dict[str, Callable[[], Conversation]]:
+    def operations(self) -> dict[str, Callable[[], Conversation]]:
         """Return the operations by name. `lock` acquires and releases the caller's own lock."""
         raise NotImplementedError
 
@@ -90,7 +90,7 @@ class RaftcoordDialect(Dialect):
     _ID = re.compile(rb'"id":\s*(\d+)')
 
     @property
-    def deeds(self) -> dict[str, Callable[[], Conversation]]:
+    def operations(self) -> dict[str, Callable[[], Conversation]]:
         return {
             "lock": lambda: self._cycle(self._own, self._release_own),
             "queue": lambda: self._cycle(self._crowded, self._release_crowded),
@@ -106,9 +106,11 @@ class RaftcoordDialect(Dialect):
         super().rename(name)
         asked: dict[str, Any] = {"owner": name, "ttl": self.ttl}
         self._own = self._post(f"/v1/locks/{name}/acquire", asked)
-        self._crowded = self._post(f"/v1/locks/{self.crowd}/acquire", {**asked, "wait": self.ttl})
+        self._crowded = self._post(
+            f"/v1/locks/{self.shared_lock}/acquire", {**asked, "wait": self.ttl}
+        )
         self._release_own = post_template(self.host, f"/v1/locks/{name}/release")
-        self._release_crowded = post_template(self.host, f"/v1/locks/{self.crowd}/release")
+        self._release_crowded = post_template(self.host, f"/v1/locks/{self.shared_lock}/release")
         begun = {"participants": ["a", "b"], "timeout": 60}
         self._begin = self._post("/v1/transactions", begun)
         self._begin_short = self._post("/v1/transactions", {**begun, "retention": _KEPT})
@@ -121,20 +123,20 @@ class RaftcoordDialect(Dialect):
         return post(self.host, path, json.dumps(body).encode())
 
     def _cycle(self, acquire: bytes, release: bytes) -> Conversation:
-        token = found("acquire", self._TOKEN, (yield acquire))
+        token = extract("acquire", self._TOKEN, (yield acquire))
         body = b'{"owner":"%b","token":%b}' % (self.name.encode(), token)
-        good("release", (yield release % (len(body), body)))
+        expect_ok("release", (yield release % (len(body), body)))
 
     def _transaction(self) -> Conversation:
         yield from self._committed((yield self._begin))
 
-    def _committed(self, begun: Answer) -> Generator[bytes, Answer, str]:
+    def _committed(self, begun: Response) -> Generator[bytes, Response, str]:
         """Vote and commit. Return the transaction's path."""
-        path = f"/v1/transactions/{found('begin', self._ID, begun).decode()}"
+        path = f"/v1/transactions/{extract('begin', self._ID, begun).decode()}"
         for participant in (b"a", b"b"):
             vote = b'{"participant":"%b","vote":"commit"}' % participant
-            good("vote", (yield post(self.host, f"{path}/votes", vote)))
-        good("commit", (yield post(self.host, f"{path}/commit", b"{}")))
+            expect_ok("vote", (yield post(self.host, f"{path}/votes", vote)))
+        expect_ok("commit", (yield post(self.host, f"{path}/commit", b"{}")))
         return path
 
     def _settled(self) -> Conversation:
@@ -142,17 +144,17 @@ class RaftcoordDialect(Dialect):
         path = yield from self._committed((yield self._begin_short))
         for participant in (b"a", b"b"):
             body = b'{"participant":"%b"}' % participant
-            good("acknowledge", (yield post(self.host, f"{path}/acks", body)))
+            expect_ok("acknowledge", (yield post(self.host, f"{path}/acks", body)))
 
     def _session(self) -> Conversation:
         """Open a session, acquire a lock, and release the lock by closing the session."""
-        session = int(found("open", self._ID, (yield self._open)))
+        session = int(extract("open", self._ID, (yield self._open)))
         taken = json.dumps({"owner": self.name, "session": session}).encode()
-        good("acquire", (yield post(self.host, f"/v1/locks/{self.name}/acquire", taken)))
-        good("close", (yield delete(self.host, f"/v1/sessions/{session}")))
+        expect_ok("acquire", (yield post(self.host, f"/v1/locks/{self.name}/acquire", taken)))
+        expect_ok("close", (yield delete(self.host, f"/v1/sessions/{session}")))
 
     def _read(self, what: str, request: bytes) -> Conversation:
-        good(what, (yield request))
+        expect_ok(what, (yield request))
 
 
 class EtcdDialect(Dialect):
@@ -168,7 +170,7 @@ class EtcdDialect(Dialect):
     _lease = ""
 
     @property
-    def deeds(self) -> dict[str, Callable[[], Conversation]]:
+    def operations(self) -> dict[str, Callable[[], Conversation]]:
         return {
             "lock": lambda: self._cycle(self._own),
             "queue": lambda: self._cycle(self._crowded),
@@ -176,9 +178,9 @@ class EtcdDialect(Dialect):
             "stale": lambda: self._read(self._stale),
         }
 
-    def introduction(self) -> Conversation:
-        answer = yield self._post("/v3/lease/grant", {"TTL": str(self.ttl)})
-        self._lease = found("lease", self._LEASE, answer).decode()
+    def setup(self) -> Conversation:
+        response = yield self._post("/v3/lease/grant", {"TTL": str(self.ttl)})
+        self._lease = extract("lease", self._LEASE, response).decode()
         self.rename(self.name)
 
     def rename(self, name: str) -> None:
@@ -187,7 +189,7 @@ class EtcdDialect(Dialect):
         self._release = post_template(self.host, "/v3/lock/unlock")
         self._own = self._post("/v3/lock/lock", {"name": own, "lease": self._lease})
         self._crowded = self._post(
-            "/v3/lock/lock", {"name": encoded(self.crowd), "lease": self._lease}
+            "/v3/lock/lock", {"name": encoded(self.shared_lock), "lease": self._lease}
         )
         self._state = self._post("/v3/kv/range", {"key": own})
         self._stale = self._post("/v3/kv/range", {"key": own, "serializable": True})
@@ -196,13 +198,13 @@ class EtcdDialect(Dialect):
         return post(self.host, path, json.dumps(body).encode())
 
     def _cycle(self, acquire: bytes) -> Conversation:
-        key = found("acquire", self._KEY, (yield acquire))
+        key = extract("acquire", self._KEY, (yield acquire))
         body = b'{"key":"%b"}' % key
-        answer = yield self._release % (len(body), body)
-        found("release", self._HEADER, answer)
+        response = yield self._release % (len(body), body)
+        extract("release", self._HEADER, response)
 
     def _read(self, request: bytes) -> Conversation:
-        found("read", self._HEADER, (yield request))
+        extract("read", self._HEADER, (yield request))
 
 
 def encoded(name: str) -> str:

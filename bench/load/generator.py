@@ -20,7 +20,7 @@ from time import perf_counter, process_time
 from typing import Any, TypeVar
 
 from bench.load.callers import HttpCaller
-from bench.load.clients import crowd
+from bench.load.clients import open_callers
 from bench.load.jobs import DRAIN, Caller, Job, Outcome, Tally
 from bench.stats import percentile
 
@@ -31,7 +31,7 @@ async def run(job: Job) -> Outcome:
     """Run a job. Raise OSError or TimeoutError if the callers cannot connect."""
     tally = Tally()
     if job.client:
-        async with crowd(job, tally) as callers:
+        async with open_callers(job, tally) as callers:
             return await drive(callers, job, tally)
     return await drive(
         [HttpCaller(job, number, tally) for number in range(job.callers)], job, tally
@@ -55,7 +55,7 @@ async def drive(callers: Sequence[Caller], job: Job, tally: Tally) -> Outcome:
         gc.enable()
         _, late = await asyncio.wait([caller.done for caller in callers], timeout=DRAIN)
         if late:
-            tally.errors[f"no answer within {DRAIN:g} s"] += len(late)
+            tally.errors[f"no response within {DRAIN:g} s"] += len(late)
     finally:
         for caller in callers:
             caller.close()
@@ -64,13 +64,13 @@ async def drive(callers: Sequence[Caller], job: Job, tally: Tally) -> Outcome:
 
 def _outcome(tally: Tally, seconds: float, processor: float) -> Outcome:
     ordered = sorted(latency * 1000 for latency in tally.latencies)
-    deeds = len(ordered)
+    operations = len(ordered)
     if not ordered:
         tally.errors["nothing was answered inside the window"] += 1
         ordered = [0.0]
     return Outcome(
-        deeds=deeds,
-        in_all=tally.in_all,
+        operations=operations,
+        total=tally.total,
         seconds=seconds,
         p50=percentile(ordered, 0.5),
         p99=percentile(ordered, 0.99),

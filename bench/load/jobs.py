@@ -33,7 +33,7 @@ class Job:
     """
 
     system: str
-    deed: str
+    operation: str
     host: str
     port: int
     callers: int
@@ -56,8 +56,8 @@ class Outcome:
         errors: count for each reason.
     """
 
-    deeds: int
-    in_all: int
+    operations: int
+    total: int
     seconds: float
     p50: float
     p99: float
@@ -68,7 +68,7 @@ class Outcome:
 
     @property
     def per_second(self) -> float:
-        return self.deeds / self.seconds
+        return self.operations / self.seconds
 
 
 @dataclass
@@ -77,14 +77,14 @@ class Tally:
 
     open: bool = False
     over: bool = False
-    in_all: int = 0
+    total: int = 0
     refused: int = 0
     latencies: array[float] = field(default_factory=lambda: array("d"))
     errors: Counter[str] = field(default_factory=Counter)
 
     def add(self, seconds: float) -> None:
         """Count a completed operation."""
-        self.in_all += 1
+        self.total += 1
         if self.open:
             self.latencies.append(seconds)
 
@@ -98,7 +98,7 @@ class Caller(Protocol):
         """Prepare for the first operation. Raises OSError or TimeoutError."""
 
     def begin(self) -> None:
-        """Start the first deed."""
+        """Start the first operation."""
 
     def close(self) -> None:
         """Disconnect without waiting for pending requests."""

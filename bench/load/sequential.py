@@ -6,26 +6,26 @@ import asyncio
 from types import TracebackType
 from typing import Self
 
-from bench.load.dialects import Answer, Conversation
+from bench.load.dialects import Conversation, Response
 from bench.load.wire import Connection
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds to wait for one response."""
 
 
-class Asker:
+class SequentialClient:
     """Async context manager for one connection. Entering raises OSError if it cannot connect."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
-        self._answers: asyncio.Queue[Answer] = asyncio.Queue()
+        self._answers: asyncio.Queue[Response] = asyncio.Queue()
         self._connection: Connection
 
     async def __aenter__(self) -> Self:
         _, self._connection = await asyncio.get_running_loop().create_connection(
             lambda: Connection(
-                lambda *answer: self._answers.put_nowait(answer),
+                lambda *response: self._answers.put_nowait(response),
                 lambda reason: self._answers.put_nowait((0, reason.encode())),
             ),
             self._host,
@@ -41,17 +41,17 @@ class Asker:
     ) -> None:
         self._connection.close()
 
-    async def ask(self, request: bytes) -> Answer:
+    async def ask(self, request: bytes) -> Response:
         """Return the response, with status 0 if the connection was lost. Raises TimeoutError."""
         self._connection.send(request)
-        return await asyncio.wait_for(self._answers.get(), PATIENCE)
+        return await asyncio.wait_for(self._answers.get(), TIMEOUT)
 
-    async def converse(self, talk: Conversation) -> None:
+    async def converse(self, conversation: Conversation) -> None:
         """Run a conversation to its end. Raises UnexpectedResponse or TimeoutError."""
-        request = next(talk, None)
+        request = next(conversation, None)
         while request is not None:
-            answer = await self.ask(request)
+            response = await self.ask(request)
             try:
-                request = talk.send(answer)
+                request = conversation.send(response)
             except StopIteration:
                 return

@@ -20,7 +20,7 @@ _LAST_CHUNK = b"\r\n0\r\n\r\n"
 _MAX_HEAD = 16384
 """Largest response header in bytes."""
 
-OnAnswer = Callable[[int, bytes], None]
+OnResponse = Callable[[int, bytes], None]
 OnLost = Callable[[str], None]
 
 
@@ -46,17 +46,17 @@ def post_template(host: str, path: str) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """A connection that reports each answer.
+    """A connection that reports each response.
 
     Args:
-        on_answer: called with (status, body) for each answer.
+        on_response: called with (status, body) for each response.
         on_lost: called once, with the reason, when the connection ends; not after `close`.
     """
 
-    __slots__ = ("_buffer", "_on_answer", "_on_lost", "_transport")
+    __slots__ = ("_buffer", "_on_lost", "_on_response", "_transport")
 
-    def __init__(self, on_answer: OnAnswer, on_lost: OnLost) -> None:
-        self._on_answer = on_answer
+    def __init__(self, on_response: OnResponse, on_lost: OnLost) -> None:
+        self._on_response = on_response
         self._on_lost: OnLost | None = on_lost
         self._buffer = b""
         self._transport: asyncio.Transport | None = None
@@ -85,7 +85,7 @@ class Connection(asyncio.Protocol):
         end = data.find(_END)
         if end < 0:
             if len(data) > _MAX_HEAD:
-                self._lose("unreadable answer: header too long")
+                self._lose("unreadable response: header too long")
                 return
             self._buffer = data
             return
@@ -93,7 +93,7 @@ class Connection(asyncio.Protocol):
         length = _USUAL_LENGTH.search(data, 0, end) or _LENGTH.search(data, 0, end)
         if length is None or not data.startswith(b"HTTP/1."):
             if _CHUNKED.search(data, 0, end) is None:
-                self._lose("unreadable answer: no content length")
+                self._lose("unreadable response: no content length")
             elif data.endswith(_LAST_CHUNK):
                 self._answer(data, start)
             else:
@@ -104,14 +104,14 @@ class Connection(asyncio.Protocol):
             self._buffer = data
             return
         if missing < 0:
-            self._lose("unreadable answer: more than was asked for")
+            self._lose("unreadable response: unexpected trailing bytes")
             return
         self._answer(data, start)
 
     def _answer(self, data: bytes, start: int) -> None:
         self._buffer = b""
         status = data[9:12]
-        self._on_answer(int(status) if status.isdigit() else 0, data[start:])
+        self._on_response(int(status) if status.isdigit() else 0, data[start:])
 
     def _lose(self, reason: str) -> None:
         report, self._on_lost = self._on_lost, None

@@ -22,7 +22,7 @@ def sentences(results: Results) -> Iterator[str]:
     beside = f", beside {results.versions[BESIDE]}" if BESIDE in results.versions else ""
     yield f"Three nodes and the load generator on one machine of {here['cores']} cores ({machine};"
     yield f"{python}), every system syncing to disk{beside}; medians of {rounds} interleaved"
-    yield "repetitions, times of the whole cycle. All of it by one command, `python3 -m bench`:"
+    yield "repetitions, times of the whole cycle. Measured by `python3 -m bench`:"
 
 
 def cycles(results: Results) -> Grid:
@@ -32,7 +32,7 @@ def cycles(results: Results) -> Grid:
         for callers in CALLERS:
             ours = results.find("locks", f"{where}, {callers}", OURS)
             if ours is None:
-                raise ValueError("this run has no lock cycles of ours: --only locks,failover")
+                raise ValueError("this run has no lock cycles of raftcoord: --only locks,failover")
             theirs = results.find("locks", ours.case, BESIDE)
             found = ratio(ours, theirs) if theirs else None
             label = f"{callers} connection{'s' if callers > 1 else ''} to {_article(where)}"
@@ -43,7 +43,7 @@ def cycles(results: Results) -> Grid:
     return Grid([*heads, "ratio of pairs"], rows)
 
 
-def deaths(results: Results) -> Iterator[str]:
+def failover_summary(results: Results) -> Iterator[str]:
     """Yield the sentence about failover time, if it was measured."""
     killed = [figure for figure in results.figures if figure.case == "killed (SIGKILL)"]
     said = [

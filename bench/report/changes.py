@@ -32,7 +32,7 @@ def changes(old: Results, new: Results) -> Iterator[Change]:
             for figure in (then, now)
         )
         if before and after:
-            yield _change(now, before, after, "µs of processors", more_is_better=False)
+            yield _change(now, before, after, "CPU µs", more_is_better=False)
 
 
 def _change(

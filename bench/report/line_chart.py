@@ -13,7 +13,7 @@ COLOURS = ("#0072b2", "#e69f00", "#009e73", "#d55e00", "#cc79a7")
 _LEFT, _TOP, _HEIGHT, _BELOW = 56, 56, 200, 24
 
 
-def courses(title: str, values: Mapping[str, Sequence[float]]) -> str:
+def line_chart(title: str, values: Mapping[str, Sequence[float]]) -> str:
     """Return an SVG with one line per named series. All series have the same length."""
     most = max(max(course) for course in values.values()) or 1.0
     count = max(len(course) for course in values.values())

@@ -79,7 +79,7 @@ def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[
         yield from markdown(stages(results), 1)
     elif name == "brief":
         yield from (*brief.sentences(results), "", *markdown(brief.cycles(results), 1), "")
-        yield from brief.deaths(results)
+        yield from brief.failover_summary(results)
     elif name == "all":
         for scenario in results.titles:
             if scenario not in asked and any(results.cases(scenario)):
@@ -87,7 +87,7 @@ def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[
     elif any(results.cases(name)):
         yield from markdown(grid(results, name), 2)
     else:
-        raise ValueError(f"this run has nothing of {name!r}, which the page asks for")
+        raise ValueError(f"this run has no figures for {name!r}, which the page asks for")
 
 
 def _section(scenario: str, results: Results, plots: str) -> Iterator[str]:

@@ -167,7 +167,7 @@ def read(file: Path) -> Results:
     try:
         found = msgspec.json.decode(file.read_bytes(), type=Results)
     except msgspec.DecodeError as error:
-        raise ValueError(f"{file} is no result of `python3 -m bench --json`: {error}") from error
+        raise ValueError(f"{file} is not a result of `python3 -m bench --json`: {error}") from error
     if found.format != FORMAT:
         raise ValueError(f"{file} has format {found.format}, and this bench reads {FORMAT}")
     return found

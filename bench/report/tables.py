@@ -30,7 +30,7 @@ def number(value: float) -> str:
 def grid(results: Results, scenario: str) -> Grid:
     """Return a table with one row per case and system, without empty columns."""
     found = [figure for _, figures in results.cases(scenario) for figure in figures]
-    heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "µs of processors"]
+    heads = ["case", "system", found[0].unit, "±", "p50 ms", "p99 ms", "CPU µs"]
     heads += ["refused", "ratio"]
     rows = [
         _row(figure, beside)
@@ -79,7 +79,7 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     appended = f"{floor.appended:.3f} ms appended (p99 {floor.appended_p99:.3f})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"
     idle = ", ".join(f"{name} {share:.1%}" for name, share in results.idle.items())
-    yield "idle", f"{idle or 'nobody'} of one core without callers"
+    yield "idle", f"{idle or 'none'} of one core without callers"
     measured = next((found for case, found in results.cases("locks") if case == "leader, 64"), [])
     costs = [f"{number(cost)} µs for {f.system}" for f in measured if (cost := _load_cost(f))]
     if costs:
@@ -89,7 +89,7 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
 
 
 def _load_cost(figure: Figure) -> float:
-    """Return the processor time of the load generator for each deed, in µs; 0 if unknown."""
+    """Return the processor time of the load generator for each operation, in µs; 0 if unknown."""
     shares = [sample.generator or 0.0 for sample in figure.samples]
     return sum(shares) / sum(figure.values) * 1e6 if any(figure.values) else 0.0
 
@@ -100,7 +100,7 @@ def remarks(results: Results) -> Iterator[tuple[str, str]]:
         share = f"{results.others:.0%} of the processors went to other work"
         yield "loaded", f"{share}: these figures are not to be trusted"
     if any(figure.noisy for figure in results.figures):
-        yield "noisy", "~ marks figures whose repetitions differ by more than a quarter"
+        yield "noisy", "~ marks figures with repetitions that differ by more than a quarter"
     for reason in results.skipped.values():
         yield "skipped", reason
     if results.errors:

@@ -16,8 +16,8 @@ from contextlib import suppress
 from functools import partial
 from time import perf_counter
 
-from bench.load.dialects import DIALECTS, Answer, Dialect, Refused
-from bench.load.sequential import Asker
+from bench.load.dialects import DIALECTS, Dialect, Response, UnexpectedResponse
+from bench.load.sequential import SequentialClient
 from bench.load.wire import Connection
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
@@ -29,12 +29,12 @@ LIMIT = 20.0
 _TTL = 60
 
 
-def introduce(dialect: Dialect, answer: Answer | None) -> None:
+def replay_setup(dialect: Dialect, response: Response | None) -> None:
     """Complete the dialect's setup with the response that another connection received."""
-    talk = dialect.introduction()
-    if next(talk, None) is not None and answer is not None:
+    conversation = dialect.setup()
+    if next(conversation, None) is not None and response is not None:
         with suppress(StopIteration):
-            talk.send(answer)
+            conversation.send(response)
 
 
 class _Probe:
@@ -44,7 +44,7 @@ class _Probe:
         self._writes = writes
         self._port = port
         self._dialect = DIALECTS[writes.system](f"{HOST}:{port}", "probe", _TTL)
-        introduce(self._dialect, writes.introduction)
+        replay_setup(self._dialect, writes.setup)
         self._connection: Connection | None = None
         self.idle = True
 
@@ -54,21 +54,21 @@ class _Probe:
         if self._connection is None:
             loop = asyncio.get_running_loop()
             _, self._connection = await loop.create_connection(
-                lambda: Connection(self._on_answer, self._on_lost), HOST, self._port
+                lambda: Connection(self._on_response, self._on_lost), HOST, self._port
             )
         self._dialect.rename(name)
-        self._talk = self._dialect.deeds["lock"]()
-        self._connection.send(next(self._talk))
+        self._conversation = self._dialect.operations["lock"]()
+        self._connection.send(next(self._conversation))
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
 
-    def _on_answer(self, status: int, body: bytes) -> None:
+    def _on_response(self, status: int, body: bytes) -> None:
         self.idle = True
         try:
-            self._talk.send((status, body))
-        except Refused:
+            self._conversation.send((status, body))
+        except UnexpectedResponse:
             self._writes.refused[f"status {status}"] += 1
         else:  # the conversation continues with the release, so the lock was granted
             self._writes.accept()
@@ -82,9 +82,9 @@ class _Probe:
 class _Writes:
     """The writes after one failure. `refused` counts the failed ones by reason."""
 
-    def __init__(self, system: str, name: str, introduction: Answer | None) -> None:
+    def __init__(self, system: str, name: str, setup: Response | None) -> None:
         self.system = system
-        self.introduction = introduction
+        self.setup = setup
         self.refused: Counter[str] = Counter()
         self._accepted: asyncio.Future[float] = asyncio.get_running_loop().create_future()
         self._name = name
@@ -132,15 +132,15 @@ class _Writes:
 
 async def _fail_once(system: str, leader: Node, others: Sequence[Node], silent: bool) -> Sample:
     port = others[0].port
-    request = next(DIALECTS[system](f"{HOST}:{port}", "probe", _TTL).introduction(), None)
+    request = next(DIALECTS[system](f"{HOST}:{port}", "probe", _TTL).setup(), None)
     try:
-        introduction = None
+        setup = None
         if request is not None:
-            async with Asker(HOST, port) as asker:
-                introduction = await asker.ask(request)
+            async with SequentialClient(HOST, port) as client:
+                setup = await client.ask(request)
     except (OSError, TimeoutError) as error:
         return Sample(LIMIT, errors={f"no write was possible before the failure: {error}": 1})
-    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", introduction)
+    writes = _Writes(system, f"failover-{leader.port}-{perf_counter() * 1000:.0f}", setup)
     failed = perf_counter()
     if silent:
         leader.child.signal(signal.SIGSTOP)

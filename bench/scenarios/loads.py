@@ -15,7 +15,7 @@ from bench.load.jobs import Job
 from bench.load.process import generate
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
-from bench.systems.nodes import HOST, System, ask
+from bench.systems.nodes import HOST, System, fetch_json
 from bench.systems.processes import BenchError
 
 Where = Literal["leader", "follower"]
@@ -24,7 +24,7 @@ MEMBERS = 16
 
 
 @dataclass(frozen=True)
-class Deed:
+class Operation:
     """An operation, with the number of callers, their node and their kind of client."""
 
     name: str
@@ -42,7 +42,7 @@ class Deed:
         way = "threads" if self.threads else "client" if self.client else "http"
         job = Job(
             system=system.name,
-            deed=self.name,
+            operation=self.name,
             host=HOST,
             port=node.port,
             callers=self.callers,
@@ -64,9 +64,9 @@ class Deed:
             p50=outcome.p50,
             p99=outcome.p99,
             longest=outcome.longest,
-            cpu=max(0.0, spent) * 1e6 / outcome.in_all if outcome.in_all else None,
+            cpu=max(0.0, spent) * 1e6 / outcome.total if outcome.total else None,
             generator=outcome.processor,
-            refused=outcome.refused / max(1, outcome.refused + outcome.in_all),
+            refused=outcome.refused / max(1, outcome.refused + outcome.total),
             errors=errors,
         )
 
@@ -75,13 +75,13 @@ def _fill_ring(port: int) -> None:
     """Create the ring for lookups. This is idempotent."""
     for number in range(MEMBERS):
         path = f"/v1/rings/{RING}/members/cache-{number}"
-        if ask("PUT", port, path, json.dumps({}).encode()) is None:
+        if fetch_json("PUT", port, path, json.dumps({}).encode()) is None:
             raise BenchError(f"cannot put a member on the ring: PUT {path}")
 
 
-def case(label: str, deed: Deed, plan: Plan, systems: Sequence[str]) -> Case:
+def case(label: str, operation: Operation, plan: Plan, systems: Sequence[str]) -> Case:
     """Return a case in which these systems run the same operation."""
-    return Case(label, {system: partial(deed.measure, plan) for system in systems})
+    return Case(label, {system: partial(operation.measure, plan) for system in systems})
 
 
 class Locks(Scenario):
@@ -94,7 +94,7 @@ class Locks(Scenario):
         for where in places:
             for callers in CALLERS:
                 label = f"{where}, {callers}"
-                yield case(label, Deed("lock", callers, where), plan, tuple(DIALECTS))
+                yield case(label, Operation("lock", callers, where), plan, tuple(DIALECTS))
 
 
 class Clients(Scenario):
@@ -107,8 +107,8 @@ class Clients(Scenario):
     def cases(self, plan: Plan) -> Iterator[Case]:
         for callers in CALLERS:
             systems = ("raftcoord", "redis", "zookeeper") if callers == 64 else ("raftcoord",)
-            yield case(f"{callers}", Deed("lock", callers, client=True), plan, systems)
-        threads = Deed("lock", 64, client=True, threads=True)
+            yield case(f"{callers}", Operation("lock", callers, client=True), plan, systems)
+        threads = Operation("lock", 64, client=True, threads=True)
         yield case("64 threads", threads, plan, ("raftcoord", "redis"))
 
 
@@ -118,9 +118,9 @@ class Contended(Scenario):
     unit = "cycles/s"
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        yield case("HTTP", Deed("queue", 64), plan, tuple(DIALECTS))
+        yield case("HTTP", Operation("queue", 64), plan, tuple(DIALECTS))
         clients = ("raftcoord", "redis", "zookeeper")
-        yield case("Python clients", Deed("queue", 64, client=True), plan, clients)
+        yield case("Python clients", Operation("queue", 64, client=True), plan, clients)
 
 
 class Transactions(Scenario):
@@ -130,7 +130,9 @@ class Transactions(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         for callers in (1, 64):
-            yield case(f"leader, {callers}", Deed("transaction", callers), plan, ("raftcoord",))
+            yield case(
+                f"leader, {callers}", Operation("transaction", callers), plan, ("raftcoord",)
+            )
 
 
 class Reads(Scenario):
@@ -140,6 +142,8 @@ class Reads(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         places: tuple[Where, ...] = ("leader", "follower")
-        for label, deed in (("linearizable", "read"), ("stale", "stale")):
+        for label, operation in (("linearizable", "read"), ("stale", "stale")):
             for where in places:
-                yield case(f"{label}, {where}", Deed(deed, 64, where), plan, tuple(DIALECTS))
+                yield case(
+                    f"{label}, {where}", Operation(operation, 64, where), plan, tuple(DIALECTS)
+                )

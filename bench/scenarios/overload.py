@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from bench.load.arrivals import Arrivals, Seen
+from bench.load.arrivals import ArrivalResults, Arrivals
 from bench.load.generator import run_fast
 from bench.load.jobs import Job
 from bench.load.process import generate
@@ -27,9 +27,9 @@ CALLERS = 64
 CONNECTIONS = 2_000
 """With too few, requests queue in the load generator, where the node cannot reject them."""
 SESSIONS, TTL = 100, 3.0
-COME = 1.0
+WARMUP = 1.0
 """Seconds of load before the measurement."""
-LOADS = {"a tenth of what it sustains": 0.1, "three times what it sustains": 3.0}
+LOADS = {"10 % of capacity": 0.1, "300 % of capacity": 3.0}
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Measured:
 
     rate: float
     seconds: float
-    seen: Seen
+    seen: ArrivalResults
 
     def within(self, share: float) -> float:
         """Return a latency percentile of the granted requests, in milliseconds."""
@@ -63,12 +63,12 @@ async def measure(
         await keeper.begin()
         await arrivals.connect()
         for rate in rates:
-            await arrivals.come(rate, COME)
-            seen = await arrivals.come(rate, seconds)
+            await arrivals.run(rate, WARMUP)
+            seen = await arrivals.run(rate, seconds)
             found.append(Measured(rate, seconds, seen))
             errors.update(seen.errors)
             if seen.unserved:
-                errors["callers who had no answer in the end"] += seen.unserved
+                errors["requests without a response"] += seen.unserved
     finally:
         arrivals.close()
         await keeper.close()
@@ -81,7 +81,7 @@ def sustained(node: Node, seconds: float) -> float:
     job = Job("raftcoord", "lock", HOST, node.port, CALLERS, seconds, 0.0, "sustained")
     outcome = generate(job)
     if outcome.errors:
-        raise BenchError(f"the load met errors: {outcome.errors}")
+        raise BenchError(f"requests failed: {outcome.errors}")
     return outcome.per_second
 
 
@@ -93,7 +93,7 @@ def served(plan: Plan, factor: float, system: System, number: int) -> Sample:
     try:
         (found,) = run_fast(measure(leader, [rate], 2 * plan.seconds, errors))
     except OSError as error:
-        raise BenchError(f"callers cannot come: {error}") from error
+        raise BenchError(f"cannot connect: {error}") from error
     if system.roles()[0] is not leader:
         errors["the leader changed during the run"] += 1
     return Sample(

@@ -10,7 +10,7 @@ from time import process_time
 from typing import Any
 
 from bench.report.results import Sample
-from bench.scenarios.loads import Deed, case
+from bench.scenarios.loads import Operation, case
 from bench.scenarios.scenario import Case, Plan, Scenario
 from raftcoord.hashring import HashRing, Table
 
@@ -52,7 +52,7 @@ class Lookups(Scenario):
     unit = "lookups/s"
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        yield case("HTTP, leader, 64", Deed("lookup", 64), plan, ("raftcoord",))
+        yield case("HTTP, leader, 64", Operation("lookup", 64), plan, ("raftcoord",))
         peer = {}
         if importlib.util.find_spec("uhashring"):
             peer["uhashring"] = partial(in_process, uhashring)

@@ -46,14 +46,14 @@ class Tally:
     random: Random = field(default_factory=lambda: Random(1))
 
 
-class Words(Protocol):
+class SessionRequests(Protocol):
     """A system's requests for opening and renewing a session."""
 
     def open(self) -> bytes: ...
     def keep(self, opened: Any) -> bytes: ...
 
 
-class RaftcoordWords:
+class RaftcoordRequests:
     def open(self) -> bytes:
         return post(HOST, "/v1/sessions", json.dumps({"ttl": TTL}).encode())
 
@@ -61,7 +61,7 @@ class RaftcoordWords:
         return post(HOST, f"/v1/sessions/{opened['id']}/keepalive", b"")
 
 
-class EtcdWords:
+class EtcdRequests:
     def open(self) -> bytes:
         return post(HOST, "/v3/lease/grant", json.dumps({"TTL": str(TTL)}).encode())
 
@@ -72,7 +72,7 @@ class EtcdWords:
 class Keeper:
     """One HTTP connection that opens sessions and renews them on schedule."""
 
-    def __init__(self, words: Words, port: int, count: int, tally: Tally) -> None:
+    def __init__(self, words: SessionRequests, port: int, count: int, tally: Tally) -> None:
         self._loop = asyncio.get_running_loop()
         self._words = words
         self._port = port
@@ -86,7 +86,7 @@ class Keeper:
     async def begin(self) -> None:
         """Connect, and return when all sessions are open. Raises OSError."""
         _, self._connection = await self._loop.create_connection(
-            lambda: Connection(self._on_answer, self._on_lost), HOST, self._port
+            lambda: Connection(self._on_response, self._on_lost), HOST, self._port
         )
         self._go_on()
         await self.ready
@@ -107,7 +107,7 @@ class Keeper:
         else:
             self._loop.call_at(self._due[0][0], self._go_on)
 
-    def _on_answer(self, status: int, body: bytes) -> None:
+    def _on_response(self, status: int, body: bytes) -> None:
         if status == REFUSED and not self.ready.done():
             self._loop.call_later(self._tally.random.uniform(0.1, 0.5), self._go_on)
             return
@@ -239,8 +239,8 @@ class Sessions(Scenario):
     def cases(self, plan: Plan) -> Iterator[Case]:
         count = plan.sessions
         plain = {
-            "raftcoord": partial(keep_alive, count, partial(Keeper, RaftcoordWords())),
-            "etcd": partial(keep_alive, count, partial(Keeper, EtcdWords())),
+            "raftcoord": partial(keep_alive, count, partial(Keeper, RaftcoordRequests())),
+            "etcd": partial(keep_alive, count, partial(Keeper, EtcdRequests())),
         }
         yield Case(f"{count:,} sessions, HTTP", plain)
         stream = {"raftcoord": partial(keep_alive, count, StreamKeeper)}

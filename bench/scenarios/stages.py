@@ -17,7 +17,7 @@ from bench.systems.raftcoord import Raftcoord
 
 STAGES = "processor time of a lock+unlock by part of the node, 64 clients of the leader"
 CALLERS = 64
-PATIENCE = 20.0
+TIMEOUT = 20.0
 _LEAST = 4.0
 """Shortest measurement in seconds, since there is only one sample per millisecond."""
 
@@ -38,7 +38,7 @@ class Sampled(Raftcoord):
         file = self.counts(node.child.name)
         file.unlink(missing_ok=True)
         node.child.signal(signal.SIGUSR2)
-        wait_for(f"the sums of {node.child.name}", file.exists, PATIENCE)
+        wait_for(f"the sums of {node.child.name}", file.exists, TIMEOUT)
         found: dict[str, float] = json.loads(file.read_text(encoding="utf-8"))
         return found
 
@@ -55,9 +55,9 @@ def stages(plan: Plan, folder: Path) -> dict[str, dict[str, float]]:
         before = {label: system.seconds(node) for label, node in nodes.items()}
         outcome = generate(replace(job, seconds=seconds, prefix="stages-again"))
         after = {label: system.seconds(node) for label, node in nodes.items()}
-    return {label: _each(before[label], after[label], max(1, outcome.in_all)) for label in nodes}
+    return {label: _each(before[label], after[label], max(1, outcome.total)) for label in nodes}
 
 
-def _each(before: dict[str, float], after: dict[str, float], deeds: int) -> dict[str, float]:
-    spent = {part: (after[part] - before.get(part, 0.0)) * 1e6 / deeds for part in after}
+def _each(before: dict[str, float], after: dict[str, float], operations: int) -> dict[str, float]:
+    spent = {part: (after[part] - before.get(part, 0.0)) * 1e6 / operations for part in after}
     return dict(sorted(spent.items(), key=lambda item: -item[1]))

@@ -11,13 +11,13 @@ from tempfile import TemporaryDirectory
 from msgspec import structs
 
 from bench.report.results import Sample
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System, running
 from bench.systems.raftcoord import Raftcoord
 
 VARIANTS: dict[str, tuple[tuple[str, ...], str]] = {
-    "as it is": ((), ""),
+    "default": ((), ""),
     "asyncio's own event loop, not uvloop": ((), "sys.modules['uvloop'] = None"),
     "without assertions (python -O)": (("-O",), ""),
     "without garbage collection": ((), "import gc; gc.enable = gc.disable; gc.disable()"),
@@ -44,9 +44,9 @@ def measure(plan: Plan, variant: str, system: System, number: int) -> Sample:
     with TemporaryDirectory(dir=system.folder) as folder:
         other = Variant(Path(folder) / "variant", variant, system.source)
         with running([other]):
-            deed = Deed("lock", 64)
-            deed.measure(plan, other, number)  # the first requests cost more
-            sample = deed.measure(plan, other, number + 1)
+            operation = Operation("lock", 64)
+            operation.measure(plan, other, number)  # the first requests cost more
+            sample = operation.measure(plan, other, number + 1)
     return structs.replace(sample, value=sample.cpu or 0.0, cpu=None)
 
 

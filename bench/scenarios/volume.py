@@ -20,12 +20,12 @@ from msgspec import structs
 
 from bench.load.backups import download
 from bench.load.dialects import encoded
-from bench.load.sequential import Asker
+from bench.load.sequential import SequentialClient
 from bench.load.wire import post
 from bench.report.results import Sample
-from bench.scenarios.loads import Deed
+from bench.scenarios.loads import Operation
 from bench.scenarios.scenario import Case, Plan, Scenario
-from bench.systems.nodes import HOST, System, ask
+from bench.systems.nodes import HOST, System, fetch_json
 from bench.systems.processes import ROOT, BenchError, Child, wait_for
 
 OVERLOADED = 503
@@ -68,27 +68,27 @@ async def _fill(system: System, port: int, count: int, sessions: int) -> None:
     begins = enumerate(range(system.held, count, size))
     opened: list[bytes] = []
 
-    async def answer(asker: Asker, request: bytes) -> bytes:
-        status, body = await asker.ask(request)
+    async def response(client: SequentialClient, request: bytes) -> bytes:
+        status, body = await client.ask(request)
         for _ in range(TRIES):
             if status != OVERLOADED:
                 break
             await asyncio.sleep(PAUSE)
-            status, body = await asker.ask(request)
+            status, body = await client.ask(request)
         if status != 200:
             raise BenchError(f"{system.name} refuses locks: {status} {body[:200]!r}")
         return body
 
     async def line() -> None:
-        async with Asker(HOST, port) as asker:
+        async with SequentialClient(HOST, port) as client:
             for number, begin in begins:
                 if len(opened) < sessions:
-                    session = await answer(asker, _open(system.name))
+                    session = await response(client, _open(system.name))
                     opened.append(session)
                 else:
                     session = opened[number % len(opened)]
                 names = [_name(at) for at in range(begin, min(begin + size, count))]
-                await answer(asker, _take(system.name, names, session))
+                await response(client, _take(system.name, names, session))
 
     await asyncio.gather(*(line() for _ in range(LINES)))
 
@@ -113,10 +113,10 @@ def fill(system: System, count: int, sessions: int) -> None:
 def _knows(system: str, port: int, name: str) -> bool:
     """Return whether a linearizable read on this node shows the lock as held."""
     if system == "raftcoord":
-        found = ask("GET", port, f"/v1/locks/{name}")
+        found = fetch_json("GET", port, f"/v1/locks/{name}")
         return bool(found and found["holders"])
     body = json.dumps({"key": encoded(name)}).encode()
-    return bool((ask("POST", port, "/v3/kv/range", body) or {}).get("kvs"))
+    return bool((fetch_json("POST", port, "/v3/kv/range", body) or {}).get("kvs"))
 
 
 class Held(Scenario):
@@ -129,15 +129,15 @@ class Held(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         for locks in (min(1_000, plan.locks), plan.locks):
-            measure = partial(worked, plan, locks)
+            measure = partial(cycle_cost, plan, locks)
             yield Case(f"{locks:,} locks held", dict.fromkeys(TOGETHER, measure))
 
 
-def worked(plan: Plan, locks: int, system: System, number: int) -> Sample:
+def cycle_cost(plan: Plan, locks: int, system: System, number: int) -> Sample:
     """Measure the processor time of a cycle, as the median of several windows."""
     fill(system, locks, plan.sessions)
     samples = [
-        Deed("lock", 16).measure(plan, system, WINDOWS * number + at) for at in range(WINDOWS)
+        Operation("lock", 16).measure(plan, system, WINDOWS * number + at) for at in range(WINDOWS)
     ]
     samples.sort(key=lambda sample: sample.cpu or 0.0)
     middle = samples[WINDOWS // 2]
@@ -154,10 +154,12 @@ class Memory(Scenario):
     fills = True
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        yield Case(f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, partial(weighed, plan)))
+        yield Case(
+            f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, partial(lock_memory, plan))
+        )
 
 
-def weighed(plan: Plan, system: System, number: int) -> Sample:
+def lock_memory(plan: Plan, system: System, number: int) -> Sample:
     """Measure the bytes per lock on the node that grew most."""
     fill(system, plan.locks, plan.sessions)
     return Sample(system.lock_size)
@@ -173,7 +175,7 @@ def restart(plan: Plan, system: System, number: int) -> Sample:
     begun = perf_counter()
     node.child.start()
     wait_for(
-        f"{system.name}: an answer of a node that starts with {plan.locks:,} locks",
+        f"{system.name}: a response of a node that starts with {plan.locks:,} locks",
         lambda: _knows(system.name, node.port, _name(plan.locks - 1)),
         STARTED,
     )
@@ -202,22 +204,22 @@ class Download(Scenario):
     fills = True
 
     def cases(self, plan: Plan) -> Iterator[Case]:
-        measure = partial(downloaded, plan)
+        measure = partial(download_time, plan)
         yield Case(f"{plan.locks:,} locks held", dict.fromkeys(TOGETHER, measure), times=2)
 
 
-def downloaded(plan: Plan, system: System, number: int) -> Sample:
+def download_time(plan: Plan, system: System, number: int) -> Sample:
     """Return the seconds that one backup takes without other load."""
     fill(system, plan.locks, plan.sessions)
     # After a change, so that no system can send a snapshot that it has already.
-    Deed("lock", 1).measure(replace(plan, seconds=0.1), system, number)
+    Operation("lock", 1).measure(replace(plan, seconds=0.1), system, number)
     leader, _ = system.roles()
     begun = perf_counter()
     size = sum(download(system.name, leader.port))
     return Sample(perf_counter() - begun, errors={} if size else {"the backup was empty": 1})
 
 
-def backed_up(plan: Plan, system: System, number: int) -> Sample:
+def pause_with_backups(plan: Plan, system: System, number: int) -> Sample:
     """Measure the longest lock cycle while backups are downloaded from the leader."""
     fill(system, plan.locks, plan.sessions)
     leader, _ = system.roles()
@@ -226,19 +228,19 @@ def backed_up(plan: Plan, system: System, number: int) -> Sample:
     backups = Child("the backups", command, log, ROOT)
     backups.start()
     try:
-        wait_for("the beginning of a backup", lambda: bool(backups.last_words()), STARTED)
-        sample = Deed("lock", 16).measure(plan, system, number)
+        wait_for("the beginning of a backup", lambda: bool(backups.log_tail()), STARTED)
+        sample = Operation("lock", 16).measure(plan, system, number)
         if not backups.alive:
-            sample.errors[f"no backup: {backups.last_words()}"] = 1
+            sample.errors[f"no backup: {backups.log_tail()}"] = 1
     finally:
         backups.stop()
     return by_longest(sample)
 
 
-def alone(plan: Plan, system: System, number: int) -> Sample:
+def pause_without_backups(plan: Plan, system: System, number: int) -> Sample:
     """Measure the longest lock cycle without backups."""
     fill(system, plan.locks, plan.sessions)
-    return by_longest(Deed("lock", 16).measure(plan, system, number))
+    return by_longest(Operation("lock", 16).measure(plan, system, number))
 
 
 def by_longest(sample: Sample) -> Sample:
@@ -256,6 +258,6 @@ class Backup(Scenario):
 
     def cases(self, plan: Plan) -> Iterator[Case]:
         longer = replace(plan, seconds=5 * plan.seconds)  # long enough for a whole backup
-        for how, measure in (("without", alone), ("with", backed_up)):
+        for how, measure in (("without", pause_without_backups), ("with", pause_with_backups)):
             label = f"{plan.locks:,} locks held, {how} backups"
             yield Case(label, dict.fromkeys(TOGETHER, partial(measure, longer)), times=2)

@@ -13,15 +13,15 @@ from functools import partial
 from time import perf_counter
 from typing import cast
 
-from bench.load.dialects import DIALECTS, Refused, encoded
-from bench.load.sequential import Asker
+from bench.load.dialects import DIALECTS, UnexpectedResponse, encoded
+from bench.load.sequential import SequentialClient
 from bench.load.wire import get, post
 from bench.report.results import Sample
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.stats import median, percentile
 from bench.systems.nodes import HOST, System
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 """Seconds for all to connect, and for one change to reach all."""
 CHANGES = 10
 """Changes per measurement."""
@@ -60,7 +60,7 @@ class _Watcher(asyncio.Protocol):
             self._heard()
 
 
-class _Audience:
+class _WatcherGroup:
     """All watchers, with the number that still await the current event."""
 
     def __init__(self, size: int) -> None:
@@ -77,7 +77,7 @@ class _Audience:
                 lambda: _Watcher(request, self._heard), HOST, port
             )
             self._watchers.append(watcher)
-        await asyncio.wait_for(self._all.wait(), PATIENCE)
+        await asyncio.wait_for(self._all.wait(), TIMEOUT)
 
     def expect(self, wanted: bytes) -> None:
         self._missing = self._size
@@ -87,7 +87,7 @@ class _Audience:
 
     async def heard(self) -> None:
         """Wait until all watchers have the event. Raises TimeoutError."""
-        await asyncio.wait_for(self._all.wait(), PATIENCE)
+        await asyncio.wait_for(self._all.wait(), TIMEOUT)
 
     def close(self) -> None:
         for watcher in self._watchers:
@@ -100,24 +100,24 @@ class _Audience:
 
 
 async def _tell(system: str, port: int, watchers: int) -> list[float]:
-    async with Asker(HOST, port) as asker:
-        return await _changes(system, port, watchers, asker)
+    async with SequentialClient(HOST, port) as client:
+        return await _changes(system, port, watchers, client)
 
 
-async def _changes(system: str, port: int, watchers: int, asker: Asker) -> list[float]:
-    audience = _Audience(watchers)
+async def _changes(system: str, port: int, watchers: int, client: SequentialClient) -> list[float]:
+    audience = _WatcherGroup(watchers)
     dialect = DIALECTS[system](f"{HOST}:{port}", "writer", 60)
     times = []
     try:
         await audience.gather(_request(system, f"{HOST}:{port}"), port)
-        await asker.converse(dialect.introduction())
+        await client.converse(dialect.setup())
         for number in range(CHANGES):
             # Nine bytes encode to the same twelve base64 characters, regardless of any suffix.
             name = f"{_PREFIX}{os.getpid() % 1000:03}{number:03}"
             dialect.rename(name)
             audience.expect((encoded(name) if system == "etcd" else name).encode())
             begun = perf_counter()
-            writing = asyncio.create_task(asker.converse(dialect.deeds["lock"]()))
+            writing = asyncio.create_task(client.converse(dialect.operations["lock"]()))
             await audience.heard()
             times.append(perf_counter() - begun)
             await writing
@@ -132,8 +132,8 @@ def fan_out(watchers: int, system: System, number: int) -> Sample:
     before = system.cpu_seconds()
     try:
         times = asyncio.run(_tell(system.name, leader.port, watchers))
-    except (OSError, TimeoutError, Refused) as error:
-        return Sample(PATIENCE * 1000, errors={f"{type(error).__name__}: {error}"[:200]: 1})
+    except (OSError, TimeoutError, UnexpectedResponse) as error:
+        return Sample(TIMEOUT * 1000, errors={f"{type(error).__name__}: {error}"[:200]: 1})
     spent = system.cpu_seconds() - before
     return Sample(
         median(times) * 1000,

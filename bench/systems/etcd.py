@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.systems.nodes import HOST, Node, System, View, ask
+from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import Child
 
 PROGRAM = "etcd"
@@ -35,14 +35,14 @@ class Etcd(System):
             (f"e{number}", http, peer)
             for number, (http, peer) in enumerate(zip(ports[::2], ports[1::2], strict=True), 1)
         ]
-        everybody = ",".join(f"{name}=http://{HOST}:{peer}" for name, _, peer in members)
+        peer_list = ",".join(f"{name}=http://{HOST}:{peer}" for name, _, peer in members)
         return [
-            Node(Child(name, self._command(name, http, peer, everybody), log, self.folder), http)
+            Node(Child(name, self._command(name, http, peer, peer_list), log, self.folder), http)
             for name, http, peer in members
             for log in [Path(self.folder / f"{name}.log")]
         ]
 
-    def _command(self, name: str, http: int, peer: int, everybody: str) -> list[str]:
+    def _command(self, name: str, http: int, peer: int, peer_list: str) -> list[str]:
         callers, peers = f"http://{HOST}:{http}", f"http://{HOST}:{peer}"
         return [
             PROGRAM,
@@ -52,7 +52,7 @@ class Etcd(System):
             f"--advertise-client-urls={callers}",
             f"--listen-peer-urls={peers}",
             f"--initial-advertise-peer-urls={peers}",
-            f"--initial-cluster={everybody}",
+            f"--initial-cluster={peer_list}",
             "--initial-cluster-state=new",
             "--initial-cluster-token=bench",
             "--logger=zap",
@@ -60,7 +60,7 @@ class Etcd(System):
         ]
 
     def view(self, node: Node) -> View | None:
-        status = ask("POST", node.port, "/v3/maintenance/status", b"{}")
+        status = fetch_json("POST", node.port, "/v3/maintenance/status", b"{}")
         leader = status.get("leader", "0") if isinstance(status, dict) else "0"
         if leader == "0":
             return None

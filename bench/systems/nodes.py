@@ -39,15 +39,15 @@ class Node:
     port: int
 
 
-def ask(method: str, port: int, path: str, body: bytes | None = None) -> Any:
+def fetch_json(method: str, port: int, path: str, body: bytes | None = None) -> Any:
     """Return the JSON body of a 200 response, or None after any failure."""
     connection = http.client.HTTPConnection(HOST, port, timeout=2.0)
     try:
         headers = {"Content-Type": "application/json"} if body is not None else {}
         connection.request(method, path, body=body, headers=headers)
-        answer = connection.getresponse()
-        content = answer.read()
-        return json.loads(content) if answer.status == 200 else None
+        response = connection.getresponse()
+        content = response.read()
+        return json.loads(content) if response.status == 200 else None
     except (OSError, http.client.HTTPException, ValueError):
         return None
     finally:
@@ -95,7 +95,7 @@ class System(ABC):
             return f"{cls.name} is not installed, so it is left out: apt-get install {cls.package}"
         if cls.library and find_spec(cls.library) is None:
             install = f"{sys.executable} -m pip install {cls.library}"
-            return f"{cls.name} is left out, for its Python client is missing: {install}"
+            return f"{cls.name} is left out because its Python client is missing: {install}"
         return None
 
     @abstractmethod
@@ -125,7 +125,7 @@ class System(ABC):
     def stop(self) -> None:
         """Stop all nodes; never raises for one that is already gone."""
         for node in self.nodes:
-            node.child.ask_to_stop()
+            node.child.terminate()
         for node in self.nodes:
             node.child.stop()
 
@@ -141,7 +141,7 @@ class System(ABC):
             for node in self.nodes:
                 if not node.child.alive:
                     raise BenchError(
-                        f"{node.child.name} ended by itself; it said:\n{node.child.last_words()}"
+                        f"{node.child.name} exited; its log ends with:\n{node.child.log_tail()}"
                     )
             found[:] = self._leaders()
             return bool(found)

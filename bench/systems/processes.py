@@ -105,7 +105,7 @@ class Child:
 
     def stop(self) -> None:
         """Send SIGTERM, and SIGKILL after STOP seconds."""
-        self.ask_to_stop()
+        self.terminate()
         if self._process is None:
             return
         try:
@@ -114,7 +114,7 @@ class Child:
             self.kill()
             self.wait()
 
-    def ask_to_stop(self) -> None:
+    def terminate(self) -> None:
         """Send SIGTERM without waiting."""
         if self._process is not None:
             self._process.terminate()
@@ -138,7 +138,7 @@ class Child:
             return 0.0
         return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
 
-    def last_words(self, lines: int = 8) -> str:
+    def log_tail(self, lines: int = 8) -> str:
         """Return the last lines of the log."""
         try:
             text = self.log.read_text(encoding="utf-8", errors="replace")

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import raftcoord
-from bench.systems.nodes import HOST, Node, System, View, ask
+from bench.systems.nodes import HOST, Node, System, View, fetch_json
 from bench.systems.processes import ROOT, Child
 
-REFUSING_NOBODY = "[limits]\npatience = 60\n"
+NO_OVERLOAD_CONTROL = "[limits]\npatience = 60\n"
 """Configuration that disables overload rejection. All releases accept this key."""
 
 
@@ -71,7 +71,7 @@ class Raftcoord(System):
         return [sys.executable, "-m", "raftcoord", "serve", "--config", config, *more]
 
     def view(self, node: Node) -> View | None:
-        status = ask("GET", node.port, "/v1/status")
+        status = fetch_json("GET", node.port, "/v1/status")
         if not isinstance(status, dict) or not status.get("leader"):
             return None
         return View(str(status["node"]), str(status["leader"]), int(status["revision"]))

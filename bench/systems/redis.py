@@ -49,7 +49,7 @@ class Redis(System):
         try:
             with socket.create_connection((HOST, node.port), timeout=2) as connection:
                 connection.sendall(b"PING\r\n")
-                answer = connection.recv(64)
+                response = connection.recv(64)
         except OSError:
             return None
-        return View(self.name, self.name, 0) if answer == b"+PONG\r\n" else None
+        return View(self.name, self.name, 0) if response == b"+PONG\r\n" else None

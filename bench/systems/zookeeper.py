@@ -34,7 +34,7 @@ class Zookeeper(System):
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         groups = [ports[at : at + self.ports] for at in range(0, len(ports), self.ports)]
-        everybody = "".join(
+        peer_list = "".join(
             f"server.{number}={HOST}:{peer}:{election}\n"
             for number, (_, peer, election) in enumerate(groups, 1)
         )
@@ -47,7 +47,7 @@ class Zookeeper(System):
             config.write_text(
                 f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\nclientPort={port}\n"
                 f"clientPortAddress={HOST}\nadmin.enableServer=false\nmaxClientCnxns=0\n"
-                f"4lw.commands.whitelist=srvr\n{everybody}",
+                f"4lw.commands.whitelist=srvr\n{peer_list}",
                 encoding="utf-8",
             )
             main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"

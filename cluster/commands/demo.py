@@ -15,14 +15,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from cluster.data.folder import DataFolder, held
-from cluster.http import NoAnswer, Reply, request
-from cluster.supervision.member import Member
-from cluster.data.layout import Places, free_port
-from cluster.errors import Problem
-from cluster.data.state import State
-from cluster.supervision.supervisor import Supervisor
 from cluster.commands.up import node_program
+from cluster.data.folder import DataFolder, held
+from cluster.data.layout import ClusterLayout, free_port
+from cluster.data.state import State
+from cluster.errors import ClusterError
+from cluster.http import NoResponse, Reply, request
+from cluster.supervision.member import Member
+from cluster.supervision.supervisor import Supervisor
 
 LONGEST = 28.0
 """Seconds after which the demo counts as failed."""
@@ -33,7 +33,7 @@ KEYS = [f"customer-{number}" for number in range(200)]
 PARTICIPANTS = ["bank", "stock"]
 
 
-class Wrong(Exception):
+class CheckFailed(Exception):
     """A failed check of the demo."""
 
 
@@ -42,14 +42,14 @@ def demo() -> int:
     folder = Path(tempfile.mkdtemp(prefix="raftcoord-demo-"))
     status = INTERRUPTED
     try:
-        with held(Places(folder)) as data:
+        with held(ClusterLayout(folder)) as data:
             data.prepare(State.fresh(3, free_port(3)))
             status = asyncio.run(_run(data))
     finally:
         if status in (0, INTERRUPTED):
             shutil.rmtree(folder, ignore_errors=True)
     if status == 1:
-        raise Problem(f"the demo failed; the nodes' logs are in {folder}")
+        raise ClusterError(f"the demo failed; the nodes' logs are in {folder}")
     return status
 
 
@@ -64,7 +64,7 @@ async def _run(folder: DataFolder) -> int:
         on_ready=lambda _: ready.set(),
     )
     running = asyncio.create_task(supervisor.run())
-    story = asyncio.create_task(Story(supervisor).tell(ready))
+    story = asyncio.create_task(Demo(supervisor).tell(ready))
     try:
         async with asyncio.timeout(LONGEST):
             await asyncio.wait((running, story), return_when=asyncio.FIRST_COMPLETED)
@@ -72,19 +72,19 @@ async def _run(folder: DataFolder) -> int:
             await running
             return INTERRUPTED
         story.result()
-    except (Wrong, NoAnswer, TimeoutError, Problem) as error:
+    except (CheckFailed, NoResponse, TimeoutError, ClusterError) as error:
         print(f"\nWRONG: {str(error) or 'it took too long'}\n")
         print("\n".join(quiet[-20:]))
         return 1
     finally:
         story.cancel()
-        supervisor.stop_asked.set()
+        supervisor.stop_requested.set()
         await asyncio.wait((running,))
     print("\nEverything outlived the leader.")
     return 0
 
 
-class Story:
+class Demo:
     """The steps of the demo. Each prints one line with its duration."""
 
     def __init__(self, supervisor: Supervisor) -> None:
@@ -124,31 +124,31 @@ class Story:
 
     async def _take_lock(self) -> int:
         body = {"owner": "worker-1", "ttl": 60}
-        taken = await self._ask("POST", f"{LOCK}/acquire", body)
+        taken = await self._request("POST", f"{LOCK}/acquire", body)
         token = int(_field(taken, 200, "token"))
         self._line("took the lock orders/42", f"worker-1 holds it, token {token}")
         return token
 
     async def _make_ring(self) -> tuple[int, dict[str, Any]]:
         for member in ("shard-a", "shard-b", "shard-c"):
-            joined = await self._ask("PUT", f"{RING}/members/{member}", {})
+            joined = await self._request("PUT", f"{RING}/members/{member}", {})
             version = int(_field(joined, 200, "version"))
         places = await self._lookups()
         self._line("made the ring shards", f"3 members, version {version}, {len(KEYS)} keys placed")
         return version, places
 
     async def _lookups(self) -> dict[str, Any]:
-        found = await self._ask("POST", f"{RING}/lookup", {"keys": KEYS})
+        found = await self._request("POST", f"{RING}/lookup", {"keys": KEYS})
         places: dict[str, Any] = _field(found, 200, "members")
         return places
 
     async def _prepare_transaction(self) -> int:
         body = {"participants": PARTICIPANTS, "timeout": 60}
-        begun = await self._ask("POST", "/v1/transactions", body)
+        begun = await self._request("POST", "/v1/transactions", body)
         number = int(_field(begun, 200, "id"))
         for participant in PARTICIPANTS:
             vote = {"participant": participant, "vote": "commit"}
-            voted = await self._ask("POST", f"/v1/transactions/{number}/votes", vote)
+            voted = await self._request("POST", f"/v1/transactions/{number}/votes", vote)
             _expect(_field(voted, 200, "state") == "open", f"a vote answered {voted.body}")
         self._line(f"prepared transaction {number}", f"{' and '.join(PARTICIPANTS)} voted commit")
         return number
@@ -156,42 +156,42 @@ class Story:
     # After the kill.
 
     async def _lock_is_held(self, token: int) -> None:
-        found = await self._ask("GET", LOCK)
+        found = await self._request("GET", LOCK)
         holders = [(h["owner"], h["token"]) for h in _field(found, 200, "holders")]
         _expect(holders == [("worker-1", token)], f"the lock's holders are {holders}")
         self._line("the lock is held", f"by worker-1, under the same token {token}")
 
     async def _rival_is_refused(self, token: int) -> None:
         body = {"owner": "rival", "ttl": 60}
-        refused = await self._ask("POST", f"{LOCK}/acquire", body)
+        refused = await self._request("POST", f"{LOCK}/acquire", body)
         slug = _field(refused, 409, "type")
         _expect(str(slug).endswith("lock-held"), f"the rival was answered {refused.body}")
         self._line("a rival is refused", "409 lock-held")
 
     async def _ring_is_the_same(self, version: int, places: dict[str, Any]) -> None:
-        found = await self._ask("GET", RING)
+        found = await self._request("GET", RING)
         now = _field(found, 200, "version")
         _expect(now == version, f"the ring's version is {now}, it was {version}")
         _expect(await self._lookups() == places, "keys moved on the ring")
         self._line("the ring is the same", f"version {version}, every key where it was")
 
     async def _transaction_commits(self, number: int) -> None:
-        committed = await self._ask("POST", f"/v1/transactions/{number}/commit", {})
+        committed = await self._request("POST", f"/v1/transactions/{number}/commit", {})
         decision = _field(committed, 200, "decision")
         _expect(decision == "commit", f"the transaction ended with {decision}")
         self._line("the transaction commits", f"transaction {number}")
 
     async def _lock_is_released(self, token: int) -> None:
         body = {"owner": "worker-1", "token": token}
-        _field(await self._ask("POST", f"{LOCK}/release", body), 200, "token")
-        taken = await self._ask("POST", f"{LOCK}/acquire", {"owner": "rival", "ttl": 60})
+        _field(await self._request("POST", f"{LOCK}/release", body), 200, "token")
+        taken = await self._request("POST", f"{LOCK}/acquire", {"owner": "rival", "ttl": 60})
         higher = int(_field(taken, 200, "token"))
         _expect(higher > token, f"token {higher} was granted after {token}")
         self._line("released, and the rival has it", f"under the higher token {higher}")
 
     async def _successor(self, dead: Member) -> str:
-        watch = self.supervisor.watch
-        await self._until(lambda: watch.leader is not None, "leads")
+        monitor = self.supervisor.monitor
+        await self._until(lambda: monitor.leader is not None, "leads")
         leader = self._leader()
         _expect(leader is not dead, f"{dead.id} leads, and it was killed")
         return leader.id
@@ -199,7 +199,7 @@ class Story:
     # Helpers.
 
     def _leader(self) -> Member:
-        name = (self.supervisor.watch.leader or ("", 0))[0]
+        name = (self.supervisor.monitor.leader or ("", 0))[0]
         return next(member for member in self.supervisor.members if member.id == name)
 
     async def _until(self, reached: Callable[[], bool], what: str) -> None:
@@ -208,7 +208,7 @@ class Story:
             _expect(time.monotonic() < deadline, f"no node {what} within 15 s")
             await asyncio.sleep(0.01)
 
-    async def _ask(self, method: str, path: str, body: Any = None) -> Reply:
+    async def _request(self, method: str, path: str, body: Any = None) -> Reply:
         """Send a request to a running node, and try the next one after a 503 or a connection error.
 
         All requests of the demo are safe to retry.
@@ -221,14 +221,14 @@ class Story:
                     continue
                 try:
                     reply = await request(member.place.port, method, path, body, timeout=5)
-                except NoAnswer as error:
+                except NoResponse as error:
                     seen = str(error)
                     continue
                 if reply.status != 503:
                     return reply
                 seen = str(reply.body)
             await asyncio.sleep(0.01)
-        raise Wrong(f"{method} {path} got no answer in 10 s; the last was {seen}")
+        raise CheckFailed(f"{method} {path} got no answer in 10 s; the last was {seen}")
 
     def _restart_clock(self) -> None:
         self.begun = time.perf_counter()
@@ -242,10 +242,10 @@ class Story:
 def _field(reply: Reply, status: int, name: str) -> Any:
     """Return a field of a response that must have the given status."""
     if reply.status != status or not isinstance(reply.body, dict) or name not in reply.body:
-        raise Wrong(f"expected {status} with {name!r}, got {reply.status}: {reply.body}")
+        raise CheckFailed(f"expected {status} with {name!r}, got {reply.status}: {reply.body}")
     return reply.body[name]
 
 
 def _expect(condition: bool, otherwise: str) -> None:
     if not condition:
-        raise Wrong(otherwise)
+        raise CheckFailed(otherwise)

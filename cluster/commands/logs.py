@@ -7,15 +7,15 @@ import sys
 import time
 from pathlib import Path
 
-from cluster.data.layout import NodePlace, Places
-from cluster.errors import Problem
+from cluster.data.layout import ClusterLayout, NodeLayout
+from cluster.errors import ClusterError
 
 
-def logs(places: Places, nodes: list[NodePlace], *, lines: int, follow: bool) -> int:
+def logs(places: ClusterLayout, nodes: list[NodeLayout], *, lines: int, follow: bool) -> int:
     """Print the last `lines` of each log. With `follow`, print new lines until interrupted."""
     files = {node.id: node.log for node in nodes if node.log.exists()}
     if not files:
-        raise Problem(f"no node of {places.shown()} has a log yet")
+        raise ClusterError(f"no node of {places.shown()} has a log yet")
     positions = {}
     for name, log in files.items():
         text, positions[name] = _added(log, 0)

@@ -8,34 +8,34 @@ import sys
 import time
 from typing import Any
 
-from cluster.supervision.control import ask
 from cluster.data.folder import held
-from cluster.data.lock import is_held, read_card
-from cluster.data.layout import NodePlace, Places
-from cluster.errors import Problem
-from cluster.processes import Identity
+from cluster.data.layout import ClusterLayout, NodeLayout
+from cluster.data.lock import is_held, read_holder
 from cluster.data.state import State
+from cluster.errors import ClusterError
+from cluster.processes import Identity
+from cluster.supervision.control import call_supervisor
 
 UNTIL_DOWN = 30.0
 """Seconds to wait for the supervisor to stop its nodes and exit."""
 
 
-def nodes_of(places: Places, only: int | None) -> list[NodePlace]:
+def nodes_of(places: ClusterLayout, only: int | None) -> list[NodeLayout]:
     """Return all nodes of a data folder, or only the one with that number."""
     state = State.read(places.state)
     if state is None:
-        raise Problem(f"there is no cluster in {places.shown()}")
+        raise ClusterError(f"there is no cluster in {places.shown()}")
     nodes = places.nodes(len(state.stages), state.port, secure=state.secure)
     if only is None:
         return nodes
     if only > len(nodes):
-        raise Problem(f"there is no node {only}; there are n1 to n{len(nodes)}")
+        raise ClusterError(f"there is no node {only}; there are n1 to n{len(nodes)}")
     return [nodes[only - 1]]
 
 
-def status(places: Places, *, as_json: bool) -> int:
+def status(places: ClusterLayout, *, as_json: bool) -> int:
     """Print the status. Return 0 if all nodes are ready and there is a leader, otherwise 1."""
-    found = ask(places, {"do": "status"}, wait=15)
+    found = call_supervisor(places, {"do": "status"}, wait=15)
     if as_json:
         print(json.dumps(found, indent=1))
     else:
@@ -87,7 +87,7 @@ def _level(said: dict[str, Any]) -> str:
     return str(level) if knows == level else f"{level} (knows {knows})"
 
 
-def down(places: Places) -> int:
+def down(places: ClusterLayout) -> int:
     """Stop the cluster and wait until the supervisor has exited.
 
     A supervisor that does not respond gets SIGTERM, then SIGKILL.
@@ -95,25 +95,25 @@ def down(places: Places) -> int:
     Raises:
         ClusterError: the supervisor did not exit.
     """
-    supervisor = Identity.from_json(read_card(places))
+    supervisor = Identity.from_json(read_holder(places))
     if not is_held(places):
         _wait_until_gone(places, supervisor, 10)
         print(f"no cluster runs in {places.shown()}")
         return 0
     try:
-        ask(places, {"do": "down"}, wait=UNTIL_DOWN)
-    except Problem:
+        call_supervisor(places, {"do": "down"}, wait=UNTIL_DOWN)
+    except ClusterError:
         for number in (signal.SIGTERM, signal.SIGKILL):
             if supervisor is not None and supervisor.send(number):
                 _wait_until_gone(places, supervisor, 15)
     # Read the lock file again: a supervisor that was just starting had not written it yet.
-    if not _wait_until_gone(places, Identity.from_json(read_card(places)), 10):
-        raise Problem(f"the supervisor of {places.shown()} does not end")
+    if not _wait_until_gone(places, Identity.from_json(read_holder(places)), 10):
+        raise ClusterError(f"the supervisor of {places.shown()} does not end")
     print(f"stopped the cluster in {places.shown()}; its data is kept")
     return 0
 
 
-def _wait_until_gone(places: Places, supervisor: Identity | None, seconds: float) -> bool:
+def _wait_until_gone(places: ClusterLayout, supervisor: Identity | None, seconds: float) -> bool:
     """Wait until the folder is unlocked and the supervisor has exited; return False on timeout.
 
     The supervisor unlocks the folder shortly before it exits.
@@ -126,13 +126,13 @@ def _wait_until_gone(places: Places, supervisor: Identity | None, seconds: float
     return True
 
 
-def wipe(places: Places, node: int | None, *, yes: bool) -> int:
+def wipe(places: ClusterLayout, node: int | None, *, yes: bool) -> int:
     """Remove the data of a stopped cluster, or of one stopped node."""
     if is_held(places):
         if node is None:
-            raise Problem(f"the cluster runs; `{places.command('down')}` first")
+            raise ClusterError(f"the cluster runs; `{places.command('down')}` first")
         confirm(f"remove the data of n{node}", yes=yes)
-        ask(places, {"do": "wipe", "node": node})
+        call_supervisor(places, {"do": "wipe", "node": node})
         return 0
     if State.read(places.state) is None:
         print(f"there is nothing to wipe in {places.shown()}")
@@ -154,10 +154,10 @@ def confirm(what: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise Problem(f"this would {what}; say --yes")
+        raise ClusterError(f"this would {what}; pass --yes")
     try:
         answer = input(f"{what}? [y/N] ")
     except EOFError:
         answer = ""
     if answer.strip().lower() not in ("y", "yes"):
-        raise Problem("nothing was changed")
+        raise ClusterError("nothing was changed")

@@ -7,35 +7,37 @@ same command has completed the recovery.
 from __future__ import annotations
 
 from cluster.commands.manage import confirm, nodes_of
+from cluster.commands.up import run_raftcoord
 from cluster.data.folder import DataFolder, held
+from cluster.data.layout import ClusterLayout, NodeLayout
 from cluster.data.lock import is_held
-from cluster.data.layout import NodePlace, Places
-from cluster.errors import Problem
 from cluster.data.state import new_name
-from cluster.commands.up import let_program
+from cluster.errors import ClusterError
 
-UNSURE = 74
+DISK_ERROR = 74
 """Exit status after a disk error, which may have left the data partly changed."""
 
 
-def recover(places: Places, number: int, *, yes: bool) -> int:
+def recover(places: ClusterLayout, number: int, *, yes: bool) -> int:
     """Create a new cluster from the data of one node, or raise ClusterError."""
     if is_held(places):
-        raise Problem(f"the cluster runs; `{places.command('down')}` first")
+        raise ClusterError(f"the cluster runs; `{places.command('down')}` first")
     (node,) = nodes_of(places, number)
     if not node.has_journal():
-        raise Problem(f"{node.id} has no data; take a node that has")
-    confirm(f"give up all data but that of {node.id}, and what only the others knew", yes=yes)
+        raise ClusterError(f"{node.id} has no data; choose another node")
+    confirm(
+        f"give up all data but that of {node.id}, including writes that only others have", yes=yes
+    )
     with held(places) as folder:
         former = _note(folder, node)
         state = folder.known
         folder.prepare(state)
         status, said = _force(node)
         if status:
-            if former is not None and status != UNSURE:
+            if former is not None and status != DISK_ERROR:
                 state.cluster, state.recovering = former, None
                 folder.prepare(state)
-            raise Problem(f"no new cluster can begin with {node.id}: {said}")
+            raise ClusterError(f"no new cluster can begin with {node.id}: {said}")
         for other in folder.nodes():
             if other.id != node.id:
                 aside = folder.begin_rejoin(other)
@@ -48,7 +50,7 @@ def recover(places: Places, number: int, *, yes: bool) -> int:
     return 0
 
 
-def _note(folder: DataFolder, node: NodePlace) -> str | None:
+def _note(folder: DataFolder, node: NodeLayout) -> str | None:
     """Choose the new cluster id. Return the old one, or None when resuming a recovery."""
     if folder.known.recovering == node.id:
         return None
@@ -56,14 +58,14 @@ def _note(folder: DataFolder, node: NodePlace) -> str | None:
     state = folder.settle(None, None)
     if state.restoring:
         again = folder.places.command("up")
-        raise Problem(f"this cluster was never whole; `{again}` goes on with its backup")
+        raise ClusterError(f"a restore is unfinished; `{again}` completes it")
     former = state.cluster
     state.cluster, state.recovering = new_name(), node.id
     return former
 
 
-def _force(node: NodePlace) -> tuple[int, str]:
+def _force(node: NodeLayout) -> tuple[int, str]:
     """Convert the node's data (idempotent). Return the exit status and the error message."""
     words = ["recover", "--force-new-cluster", "--yes", "--config", str(node.config)]
-    status, said = let_program(*words)
+    status, said = run_raftcoord(*words)
     return status, said.removesuffix("; or say --anyway")  # this command has no such flag

@@ -15,14 +15,14 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.supervision.control import ControlServer
-from cluster.environment import ROOT
 from cluster.data.folder import DataFolder, cannot_use, held
+from cluster.data.layout import DEFAULT_PORT, LAST_PORT, ClusterLayout, check_ports
 from cluster.data.lock import in_use, is_held
-from cluster.supervision.handlers import Orders
-from cluster.data.layout import DEFAULT_PORT, LAST_PORT, Places, check_ports
-from cluster.errors import Problem
+from cluster.environment import ROOT
+from cluster.errors import ClusterError
 from cluster.processes import Identity, node_environment
+from cluster.supervision.control import ControlServer
+from cluster.supervision.handlers import ControlHandlers
 from cluster.supervision.supervisor import Supervisor
 
 PROGRAM = "RAFTCOORD_NODE_PROGRAM"
@@ -41,7 +41,7 @@ class UpOptions:
         report: descriptor to which a detached supervisor reports until it is ready.
     """
 
-    places: Places
+    places: ClusterLayout
     nodes: int | None
     port: int | None
     restart: bool
@@ -50,10 +50,10 @@ class UpOptions:
     report: int | None = None
 
 
-class Voice:
+class EventOutput:
     """Output for events: cluster.log, and the terminal or the parent of a detached supervisor."""
 
-    def __init__(self, places: Places, report: int | None) -> None:
+    def __init__(self, places: ClusterLayout, report: int | None) -> None:
         self._places = places
         self._report = report
 
@@ -83,7 +83,7 @@ def node_program() -> list[str]:
     return shlex.split(os.environ.get(PROGRAM, "")) or [sys.executable, "-m", "raftcoord"]
 
 
-def let_program(*words: str) -> tuple[int, str]:
+def run_raftcoord(*words: str) -> tuple[int, str]:
     """Run a `raftcoord` subcommand in the nodes' environment. Return its exit status and error."""
     command = [*node_program(), *words]
     done = subprocess.run(
@@ -94,7 +94,7 @@ def let_program(*words: str) -> tuple[int, str]:
 
 def up(options: UpOptions) -> int:
     """Run a cluster until it is stopped."""
-    voice = Voice(options.places, options.report)
+    output = EventOutput(options.places, options.report)
     try:
         with held(options.places, make=True) as folder:
             state = folder.settle(options.nodes, options.port)
@@ -102,61 +102,63 @@ def up(options: UpOptions) -> int:
             nodes = options.places.nodes(len(state.stages), state.port)
             check_ports(nodes, _port_advice(folder, options))
             if options.backup is not None:
-                folder.begin_with(state, options.backup)
+                folder.schedule_restore(state, options.backup)
             state.secure = state.secure or options.secure
             if state.secure:
                 certify(options.places, [node.id for node in nodes])
             folder.prepare(state)
             if state.restoring:
-                _restore(folder, voice)
-            asyncio.run(_supervise(folder, options.restart, voice))
-    except Problem as problem:
-        voice.show("error", str(problem))
+                _restore(folder, output)
+            asyncio.run(_supervise(folder, options.restart, output))
+    except ClusterError as problem:
+        output.show("error", str(problem))
         raise
     return 0
 
 
-def certify(places: Places, nodes: list[str]) -> None:
+def certify(places: ClusterLayout, nodes: list[str]) -> None:
     """Generate all certificates of a secure cluster atomically, unless they exist."""
     if places.certificates.is_dir():
         return
     shutil.rmtree(places.new_certificates, ignore_errors=True)
     for_whom = [f"--node={node}" for node in nodes]
-    status, said = let_program("certs", "init", str(places.new_certificates), *for_whom, LIFE)
+    status, said = run_raftcoord("certs", "init", str(places.new_certificates), *for_whom, LIFE)
     if status:
-        raise Problem(f"there are no certificates for a secure cluster: {said}")
+        raise ClusterError(f"there are no certificates for a secure cluster: {said}")
     places.new_certificates.replace(places.certificates)
 
 
-def _restore(folder: DataFolder, voice: Voice) -> None:
+def _restore(folder: DataFolder, output: EventOutput) -> None:
     """Restore the backup on each node that has no data yet."""
     backup = str(folder.places.backup)
     for node in folder.nodes():
         if not node.has_journal():
             words = ["snapshot", "restore", backup, "--config", str(node.config)]
-            status, said = let_program(*words)
+            status, said = run_raftcoord(*words)
             if status:
                 other = folder.places.command("up --restore FILE")
-                raise Problem(f"the backup cannot be restored: {said}; give another with `{other}`")
-            voice.say(f"{node.id} begins with the backup")
+                raise ClusterError(
+                    f"the backup cannot be restored: {said}; give another with `{other}`"
+                )
+            output.say(f"{node.id} begins with the backup")
     folder.note_restored()
 
 
-async def _supervise(folder: DataFolder, restart: bool, voice: Voice) -> None:
+async def _supervise(folder: DataFolder, restart: bool, output: EventOutput) -> None:
     def ready(supervisor: Supervisor) -> None:
-        voice.show("ready", welcome(supervisor))
-        voice.end_report()
+        output.show("ready", welcome(supervisor))
+        output.end_report()
 
     supervisor = Supervisor(
-        folder, program=node_program(), restart=restart, say=voice.say, on_ready=ready
+        folder, program=node_program(), restart=restart, say=output.say, on_ready=ready
     )
     # Do this before the first line is printed: a script may react to it with a signal.
-    supervisor.heed_signals()
-    control = ControlServer(folder.places, Orders(supervisor).obey)
+    supervisor.install_signal_handlers()
+    control = ControlServer(folder.places, ControlHandlers(supervisor).handle)
     await control.open()
-    folder.introduce(str(control.path))
+    folder.write_holder(str(control.path))
     shown = folder.places.shown()
-    voice.say(f"starting {len(supervisor.members)} nodes; their data is in {shown}")
+    output.say(f"starting {len(supervisor.members)} nodes; their data is in {shown}")
     try:
         await supervisor.run()
     finally:
@@ -174,7 +176,7 @@ def _port_advice(folder: DataFolder, options: UpOptions) -> str:
     )
 
 
-def _end_orphans(places: Places) -> None:
+def _end_orphans(places: ClusterLayout) -> None:
     """Kill the recorded nodes of a previous supervisor that are still running."""
     try:
         written = json.loads(places.running.read_text(encoding="utf-8"))
@@ -191,7 +193,7 @@ def _end_orphans(places: Places) -> None:
 
 def welcome(supervisor: Supervisor) -> str:
     """Return the text with the nodes' URLs and example commands."""
-    leader = supervisor.watch.leader
+    leader = supervisor.monitor.leader
     nodes = [member.place for member in supervisor.members]
     ready = [member for member in supervisor.members if member.phase == "ready"]
     url = [member.place.url for member in (ready * 3)[:3]]
@@ -210,7 +212,7 @@ def welcome(supervisor: Supervisor) -> str:
         lines.append(f"\nClients trust them with\n  export RAFTCOORD_CA={authority}")
     lines += [
         f"\nSee it live in a browser: {console}/",
-        "\nTake a lock, look at it through another node, ask how the cluster is:",
+        "\nTake a lock, look at it through another node, show a node's status:",
         f'  {curl} {url[0]}/v1/locks/orders/acquire {json_type} -d \'{{"owner":"me","ttl":60}}\'',
         f"  {curl} {url[1]}/v1/locks/orders",
         f"  {curl} {url[2]}/v1/status\n",
@@ -221,7 +223,7 @@ def welcome(supervisor: Supervisor) -> str:
 def detach(options: UpOptions) -> int:
     """Run `up` in a background process, and return when the nodes are ready."""
     if is_held(options.places):
-        raise Problem(in_use(options.places))
+        raise ClusterError(in_use(options.places))
     try:
         options.places.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         options.places.log.touch(mode=0o600)
@@ -260,14 +262,14 @@ def _follow(child: subprocess.Popen[bytes], read: int, down: str) -> int:
         for line in report:
             message = json.loads(line)
             if "error" in message:
-                raise Problem(message["error"])
+                raise ClusterError(message["error"])
             if "ready" in message:
                 show(message["ready"])
                 show(f"The cluster runs as process {child.pid}; `{down}` stops it.")
                 return 0
             show(message["say"])
     child.wait()
-    raise Problem("the supervisor ended before its nodes were ready; see cluster.log")
+    raise ClusterError("the supervisor ended before its nodes were ready; see cluster.log")
 
 
 def _arguments(options: UpOptions) -> list[str]:

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster.data.layout import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, NodePlace, Places
+from cluster.data.layout import DEFAULT_NODES, DEFAULT_PORT, MOST_NODES, ClusterLayout, NodeLayout
 from cluster.data.lock import acquire
 from cluster.data.state import State, sync_folder, write_whole
-from cluster.errors import Problem
+from cluster.errors import ClusterError
 from cluster.processes import Identity
 
 CONFIG = """\
@@ -50,7 +50,7 @@ http = "{node.http}"
 """
 
 
-def _with_more(config: str, more: str, file: Path) -> str:
+def _merge_settings(config: str, more: str, file: Path) -> str:
     """Merge the user's TOML sections into a node's configuration.
 
     Raises:
@@ -68,14 +68,16 @@ def _with_more(config: str, more: str, file: Path) -> str:
                 config += f"\n{section}"
         tomllib.loads(first + config)
     except tomllib.TOMLDecodeError as error:
-        raise Problem(f"{file} cannot be added to the nodes' configuration: {error}") from error
+        raise ClusterError(
+            f"{file} cannot be added to the nodes' configuration: {error}"
+        ) from error
     return first + config
 
 
 class DataFolder:
     """A data folder that this process has locked."""
 
-    def __init__(self, places: Places, lock: int) -> None:
+    def __init__(self, places: ClusterLayout, lock: int) -> None:
         self.places = places
         self._lock = lock
         self.state: State | None = State.read(places.state)
@@ -85,7 +87,7 @@ class DataFolder:
         assert self.state is not None, "the folder was not prepared"
         return self.state
 
-    def nodes(self) -> list[NodePlace]:
+    def nodes(self) -> list[NodeLayout]:
         known = self.known
         return self.places.nodes(len(known.stages), known.port, secure=known.secure)
 
@@ -96,16 +98,16 @@ class DataFolder:
         try:
             return ssl.create_default_context(cafile=self.places.authority)
         except OSError as error:
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.authority} cannot be used ({error}); remove"
                 f" {self.places.certificates} to have new certificates made"
             ) from error
 
-    def introduce(self, socket: str) -> None:
+    def write_holder(self, socket: str) -> None:
         """Write this process's identity and control socket into the lock file."""
-        card = {"socket": socket, **Identity.of(os.getpid()).as_json()}
+        holder = {"socket": socket, **Identity.of(os.getpid()).as_json()}
         os.ftruncate(self._lock, 0)
-        os.pwrite(self._lock, json.dumps(card).encode(), 0)
+        os.pwrite(self._lock, json.dumps(holder).encode(), 0)
 
     def settle(self, nodes: int | None, port: int | None) -> State:
         """Check the options against the stored state and return it, or return a new, unsaved
@@ -116,44 +118,44 @@ class DataFolder:
                 node.id for node in self.places.nodes(MOST_NODES, DEFAULT_PORT) if node.has_data()
             ]
             if strays:
-                raise Problem(
+                raise ClusterError(
                     f"{self.places.shown()} holds data of {', '.join(strays)} but no state.json;"
                     " put that file back, or give another folder with --data"
                 )
             return State.fresh(nodes or DEFAULT_NODES, port or DEFAULT_PORT)
         if state.wiping:
-            raise Problem(
+            raise ClusterError(
                 f"a wipe of {self.places.shown()} was interrupted; finish it with"
                 f" `{self.places.command('wipe --yes')}`"
             )
         if state.recovering is not None:
             number = state.recovering.removeprefix("n")
-            raise Problem(
+            raise ClusterError(
                 f"a recovery of {self.places.shown()} was interrupted; finish it with"
                 f" `{self.places.command(f'recover {number}')}`"
             )
         if nodes is not None and nodes != len(state.stages):
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.shown()} holds a cluster of {len(state.stages)} nodes, not of"
                 f" {nodes}; leave --nodes out, or give another folder with --data"
             )
         if port is not None and port != state.port:
-            raise Problem(
+            raise ClusterError(
                 f"the cluster in {self.places.shown()} was made with --port {state.port}; leave"
                 " --port out, or give another folder with --data for another cluster"
             )
         had_data = any(stage in ("made", "joining") for stage in state.stages.values())
         if had_data and not any(node.has_data() for node in self.nodes()):
-            raise Problem(
+            raise ClusterError(
                 f"the nodes of {self.places.shown()} had data and all of it is gone; put it back,"
                 f" or forget it with `{self.places.command('wipe --yes')}` and start empty"
             )
         return state
 
-    def begin_with(self, state: State, backup: Path) -> None:
+    def schedule_restore(self, state: State, backup: Path) -> None:
         """Schedule a restore from a backup. The cluster must not have data yet."""
         if any(node.has_journal() for node in self.places.nodes(len(state.stages), state.port)):
-            raise Problem(
+            raise ClusterError(
                 f"{self.places.shown()} holds a cluster already; a backup makes a new one: give"
                 " another folder with --data"
             )
@@ -162,7 +164,7 @@ class DataFolder:
         try:
             shutil.copyfile(backup, copied)
         except OSError as error:
-            raise Problem(f"{backup} cannot be read: {error.strerror}") from error
+            raise ClusterError(f"{backup} cannot be read: {error.strerror}") from error
         copied.replace(self.places.backup)
         state.restoring = True
 
@@ -188,7 +190,7 @@ class DataFolder:
             members = "".join(MEMBER.format(node=other) for other in self.nodes())
             tls = TLS.format(node=node) if node.secure else ""
             config = CONFIG.format(node=node, cluster=state.cluster) + members + tls
-            write_whole(node.config, _with_more(config, more, added))
+            write_whole(node.config, _merge_settings(config, more, added))
         fresh = [node for node in self.nodes() if state.stages[node.id] == "new"]
         for node in fresh:
             node.data.mkdir(mode=0o700, exist_ok=True)
@@ -201,7 +203,7 @@ class DataFolder:
     def save(self) -> None:
         self.known.write(self.places.state)
 
-    def start_flags(self, node: NodePlace) -> list[str]:
+    def start_flags(self, node: NodeLayout) -> list[str]:
         """Return the flags for starting a node. Raise ClusterError if it lost its data."""
         stage = self.known.stages[node.id]
         if stage == "joining":
@@ -211,23 +213,23 @@ class DataFolder:
             return []
         if stage == "begun" and node.data.is_dir():
             return ["--init"]
-        raise Problem(
+        raise ClusterError(
             f"the data of {node.id} is gone while the cluster has some, and {node.id} may have"
             f" voted before; `{self.places.command(f'rejoin {node.number}')}` brings it back as a"
             " learner"
         )
 
-    def note_data(self, node: NodePlace) -> None:
+    def note_data(self, node: NodeLayout) -> None:
         """Record that a node has data, so that it is never initialized again."""
         if self.known.stages[node.id] == "begun" and node.has_data():
             self._note_made(node)
 
-    def note_joined(self, node: NodePlace) -> None:
+    def note_joined(self, node: NodeLayout) -> None:
         """Record that a rejoining node is a voter again."""
         if self.known.stages[node.id] == "joining":
             self._note_made(node)
 
-    def _note_made(self, node: NodePlace) -> None:
+    def _note_made(self, node: NodeLayout) -> None:
         before = self.known.stages[node.id]
         self.known.stages[node.id] = "made"
         try:
@@ -236,7 +238,7 @@ class DataFolder:
             # A full disk must not stop the supervisor. The next poll tries again.
             self.known.stages[node.id] = before
 
-    def begin_rejoin(self, node: NodePlace) -> Path | None:
+    def begin_rejoin(self, node: NodeLayout) -> Path | None:
         """Prepare a node to rejoin without data. Return the new path of its old data, if any."""
         aside = None
         if node.has_data():
@@ -248,7 +250,7 @@ class DataFolder:
         sync_folder(self.places.folder)
         return aside
 
-    def wipe_node(self, node: NodePlace) -> None:
+    def wipe_node(self, node: NodeLayout) -> None:
         """Remove one node's data, but remember that it had some."""
         self.note_data(node)
         if node.data.is_dir():
@@ -291,13 +293,13 @@ def free_name(folder: Path) -> Path:
 
 
 @contextmanager
-def held(places: Places, *, make: bool = False) -> Iterator[DataFolder]:
+def held(places: ClusterLayout, *, make: bool = False) -> Iterator[DataFolder]:
     """Lock the data folder. Raise ClusterError if it is missing or in use."""
     try:
         if make:
             places.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         elif not places.folder.is_dir():
-            raise Problem(f"there is no cluster in {places.shown()}")
+            raise ClusterError(f"there is no cluster in {places.shown()}")
         lock = acquire(places)
     except OSError as error:
         raise cannot_use(places, error) from error
@@ -307,7 +309,7 @@ def held(places: Places, *, make: bool = False) -> Iterator[DataFolder]:
         os.close(lock)
 
 
-def cannot_use(places: Places, error: OSError) -> Problem:
-    return Problem(
+def cannot_use(places: ClusterLayout, error: OSError) -> ClusterError:
+    return ClusterError(
         f"{places.shown()} cannot be used: {error.strerror}; give another folder with --data"
     )

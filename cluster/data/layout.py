@@ -10,20 +10,20 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.environment import ROOT
-from cluster.errors import Problem
+from cluster.errors import ClusterError
 
 HOST = "127.0.0.1"
 PEER_OFFSET = 10_000
 DEFAULT_PORT = 8080
 DEFAULT_NODES, MOST_NODES = 3, 9
 LAST_PORT = 65_535 - PEER_OFFSET - MOST_NODES
-APART = 10
+PORT_STEP = 10
 """Distance between the base ports that `free_port` chooses from."""
 DEFAULT_FOLDER = ROOT / ".cluster"
 
 
 @dataclass(frozen=True)
-class NodePlace:
+class NodeLayout:
     """Paths and addresses of one node.
 
     Attributes:
@@ -83,7 +83,7 @@ class NodePlace:
 
 
 @dataclass(frozen=True)
-class Places:
+class ClusterLayout:
     """The files that belong to the cluster as a whole."""
 
     folder: Path
@@ -132,9 +132,9 @@ class Places:
     def authority(self) -> Path:
         return self.certificates / "ca.pem"
 
-    def nodes(self, count: int, port: int, *, secure: bool = False) -> list[NodePlace]:
+    def nodes(self, count: int, port: int, *, secure: bool = False) -> list[NodeLayout]:
         return [
-            NodePlace(number, self.folder, port + number - 1, secure)
+            NodeLayout(number, self.folder, port + number - 1, secure)
             for number in range(1, count + 1)
         ]
 
@@ -154,12 +154,12 @@ class Places:
             return str(self.folder)
 
 
-def check_ports(nodes: list[NodePlace], advice: str) -> None:
+def check_ports(nodes: list[NodeLayout], advice: str) -> None:
     """Raise ClusterError for the first port that is in use."""
     for node in nodes:
         for port, use in ((node.port, "callers"), (node.peer_port, "peers")):
             if not is_free(port):
-                raise Problem(
+                raise ClusterError(
                     f"port {port}, which {node.id} needs for its {use}, is in use by another"
                     f" program; {advice}"
                 )
@@ -182,14 +182,14 @@ def free_port(count: int) -> int:
     Other callers of this function do not get these ports until this process exits, even while a
     node is down.
     """
-    assert count <= MOST_NODES < APART
+    assert count <= MOST_NODES < PORT_STEP
     for _ in range(200):
         # Both ranges lie below the ports that outgoing connections get (32,768 on Linux).
-        port = random.randrange(11_000, 21_000, APART)
+        port = random.randrange(11_000, 21_000, PORT_STEP)
         numbers = range(port, port + count)
         if _reserve(port) and all(is_free(one) and is_free(one + PEER_OFFSET) for one in numbers):
             return port
-    raise Problem("no free ports were found on 127.0.0.1; stop what uses them")
+    raise ClusterError("no free ports were found on 127.0.0.1; stop what uses them")
 
 
 def _reserve(port: int) -> bool:

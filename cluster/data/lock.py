@@ -7,11 +7,11 @@ import json
 import os
 import time
 
-from cluster.data.layout import Places
-from cluster.errors import Problem
+from cluster.data.layout import ClusterLayout
+from cluster.errors import ClusterError
 
 
-def acquire(places: Places) -> int:
+def acquire(places: ClusterLayout) -> int:
     """Lock the folder and return the descriptor that holds the lock until it is closed."""
     # Retry briefly: `is_held` in another process takes the lock for a moment.
     deadline = time.monotonic() + 0.5
@@ -24,12 +24,12 @@ def acquire(places: Places) -> int:
         except BlockingIOError:
             if time.monotonic() > deadline:
                 os.close(lock)
-                raise Problem(in_use(places)) from None
+                raise ClusterError(in_use(places)) from None
         os.close(lock)
         time.sleep(0.02)
 
 
-def _still_there(lock: int, places: Places) -> bool:
+def _still_there(lock: int, places: ClusterLayout) -> bool:
     """Return whether the locked file still exists. A wipe removes it while holding the lock."""
     try:
         return os.path.samestat(os.fstat(lock), os.stat(places.lock))
@@ -37,25 +37,25 @@ def _still_there(lock: int, places: Places) -> bool:
         return False
 
 
-def in_use(places: Places) -> str:
-    card = read_card(places)
-    who = f"process {card['pid']}" if card else "another process"
+def in_use(places: ClusterLayout) -> str:
+    holder = read_holder(places)
+    who = f"process {holder['pid']}" if holder else "another process"
     return (
         f"{places.shown()} is in use by {who}, which runs a cluster there;"
         f" `{places.command('down')}` stops it, `--data` and `--port` start another"
     )
 
 
-def read_card(places: Places) -> dict[str, str | int] | None:
+def read_holder(places: ClusterLayout) -> dict[str, str | int] | None:
     """Return the process identity and control socket that the holder wrote into the lock file."""
     try:
-        card = json.loads(places.lock.read_text(encoding="utf-8"))
+        holder = json.loads(places.lock.read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return None
-    return card if isinstance(card, dict) and "pid" in card and "socket" in card else None
+    return holder if isinstance(holder, dict) and "pid" in holder and "socket" in holder else None
 
 
-def is_held(places: Places) -> bool:
+def is_held(places: ClusterLayout) -> bool:
     """Return whether a supervisor has locked the folder."""
     try:
         lock = os.open(places.lock, os.O_RDWR)

@@ -21,7 +21,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-from cluster.errors import Problem
+from cluster.errors import ClusterError
 
 Stage = Literal["new", "begun", "made", "joining"]
 STAGES: tuple[Stage, ...] = ("new", "begun", "made", "joining")
@@ -64,7 +64,7 @@ class State:
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
-            raise Problem(f"{file} cannot be read: {error}") from error
+            raise ClusterError(f"{file} cannot be read: {error}") from error
         try:
             raw = json.loads(text)
             stages = raw["stages"]
@@ -79,7 +79,7 @@ class State:
         except (ValueError, TypeError, KeyError, AttributeError):
             known = False
         if not known:
-            raise Problem(
+            raise ClusterError(
                 f"{file} is damaged or of another version; put it back from a copy, or remove the"
                 " folder to start empty"
             )

@@ -17,14 +17,14 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from cluster.data.lock import is_held, read_card
-from cluster.data.layout import Places
-from cluster.errors import Problem
+from cluster.data.layout import ClusterLayout
+from cluster.data.lock import is_held, read_holder
+from cluster.errors import ClusterError
 
 LONGEST_PATH = 100
 """Longest socket path, in bytes, that all systems accept (sun_path has 104 to 108)."""
-LARGEST_ORDER = 65_536
-Obey = Callable[[dict[str, Any], Callable[[str], None]], Awaitable[Any]]
+MAX_REQUEST = 65_536
+Handler = Callable[[dict[str, Any], Callable[[str], None]], Awaitable[Any]]
 
 
 class ControlServer:
@@ -34,8 +34,8 @@ class ControlServer:
         handle: executes a request, or raises ClusterError.
     """
 
-    def __init__(self, places: Places, obey: Obey) -> None:
-        self._obey = obey
+    def __init__(self, places: ClusterLayout, handle: Handler) -> None:
+        self._handle = handle
         self._own_folder: str | None = None
         self._server: asyncio.Server | None = None
         self._open: set[asyncio.Task[None]] = set()
@@ -49,7 +49,7 @@ class ControlServer:
         # This process holds the folder's lock, so an existing socket is stale.
         self.path.unlink(missing_ok=True)
         self._server = await asyncio.start_unix_server(
-            self._serve, self.path, limit=LARGEST_ORDER, backlog=16
+            self._serve, self.path, limit=MAX_REQUEST, backlog=16
         )
         self.path.chmod(0o600)
 
@@ -74,10 +74,10 @@ class ControlServer:
             writer.write(json.dumps({kind: value}).encode() + b"\n")
 
         try:
-            order = json.loads(await reader.readline())
+            request = json.loads(await reader.readline())
             try:
-                send("done", await self._obey(order, lambda text: send("say", text)))
-            except Problem as problem:
+                send("done", await self._handle(request, lambda text: send("say", text)))
+            except ClusterError as problem:
                 send("error", str(problem))
             await writer.drain()
         except (OSError, ValueError):
@@ -87,8 +87,11 @@ class ControlServer:
             writer.close()
 
 
-def ask(
-    places: Places, order: dict[str, Any], say: Callable[[str], None] = print, wait: float = 120
+def call_supervisor(
+    places: ClusterLayout,
+    request: dict[str, Any],
+    say: Callable[[str], None] = print,
+    wait: float = 120,
 ) -> Any:
     """Send a request to the supervisor and return its result.
 
@@ -102,42 +105,44 @@ def ask(
     with _connect(places) as connection:
         connection.settimeout(wait)
         try:
-            connection.sendall(json.dumps(order).encode() + b"\n")
-            with connection.makefile("r", encoding="utf-8") as answers:
-                for line in answers:
-                    answer = json.loads(line)
-                    if "say" in answer:
-                        say(answer["say"])
+            connection.sendall(json.dumps(request).encode() + b"\n")
+            with connection.makefile("r", encoding="utf-8") as responses:
+                for line in responses:
+                    response = json.loads(line)
+                    if "say" in response:
+                        say(response["say"])
                         continue
-                    if "error" in answer:
-                        raise Problem(answer["error"])
-                    return answer.get("done")
+                    if "error" in response:
+                        raise ClusterError(response["error"])
+                    return response.get("done")
         except TimeoutError:
-            raise Problem(
+            raise ClusterError(
                 f"the supervisor does not answer; `{places.command('down')}` ends it"
             ) from None
         except (OSError, ValueError):
             pass
-    raise Problem("the supervisor ended before it answered")
+    raise ClusterError("the supervisor ended before it answered")
 
 
-def _connect(places: Places) -> socket.socket:
+def _connect(places: ClusterLayout) -> socket.socket:
     """Connect to the supervisor, retrying briefly if it is still starting."""
     deadline = time.monotonic() + 3
     while is_held(places):
-        card = read_card(places)
-        if card is not None:
+        holder = read_holder(places)
+        if holder is not None:
             connection = socket.socket(socket.AF_UNIX)
             try:
-                connection.connect(str(card["socket"]))
+                connection.connect(str(holder["socket"]))
             except OSError:
                 connection.close()
             else:
                 return connection
         if time.monotonic() > deadline:
-            raise Problem(
-                "a supervisor holds the folder and takes no orders;"
+            raise ClusterError(
+                "a supervisor holds the folder but does not respond;"
                 f" `{places.command('down')}` ends it"
             )
         time.sleep(0.05)
-    raise Problem(f"no cluster runs in {places.shown()}; start it with `{places.command('up')}`")
+    raise ClusterError(
+        f"no cluster runs in {places.shown()}; start it with `{places.command('up')}`"
+    )

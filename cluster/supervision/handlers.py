@@ -9,17 +9,17 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from cluster.errors import ClusterError
 from cluster.supervision.member import Member
-from cluster.errors import Problem
-from cluster.supervision.supervisor import Supervisor
 from cluster.supervision.monitor import Say
+from cluster.supervision.supervisor import Supervisor
 
 UNTIL_READY = 60.0
 """Seconds that a command waits for a node to be ready. The node keeps starting after a timeout."""
 UNTIL_JOINED = 300.0
 
 
-class Orders:
+class ControlHandlers:
     """Control request handlers. Requests that start or stop nodes run one at a time."""
 
     def __init__(self, supervisor: Supervisor) -> None:
@@ -35,7 +35,7 @@ class Orders:
             "wipe": self.wipe,
         }
 
-    async def obey(self, order: dict[str, Any], say: Say) -> Any:
+    async def handle(self, order: dict[str, Any], say: Say) -> Any:
         """Execute a request, or raise ClusterError with a message for the user."""
         what = order.get("do")
         if what == "status":
@@ -43,19 +43,21 @@ class Orders:
         if what == "down":
             return await self.down()
         if what not in self._on_node:
-            raise Problem(f"the running supervisor does not know {what!r}; restart the cluster")
-        if self.supervisor.stop_asked.is_set():
-            raise Problem("the cluster is stopping")
+            raise ClusterError(
+                f"the running supervisor does not know {what!r}; restart the cluster"
+            )
+        if self.supervisor.stop_requested.is_set():
+            raise ClusterError("the cluster is stopping")
         await self._on_node[what](self.supervisor.member(int(order["node"])), say)
         return None
 
     async def down(self) -> None:
-        self.supervisor.stop_asked.set()
+        self.supervisor.stop_requested.set()
         await self.supervisor.stopped.wait()
 
     async def kill(self, member: Member, say: Say) -> None:
         if not member.running:
-            raise Problem(f"{member.id} does not run")
+            raise ClusterError(f"{member.id} does not run")
         pid = member.pid
         member.signal(signal.SIGKILL)
         await member.until(lambda: member.pid != pid, 10)
@@ -70,7 +72,7 @@ class Orders:
     async def start(self, member: Member, say: Say) -> None:
         async with self._turn:
             if member.paused:
-                raise Problem(
+                raise ClusterError(
                     f"{member.id} is paused; `{self._command('resume', member)}` wakes it"
                 )
             member.failures = 0
@@ -81,25 +83,27 @@ class Orders:
     async def _until_ready(self, member: Member, seconds: float) -> None:
         await member.until(lambda: member.phase in ("ready", "refused", "down"), seconds)
         if member.phase == "refused":
-            raise Problem(f"{member.id} stays down: {member.reason}")
+            raise ClusterError(f"{member.id} stays down: {member.reason}")
         if member.phase != "ready":
-            raise Problem(f"{member.id} is not ready yet; see `{self._command('logs', member)}`")
+            raise ClusterError(
+                f"{member.id} is not ready yet; see `{self._command('logs', member)}`"
+            )
 
     def _command(self, name: str, member: Member) -> str:
         return self.supervisor.folder.places.command(f"{name} {member.place.number}")
 
     async def pause(self, member: Member, say: Say) -> None:
         if not member.running:
-            raise Problem(f"{member.id} does not run")
+            raise ClusterError(f"{member.id} does not run")
         member.signal(signal.SIGSTOP)
         member.paused = True
-        self.supervisor.watch.lost(member)
+        self.supervisor.monitor.lost(member)
         self.supervisor.say(f"{member.id} is paused")
         say(f"paused {member.id}; `{self._command('resume', member)}` wakes it")
 
     async def resume(self, member: Member, say: Say) -> None:
         if not member.running:
-            raise Problem(f"{member.id} does not run")
+            raise ClusterError(f"{member.id} does not run")
         member.signal(signal.SIGCONT)
         if member.paused:
             member.paused = False
@@ -110,7 +114,7 @@ class Orders:
     async def wipe(self, member: Member, say: Say) -> None:
         async with self._turn:
             if member.running or member.phase == "waiting":
-                raise Problem(f"{member.id} runs; `{self._command('stop', member)}` first")
+                raise ClusterError(f"{member.id} runs; `{self._command('stop', member)}` first")
             self.supervisor.folder.wipe_node(member.place)
         say(f"removed the data of {member.id}; `{self._command('rejoin', member)}` brings it back")
 
@@ -118,9 +122,9 @@ class Orders:
         supervisor = self.supervisor
         async with self._turn:
             if member.running and member.phase != "starting":
-                raise Problem(f"{member.id} runs; there is nothing to rejoin")
-            if supervisor.watch.leader is None:
-                raise Problem("nobody leads; a majority of the nodes must run to take one back")
+                raise ClusterError(f"{member.id} runs; there is nothing to rejoin")
+            if supervisor.monitor.leader is None:
+                raise ClusterError("there is no leader; a rejoin needs a majority of the nodes")
             await supervisor.stop_member(member)
             aside = supervisor.folder.begin_rejoin(member.place)
             if aside is not None:
@@ -136,14 +140,14 @@ class Orders:
         if folder.known.stages[member.id] != "made":
             await self._until_ready(member, 0.1)
             status = folder.places.command("status")
-            raise Problem(f"{member.id} still learns; `{status}` shows how far")
+            raise ClusterError(f"{member.id} is still a learner; `{status}` shows its lag")
         say(f"{member.id} is a voter again ({time.monotonic() - started:.1f} s)")
 
     async def status(self) -> dict[str, Any]:
         """Poll all nodes and return their processes and statuses."""
         supervisor = self.supervisor
-        await asyncio.gather(*map(supervisor.watch.look, supervisor.members))
-        leader = supervisor.watch.leader
+        await asyncio.gather(*map(supervisor.monitor.poll, supervisor.members))
+        leader = supervisor.monitor.leader
         return {
             "cluster": supervisor.folder.known.cluster,
             "supervisor": os.getpid(),

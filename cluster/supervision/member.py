@@ -10,17 +10,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal
 
-from cluster.data.layout import NodePlace
+from cluster.data.layout import NodeLayout
 
 Phase = Literal["down", "starting", "ready", "waiting", "refused"]
 
-REFUSALS = frozenset({65, 66, 70, 75, 76, 77, 78})
+FATAL_EXITS = frozenset({65, 66, 70, 75, 76, 77, 78})
 """Exit codes (sysexits) after which a restart does not help: damaged or missing data, an entry that
 cannot be applied, a locked folder or an invalid configuration.
 """
 FRESH = 1.5
 """Seconds for which a node's status counts as current."""
-PATIENCE = 3.0
+SILENCE_TIMEOUT = 3.0
 """Seconds without a response after which a node counts as silent."""
 LOG_LIMIT = 8 << 20
 """Size in bytes at which a log is rotated. One older file is kept."""
@@ -35,7 +35,7 @@ class Member:
         process: the child process, until it has been reaped.
     """
 
-    def __init__(self, place: NodePlace) -> None:
+    def __init__(self, place: NodeLayout) -> None:
         self.place = place
         self.id = place.id
         self.process: subprocess.Popen[bytes] | None = None

@@ -9,13 +9,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from cluster.http import NoAnswer, request
-from cluster.supervision.member import PATIENCE, Member
+from cluster.http import NoResponse, request
+from cluster.supervision.member import SILENCE_TIMEOUT, Member
 
 Say = Callable[[str], None]
 
 
-class Watch:
+class Monitor:
     """Poller of the nodes that reports each change in one line.
 
     Attributes:
@@ -34,56 +34,56 @@ class Watch:
         self.leaderless_since: float | None = None
         self.complained = False
         self.on_status: Callable[[Member], None] = lambda member: None
-        self._nudged = asyncio.Event()
+        self._poll_requested = asyncio.Event()
 
     async def follow(self, member: Member) -> None:
         """Poll one node forever: every 50 ms while a change is expected, otherwise every 500 ms."""
         while True:
             if member.running:
-                await self.look(member)
+                await self.poll(member)
             calm = self.leader is not None and (member.phase == "ready" or not member.running)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5 if calm else 0.05):
-                    await self._nudged.wait()
+                    await self._poll_requested.wait()
 
-    def nudge(self) -> None:
+    def poll_now(self) -> None:
         """Poll all nodes now."""
-        self._nudged.set()
-        self._nudged = asyncio.Event()
+        self._poll_requested.set()
+        self._poll_requested = asyncio.Event()
 
-    async def look(self, member: Member) -> None:
+    async def poll(self, member: Member) -> None:
         """Poll one node and update its record and the known leader."""
         process = member.process
-        status = await self._ask(member)
+        status = await self._request(member)
         if member.process is not process or process is None:
             return
         if status is not None:
-            self._heard(member, status)
+            self._on_status_response(member, status)
         elif self._is_silent(member):
             member.silent = True
             self.say(f"{member.id} does not answer")
-        self._judge_leader()
+        self._update_leader()
         if status is not None:
             self.on_status(member)
 
     def _is_silent(self, member: Member) -> bool:
         """Return whether a ready node has stopped responding and is not reported as silent yet."""
         expected = member.phase == "ready" and not member.paused and not member.silent
-        return expected and time.monotonic() - member.answered > PATIENCE
+        return expected and time.monotonic() - member.answered > SILENCE_TIMEOUT
 
-    async def _ask(self, member: Member) -> dict[str, Any] | None:
+    async def _request(self, member: Member) -> dict[str, Any] | None:
         if member.paused:
             return None
         try:
             reply = await request(member.place.port, "GET", "/v1/status", tls=self.tls)
-        except NoAnswer:
+        except NoResponse:
             return None
         status = reply.body
         if not isinstance(status, dict) or status.get("node") != member.id:
             return None
         return status if status.get("cluster") == self.cluster else None
 
-    def _heard(self, member: Member, status: dict[str, Any]) -> None:
+    def _on_status_response(self, member: Member, status: dict[str, Any]) -> None:
         now = time.monotonic()
         member.status, member.answered = status, now
         if member.silent:
@@ -102,18 +102,18 @@ class Watch:
         if self.leader is not None and self.leader[0] == member.id:
             self.leader, self.leaderless_since = None, time.monotonic()
             self.complained = False
-            self.nudge()
+            self.poll_now()
 
-    def _judge_leader(self) -> None:
+    def _update_leader(self) -> None:
         now = time.monotonic()
         leading = [member for member in self.members if member.leads(now) and not member.paused]
         if not leading:
             if self.leader is not None:
                 self.leader, self.leaderless_since, self.complained = None, now, False
             since = self.leaderless_since
-            if since is not None and not self.complained and now - since > PATIENCE:
+            if since is not None and not self.complained and now - since > SILENCE_TIMEOUT:
                 self.complained = True
-                self.say("nobody leads; writes wait for a majority of the nodes")
+                self.say("no leader; writes wait for a majority of the nodes")
             return
         first = max(leading, key=Member.term)
         found = (first.id, first.term())

@@ -16,16 +16,16 @@ from collections.abc import Callable
 from cluster.data.folder import DataFolder
 from cluster.data.state import write_whole
 from cluster.environment import ROOT
-from cluster.errors import Problem
+from cluster.errors import ClusterError
 from cluster.processes import Identity, describe_end, spawn
-from cluster.supervision.member import REFUSALS, Member, last_line, trim
-from cluster.supervision.monitor import Say, Watch
+from cluster.supervision.member import FATAL_EXITS, Member, last_line, trim
+from cluster.supervision.monitor import Monitor, Say
 
 GRACE = 10.0
 """Seconds a node has for a clean stop."""
 FIRST_DELAY, LONGEST_DELAY = 1.0, 30.0
 """Seconds before a restart. The delay doubles with each consecutive failure."""
-YOUNG = 5.0
+STABLE_AFTER = 5.0
 """Seconds that a node must stay ready to reset its restart delay."""
 
 
@@ -54,25 +54,25 @@ class Supervisor:
         self.say = say
         self.on_ready = on_ready
         self.members = [Member(place) for place in folder.nodes()]
-        self.watch = Watch(folder.known.cluster, self.members, say, folder.trust())
-        self.watch.on_status = self._heard
+        self.monitor = Monitor(folder.known.cluster, self.members, say, folder.trust())
+        self.monitor.on_status = self._on_status_response
         self.began = time.monotonic()
-        self.failure: Problem | None = None
-        self.stop_asked = asyncio.Event()
+        self.failure: ClusterError | None = None
+        self.stop_requested = asyncio.Event()
         self.stopped = asyncio.Event()
         self._hurry = False
         self._announced = False
 
     async def run(self) -> None:
         """Run until stopped. Raise ClusterError if a majority of the nodes cannot start."""
-        self.heed_signals()
+        self.install_signal_handlers()
         followers: list[asyncio.Task[None]] = []
         try:
             for member in self.members:
                 self.start(member)
-            followers = [asyncio.create_task(self.watch.follow(m)) for m in self.members]
+            followers = [asyncio.create_task(self.monitor.follow(m)) for m in self.members]
             followers.append(asyncio.create_task(self._keep_logs_small()))
-            await self.stop_asked.wait()
+            await self.stop_requested.wait()
         finally:
             for task in followers:
                 task.cancel()
@@ -81,7 +81,7 @@ class Supervisor:
         if self.failure is not None:
             raise self.failure
 
-    def heed_signals(self) -> None:
+    def install_signal_handlers(self) -> None:
         """Install signal handlers that stop the cluster cleanly. Needs a running event loop.
 
         Ignored signals stay ignored: SIGHUP under `nohup`, and SIGINT in a background job of a
@@ -95,28 +95,28 @@ class Supervisor:
 
     def stop(self) -> None:
         """Stop the nodes cleanly. A second call kills them."""
-        if self.stop_asked.is_set():
+        if self.stop_requested.is_set():
             self._hurry = True
             for member in self.members:
                 member.signal(signal.SIGKILL)
-        self.stop_asked.set()
+        self.stop_requested.set()
 
     # One node.
 
     def member(self, number: int) -> Member:
         """Return the node with this number, or raise ClusterError."""
         if not 1 <= number <= len(self.members):
-            raise Problem(f"there is no node {number}; there are n1 to n{len(self.members)}")
+            raise ClusterError(f"there is no node {number}; there are n1 to n{len(self.members)}")
         return self.members[number - 1]
 
     def start(self, member: Member) -> None:
         """Start a node unless it is running."""
         member.forget_timer()
-        if member.running or self.stop_asked.is_set():
+        if member.running or self.stop_requested.is_set():
             return
         try:
             flags = self.folder.start_flags(member.place)
-        except Problem as problem:
+        except ClusterError as problem:
             self._refuse(member, str(problem))
             return
         command = [*self.program, "serve", "--config", str(member.place.config), *flags]
@@ -128,7 +128,7 @@ class Supervisor:
         except OSError as error:
             self._try_again(member, f"{member.id} cannot be started: {error}")
         self._note_running()
-        self.watch.nudge()
+        self.monitor.poll_now()
 
     async def stop_member(self, member: Member) -> None:
         """Stop a node, kill it after GRACE seconds, and wait for it to exit."""
@@ -156,7 +156,7 @@ class Supervisor:
 
     def _ended(self, member: Member, code: int) -> None:
         self.folder.note_data(member.place)
-        self.watch.lost(member)
+        self.monitor.lost(member)
         lived = time.monotonic() - member.ready_since if member.phase == "ready" else 0.0
         member.paused = False
         if member.stopping:
@@ -165,10 +165,10 @@ class Supervisor:
             return
         member.died = time.monotonic()
         reason = last_line(member.place.log) if code > 0 else ""
-        if code in REFUSALS:
+        if code in FATAL_EXITS:
             self._refuse(member, f"{describe_end(code)}: {reason or 'it gave no reason'}")
             return
-        if lived > YOUNG:
+        if lived > STABLE_AFTER:
             member.failures = 0
         member.reason = describe_end(code)
         self._try_again(
@@ -176,7 +176,7 @@ class Supervisor:
         )
 
     def _try_again(self, member: Member, text: str) -> None:
-        if not self.restart or self.stop_asked.is_set():
+        if not self.restart or self.stop_requested.is_set():
             member.phase = "down"
             self.say(text)
             return
@@ -191,16 +191,16 @@ class Supervisor:
         self.say(f"{member.id} stays down: {reason}")
         refused = sum(other.phase == "refused" for other in self.members)
         if not self._announced and refused > (len(self.members) - 1) // 2:
-            self.failure = Problem(
+            self.failure = ClusterError(
                 f"{refused} of {len(self.members)} nodes refused to start, and the others are no"
                 " majority"
             )
-            self.stop_asked.set()
+            self.stop_requested.set()
         self._announce()
 
     # All nodes.
 
-    def _heard(self, member: Member) -> None:
+    def _on_status_response(self, member: Member) -> None:
         self.folder.note_data(member.place)
         status = member.status or {}
         if status.get("ready") and status.get("role") in ("leader", "follower"):
@@ -210,7 +210,7 @@ class Supervisor:
     def _announce(self) -> None:
         open_phases = ("starting", "waiting")
         settled = not any(member.phase in open_phases for member in self.members)
-        if not self._announced and settled and self.watch.leader and self.failure is None:
+        if not self._announced and settled and self.monitor.leader and self.failure is None:
             self._announced = True
             self.on_ready(self)
 

@@ -50,7 +50,7 @@ class LockServer:
         assert self._server is not None
         self._server.close()
 
-    def answer(self, path: str, body: bytes) -> bytes:
+    def response(self, path: str, body: bytes) -> bytes:
         wrong = self._misbehave(path, sum(self.requests.values()))
         kind = path.rpartition("/")[2]
         self.requests[kind] += 1
@@ -80,7 +80,7 @@ class LockServer:
                 path = head.split(" ")[1]
                 length = re.search(r"content-length: (\d+)", head.lower())
                 body = await reader.readexactly(int(length[1])) if length else b""
-                said = self.answer(path, body)
+                said = self.response(path, body)
                 if said == HANG_UP:
                     return
                 if said != SILENCE:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.load import generator
-from bench.load.dialects import Conversation, EtcdDialect, RaftcoordDialect, Refused
+from bench.load.dialects import Conversation, EtcdDialect, RaftcoordDialect, UnexpectedResponse
 from bench.load.jobs import Job, Outcome
 from bench.load.process import generate
 from bench.load.wire import Connection
@@ -35,20 +35,20 @@ def test_counts_each_cycle_once_and_leaves_nothing_held() -> None:
     assert server.held == {}
     assert server.requests["acquire"] == server.requests["release"]
     # Operations still in flight at the end of the window complete, but do not count.
-    assert server.requests["release"] == outcome.in_all
-    assert 0 <= outcome.in_all - outcome.deeds <= 4
-    assert outcome.deeds > 4
+    assert server.requests["release"] == outcome.total
+    assert 0 <= outcome.total - outcome.operations <= 4
+    assert outcome.operations > 4
     assert 0 < outcome.p50 <= outcome.p99 <= outcome.longest
-    assert outcome.per_second == pytest.approx(outcome.deeds / outcome.seconds)
+    assert outcome.per_second == pytest.approx(outcome.operations / outcome.seconds)
 
 
-def test_what_happens_before_the_window_does_not_count() -> None:
+def test_warmup_is_not_counted() -> None:
     async def both() -> tuple[Outcome, LockServer]:
         async with LockServer() as server:
             return await generator.run(job(server.port, warmup=0.5)), server
 
     outcome, server = asyncio.run(both())
-    assert server.requests["release"] == outcome.in_all > outcome.deeds + 4
+    assert server.requests["release"] == outcome.total > outcome.operations + 4
 
 
 def test_each_connection_has_a_lock_of_its_own() -> None:
@@ -56,46 +56,46 @@ def test_each_connection_has_a_lock_of_its_own() -> None:
     assert server.names == {f"try-{number}" for number in range(7)}
 
 
-def every_fifth(answer: bytes, only: str) -> Misbehave:
+def every_fifth(response: bytes, only: str) -> Misbehave:
     def misbehave(path: str, number: int) -> Answer:
-        return answer if number % 5 == 4 and path.endswith(only) else None
+        return response if number % 5 == 4 and path.endswith(only) else None
 
     return misbehave
 
 
 @pytest.mark.parametrize(
-    ("answer", "only", "reason"),
+    ("response", "only", "reason"),
     [
         (response(503, {"type": "no-leader"}), "acquire", "acquire: 503"),
         (response(200, {"holder": "somebody"}), "acquire", "acquire: 200"),
         (response(409, {"type": "not-holder"}), "release", "release: 409"),
         (HANG_UP, "acquire", "connection closed by the server"),
-        (b"HTTP/1.1 200 OK\r\n\r\n{}", "release", "unreadable answer"),
-        (b"SSH-2.0-OpenSSH_9\r\n\r\n", "acquire", "unreadable answer"),
-        (response(200, {"token": 1}) * 2, "acquire", "unreadable answer"),
-        (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 20000, "acquire", "unreadable answer"),
+        (b"HTTP/1.1 200 OK\r\n\r\n{}", "release", "unreadable response"),
+        (b"SSH-2.0-OpenSSH_9\r\n\r\n", "acquire", "unreadable response"),
+        (response(200, {"token": 1}) * 2, "acquire", "unreadable response"),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 20000, "acquire", "unreadable response"),
     ],
 )
-def test_a_wrong_answer_is_an_error_and_no_cycle(answer: bytes, only: str, reason: str) -> None:
-    outcome, server = load(every_fifth(answer, only))
+def test_a_wrong_answer_is_an_error_and_no_cycle(response: bytes, only: str, reason: str) -> None:
+    outcome, server = load(every_fifth(response, only))
     assert list(outcome.errors) != []
     assert all(found.startswith(reason) for found in outcome.errors), outcome.errors
     # The caller continues under another name, and its later successes count.
-    assert outcome.deeds > 0
-    assert outcome.deeds <= server.requests["release"]
+    assert outcome.operations > 0
+    assert outcome.operations <= server.requests["release"]
 
 
-def test_who_is_told_to_come_again_does_and_that_is_no_error() -> None:
+def test_overload_rejections_are_retried_and_are_not_errors() -> None:
     outcome, server = load(every_fifth(response(503, {"type": "overloaded"}), "acquire"))
     assert outcome.errors == {}
-    assert outcome.refused > 0 < outcome.deeds
+    assert outcome.refused > 0 < outcome.operations
     assert server.names == {f"try-{number}" for number in range(4)}
 
 
 def test_an_answer_that_never_comes_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(generator, "DRAIN", 0.1)
     outcome, _ = load(lambda path, number: SILENCE if number >= 20 else None)
-    assert outcome.errors == {"no answer within 0.1 s": 4}
+    assert outcome.errors == {"no response within 0.1 s": 4}
 
 
 def test_a_run_in_which_nothing_was_answered_is_not_a_figure(
@@ -103,7 +103,7 @@ def test_a_run_in_which_nothing_was_answered_is_not_a_figure(
 ) -> None:
     monkeypatch.setattr(generator, "DRAIN", 0.1)
     outcome, _ = load(lambda path, number: SILENCE)
-    assert outcome.deeds == 0
+    assert outcome.operations == 0
     assert "nothing was answered inside the window" in outcome.errors
 
 
@@ -111,7 +111,7 @@ def test_reads_an_answer_in_whatever_pieces_it_comes() -> None:
     whole = response(200, {"token": 12}, head="Server: stub\r\n")
     for cut in range(1, len(whole)):
         seen: list[tuple[int, bytes]] = []
-        connection = Connection(lambda *answer: seen.append(answer), print)  # noqa: B023
+        connection = Connection(lambda *response: seen.append(response), print)  # noqa: B023
         connection.data_received(whole[:cut])
         assert seen == []
         connection.data_received(whole[cut:])
@@ -121,30 +121,30 @@ def test_reads_an_answer_in_whatever_pieces_it_comes() -> None:
 def test_reads_an_answer_that_comes_in_chunks() -> None:
     whole = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n{}\n\r\n0\r\n\r\n"
     seen: list[tuple[int, bytes]] = []
-    connection = Connection(lambda *answer: seen.append(answer), print)
+    connection = Connection(lambda *response: seen.append(response), print)
     for at in range(len(whole)):
         assert seen == []
         connection.data_received(whole[at : at + 1])
     assert seen == [(200, b"3\r\n{}\n\r\n0\r\n\r\n")]
 
 
-def said(talk: Conversation, *answers: tuple[int, bytes]) -> list[bytes]:
+def said(conversation: Conversation, *responses: tuple[int, bytes]) -> list[bytes]:
     """Run a conversation with these responses and return its requests."""
-    requests = [next(talk), *(talk.send(answer) for answer in answers[:-1])]
+    requests = [next(conversation), *(conversation.send(response) for response in responses[:-1])]
     with pytest.raises(StopIteration):
-        talk.send(answers[-1])
+        conversation.send(responses[-1])
     return requests
 
 
 def test_speaks_the_lock_service_of_etcd() -> None:
     dialect = EtcdDialect("h:1", "name", 60)
-    (grant,) = said(dialect.introduction(), (200, b'{"header":{},"ID":"77","TTL":"60"}'))
+    (grant,) = said(dialect.setup(), (200, b'{"header":{},"ID":"77","TTL":"60"}'))
     assert grant == (
         b"POST /v3/lease/grant HTTP/1.1\r\nHost: h:1\r\nContent-Type: application/json\r\n"
         b'Content-Length: 13\r\n\r\n{"TTL": "60"}'
     )
     acquire, release = said(
-        dialect.deeds["lock"](),
+        dialect.operations["lock"](),
         (200, b'{"header":{},"key":"bmFtZS80ZA=="}'),
         (200, b'{"header":{"revision":"3"}}'),
     )
@@ -154,30 +154,30 @@ def test_speaks_the_lock_service_of_etcd() -> None:
 
 def test_speaks_the_locks_and_transactions_of_raftcoord() -> None:
     dialect = RaftcoordDialect("h:1", "name", 60, "crowd")
-    assert list(dialect.introduction()) == []
-    answers = ((200, b'{"token": 41, "holder": {}}'), (200, b"{}"))
-    acquire, release = said(dialect.deeds["lock"](), *answers)
+    assert list(dialect.setup()) == []
+    responses = ((200, b'{"token": 41, "holder": {}}'), (200, b"{}"))
+    acquire, release = said(dialect.operations["lock"](), *responses)
     assert acquire.startswith(b"POST /v1/locks/name/acquire HTTP/1.1\r\nHost: h:1\r\n")
     assert acquire.endswith(b'{"owner": "name", "ttl": 60}')
     assert release.endswith(b'{"owner":"name","token":41}')
-    acquire, release = said(dialect.deeds["queue"](), *answers)
+    acquire, release = said(dialect.operations["queue"](), *responses)
     assert acquire.startswith(b"POST /v1/locks/crowd/acquire ")
     assert acquire.endswith(b'{"owner": "name", "ttl": 60, "wait": 60}')
     assert release.startswith(b"POST /v1/locks/crowd/release ")
     good = (200, b'{"id": 7, "state": "open"}')
-    paths = [one.split(b" ")[1] for one in said(dialect.deeds["transaction"](), *[good] * 4)]
+    paths = [one.split(b" ")[1] for one in said(dialect.operations["transaction"](), *[good] * 4)]
     assert paths[1:] == [b"/v1/transactions/7/votes"] * 2 + [b"/v1/transactions/7/commit"]
 
 
 @pytest.mark.parametrize("dialect", [EtcdDialect, RaftcoordDialect])
-@pytest.mark.parametrize("answer", [(503, b'{"token":1,"key":"YQ==","header":{}}'), (200, b"[]")])
+@pytest.mark.parametrize("response", [(503, b'{"token":1,"key":"YQ==","header":{}}'), (200, b"[]")])
 def test_a_wrong_answer_is_refused(
-    dialect: type[EtcdDialect | RaftcoordDialect], answer: tuple[int, bytes]
+    dialect: type[EtcdDialect | RaftcoordDialect], response: tuple[int, bytes]
 ) -> None:
-    talk = dialect("h:1", "name", 60).deeds["lock"]()
-    next(talk)
-    with pytest.raises(Refused, match=f"acquire: {answer[0]}"):
-        talk.send(answer)
+    conversation = dialect("h:1", "name", 60).operations["lock"]()
+    next(conversation)
+    with pytest.raises(UnexpectedResponse, match=f"acquire: {response[0]}"):
+        conversation.send(response)
 
 
 @pytest.fixture
@@ -205,11 +205,11 @@ def server() -> Iterator[LockServer]:
 def test_runs_as_a_process_of_its_own(server: LockServer) -> None:
     outcome = generate(job(server.port))
     assert outcome.errors == {}
-    assert 0 < outcome.deeds <= server.requests["release"]
+    assert 0 < outcome.operations <= server.requests["release"]
     assert 0 < outcome.processor <= 1.5
 
 
-def test_says_when_nobody_is_there() -> None:
+def test_unreachable_server_is_reported() -> None:
     (port,) = free_ports(1)
     with pytest.raises(BenchError, match=f"cannot reach raftcoord at 127.0.0.1:{port}"):
         generate(job(port))

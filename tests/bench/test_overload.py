@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from bench.scenarios.overload import Measured, measure, sustained
-from bench.systems.nodes import ask, running
-from bench.systems.raftcoord import REFUSING_NOBODY, Raftcoord
+from bench.systems.nodes import fetch_json, running
+from bench.systems.raftcoord import NO_OVERLOAD_CONTROL, Raftcoord
 
 TIMES = 3
 CALM = "[raft]\nelection_timeout = 3\n"
@@ -21,18 +21,21 @@ def loaded(folder: Path, more: str) -> Measured:
     with running([system]):
         leader, _ = system.roles()
         rate = sustained(leader, 2.0)
-        term = ask("GET", leader.port, "/v1/status")["term"]
+        term = fetch_json("GET", leader.port, "/v1/status")["term"]
         errors = Counter[str]()
         (found,) = asyncio.run(measure(leader, [TIMES * rate], 3.0, errors))
         assert not [error for error in errors if error.startswith("a session")]
         assert system.roles()[0] is leader
-        assert ask("GET", leader.port, "/v1/status")["term"] == term
+        assert fetch_json("GET", leader.port, "/v1/status")["term"] == term
     return found
 
 
 @pytest.mark.slow
-def test_who_is_let_in_is_served_soon_and_sessions_and_the_leader_stay(tmp_path: Path) -> None:
-    found, without = loaded(tmp_path / "with", ""), loaded(tmp_path / "without", REFUSING_NOBODY)
+def test_rejection_keeps_latency_low_and_sessions_and_leader_alive(tmp_path: Path) -> None:
+    found, without = (
+        loaded(tmp_path / "with", ""),
+        loaded(tmp_path / "without", NO_OVERLOAD_CONTROL),
+    )
     assert found.refused > 0.2
     assert without.refused == 0
     assert found.within(0.9) < without.within(0.9) / 2

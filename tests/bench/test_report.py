@@ -28,12 +28,12 @@ said by hand
 """
 
 
-def test_what_is_written_is_read_again(tmp_path: Path) -> None:
+def test_results_round_trip(tmp_path: Path) -> None:
     found = results(figure("raftcoord", 100, 120, 110))
     write(found, tmp_path / "run.json")
     assert read(tmp_path / "run.json") == found
     (tmp_path / "other.json").write_text('{"format": 1}', encoding="ascii")
-    with pytest.raises(ValueError, match="is no result of"):
+    with pytest.raises(ValueError, match="is not a result of"):
         read(tmp_path / "other.json")
 
 
@@ -56,7 +56,7 @@ def test_less_is_better_where_seconds_are_measured() -> None:
     assert found.median == pytest.approx(4)
 
 
-def test_what_makes_figures_doubtful_is_said() -> None:
+def test_noise_and_errors_are_reported() -> None:
     found = results(figure("raftcoord", 100, 200))
     samples = found.figures[0].samples
     samples[:] = [structs.replace(sample, others=0.5) for sample in samples]
@@ -69,7 +69,7 @@ def test_what_makes_figures_doubtful_is_said() -> None:
     assert said[""] == "3 × raftcoord, locks, leader, 64: acquire: 503"
 
 
-def test_a_plot_can_be_seen_and_heard() -> None:
+def test_plots_are_accessible() -> None:
     text = plot(results(figure("raftcoord", 300), figure("etcd", 100, case="<&>")), "locks")
     root = ElementTree.fromstring(text)
     name = "{http://www.w3.org/2000/svg}"
@@ -103,7 +103,7 @@ def test_a_page_is_filled_and_filled_again(tmp_path: Path) -> None:
     assert page.read_text(encoding="utf-8") == text
 
 
-def test_a_first_page_has_cycles_beside_etcd_and_deaths(tmp_path: Path) -> None:
+def test_brief_report_has_cycles_and_failover(tmp_path: Path) -> None:
     places = [f"{where}, {n}" for where in ("leader", "follower") for n in (1, 16, 64)]
     ours = [figure("raftcoord", 300, 330, 310, case=place) for place in places]
     theirs = [figure("etcd", 100, 110, 100, case=place) for place in places]
@@ -131,7 +131,7 @@ def test_a_page_that_cannot_be_filled_stays_as_it_was(
         assert page.read_text(encoding="utf-8") == text
 
 
-def test_only_what_is_beyond_the_spread_has_changed(
+def test_only_changes_beyond_the_spread_count(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     old = results(figure("raftcoord", 100, 120, 110), figure("etcd", 100, 120, 110))
@@ -148,5 +148,5 @@ def test_only_what_is_beyond_the_spread_has_changed(
     assert main(["--compare", str(tmp_path / "old.json"), str(tmp_path / "new.json")]) == 0
     said = capsys.readouterr().out
     assert "110 → 55.0 cycles/s, -50%" in said
-    assert "500 → 900 µs of processors, +80%" in said
+    assert "500 → 900 CPU µs, +80%" in said
     assert "2 of 4 figures changed within their spread" in said

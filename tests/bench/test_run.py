@@ -16,7 +16,7 @@ from bench.folders import data_folder
 from bench.machine_info import in_memory
 from bench.main import NAMES, main
 from bench.report.results import Sample, read
-from bench.runner import _Course
+from bench.runner import _Scheduler
 from bench.scenarios import ALL, Case, Plan, Scenario
 from bench.systems import KINDS
 from bench.systems.nodes import Node
@@ -28,19 +28,19 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 OURS = "raftcoord"
 
 
-class MakeBelieve(Raftcoord):
+class FakeCluster(Raftcoord):
     """Fake nodes that implement the routes that the benchmark uses."""
 
     module = "tests.bench.stub"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         mine = list(ports[::2])
-        everybody = ",".join(str(port) for port in mine)
+        peer_list = ",".join(str(port) for port in mine)
         return [
             Node(
                 Child(
                     f"n{port}",
-                    [sys.executable, "-m", self.module, str(port), everybody],
+                    [sys.executable, "-m", self.module, str(port), peer_list],
                     self.folder / f"{port}.log",
                     ROOT,
                 ),
@@ -63,7 +63,7 @@ def _any_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def make_believe(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(KINDS, "raftcoord", MakeBelieve)
+    monkeypatch.setitem(KINDS, "raftcoord", FakeCluster)
 
 
 def alive(pid: int) -> bool:
@@ -108,7 +108,7 @@ def test_a_run_measures_kills_reports_and_leaves_nothing(
     ("name", "package"),
     [("etcd", "etcd-server"), ("redis", "redis-server"), ("zookeeper", "zookeeper")],
 )
-def test_what_is_not_installed_is_left_out_and_its_package_named(
+def test_missing_system_is_skipped_and_its_package_named(
     name: str, package: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -122,7 +122,7 @@ def test_a_missing_client_is_named_too(name: str, monkeypatch: pytest.MonkeyPatc
     assert "-m pip install no_such_library" in (KINDS[name].missing() or "")
 
 
-class Ends(MakeBelieve):
+class Ends(FakeCluster):
     module = "no.such.module"
 
 
@@ -133,7 +133,7 @@ def test_a_node_that_ends_by_itself_stops_the_run_with_its_last_words(
     code = main(["--against", OURS, "--quick", "--data", str(tmp_path / "data")])
     said = capsys.readouterr().err
     assert code == 1
-    assert "ended by itself" in said
+    assert "exited" in said
     assert "No module named" in said
 
 
@@ -142,8 +142,8 @@ import sys
 from bench import folders
 from bench.main import main
 from bench.systems import KINDS
-from tests.bench.test_run import MakeBelieve
-KINDS["raftcoord"] = MakeBelieve
+from tests.bench.test_run import FakeCluster
+KINDS["raftcoord"] = FakeCluster
 folders.in_memory = lambda kind: False
 wanted = ["--against", "raftcoord", "--only", "locks", "--seconds", "60"]
 sys.exit(main([*wanted, "--data", sys.argv[1]]))
@@ -217,23 +217,23 @@ def test_a_child_is_only_ever_the_one_that_was_started(tmp_path: Path) -> None:
         Child("nobody", ["/no/such/program"], tmp_path / "log", tmp_path).start()
 
 
-def test_a_child_is_asked_before_it_is_killed(tmp_path: Path) -> None:
+def test_child_gets_sigterm_before_sigkill(tmp_path: Path) -> None:
     script = 'trap "echo bye; exit 0" TERM; echo up; while :; do sleep 0.05; done'
     child = Child("polite", ["sh", "-c", script], tmp_path / "log", tmp_path)
     child.start()
-    wait_for("the shell's start", lambda: child.last_words() == "up", 60)
+    wait_for("the shell's start", lambda: child.log_tail() == "up", 60)
     child.stop()
-    assert child.last_words() == "up\nbye"
+    assert child.log_tail() == "up\nbye"
     assert child.cpu_seconds() == 0
 
 
-def test_it_says_what_can_be_measured(capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_prints_the_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list"]) == 0
     said = capsys.readouterr().out
     assert all(f"{name} " in said for name in NAMES)
     with pytest.raises(SystemExit):
         main(["--only", "locks,nothing"])
-    assert "'nothing' is none of locks, " in capsys.readouterr().err
+    assert "'nothing' is not one of locks, " in capsys.readouterr().err
 
 
 class Counting(Scenario):
@@ -251,11 +251,11 @@ class Counting(Scenario):
 def test_no_further_round_is_begun_that_has_no_time(minutes: float, rounds: int) -> None:
     counting = Counting()
     plan = Plan(repeat=5, minutes=minutes)
-    _Course(results(), plan, {}, lambda text: None, time.monotonic()).rounds([counting])
+    _Scheduler(results(), plan, {}, lambda text: None, time.monotonic()).rounds([counting])
     assert counting.rounds == rounds
 
 
-def test_what_fails_or_has_no_time_is_noted_and_the_run_goes_on() -> None:
+def test_failed_and_skipped_scenarios_do_not_stop_the_run() -> None:
     class Failing(Counting):
         name = "failing"
 
@@ -269,7 +269,7 @@ def test_what_fails_or_has_no_time_is_noted_and_the_run_goes_on() -> None:
     systems = {OURS: KINDS[OURS](Path("unused"))}
     for minutes in (1.0, 0.0):
         plan = Plan(minutes=minutes)
-        _Course(found, plan, systems, lambda text: None, time.monotonic()).once(Failing())
+        _Scheduler(found, plan, systems, lambda text: None, time.monotonic()).once(Failing())
     assert found.errors == {"failing, one: the node is gone": 1}
     assert found.skipped == {"failing": "failing: there was no time"}
 

@@ -42,7 +42,7 @@ def _calls_for_seconds(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         calls += event in ("call", "c_call")
 
     monkeypatch.setattr(smoke, "process_time", lambda: calls)
-    monkeypatch.setattr(smoke, "DEEDS", smoke.DEEDS // 20)
+    monkeypatch.setattr(smoke, "OPERATIONS", smoke.OPERATIONS // 20)
     monkeypatch.setattr(smoke, "ROUNDS", 2)
     monkeypatch.setattr(smoke.calibrate, "__defaults__", (smoke.UNITS // 20,))
     before = sys.getprofile()
@@ -81,7 +81,7 @@ class Slowed(Raftcoord):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("system", "code"), [(Raftcoord, 0), (Slowed, 1)], ids=["ours", "slowed"])
-def test_nodes_are_judged_by_what_a_request_costs(
+def test_slow_nodes_fail_the_smoke_check(
     system: type[Raftcoord], code: int, tmp_path: Path
 ) -> None:
     said: list[str] = []

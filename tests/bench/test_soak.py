@@ -22,7 +22,7 @@ def made(sizes: list[float], term: int = 3, errors: dict[str, int] | None = None
     return Soak(HERE, 3, minutes)
 
 
-def test_nodes_do_all_kinds_of_deeds(tmp_path: Path) -> None:
+def test_soak_runs_all_operations(tmp_path: Path) -> None:
     said: list[int] = []
     system = Raftcoord(tmp_path / "nodes")
     with running([system]):
@@ -33,7 +33,7 @@ def test_nodes_do_all_kinds_of_deeds(tmp_path: Path) -> None:
     assert all(20 < size < 500 for size in found.minutes[-1].resident.values())
 
 
-def test_who_grows_is_named() -> None:
+def test_growing_node_is_reported() -> None:
     warm = [50.0 + 5 * minute for minute in range(WARM)]
     assert made(warm).growth() is None
     assert not list(made([*warm, *[100.0] * 20]).faults())
@@ -42,7 +42,7 @@ def test_who_grows_is_named() -> None:
 
 def test_elections_and_errors_are_faults() -> None:
     said = list(made([50.0], 5, {"acquire: 500": 2}).faults())
-    assert said == ["elections though nobody had stopped: 2", "2 × acquire: 500"]
+    assert said == ["elections without a node failure: 2", "2 × acquire: 500"]
 
 
 def test_a_page_is_written_and_stays(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -54,7 +54,7 @@ def test_a_page_is_written_and_stays(tmp_path: Path, capsys: pytest.CaptureFixtu
     file.write_bytes(json.encode(made([70.0] * 30)))
     assert main([str(file), "--report", str(page)]) == 0
     text = page.read_text(encoding="utf-8")
-    assert "30 minutes on Abacus, 2 cores: 30,000 deeds, 0 elections, and no node grew" in text
+    assert "30 minutes on Abacus, 2 cores: 30,000 operations, 0 elections, and no node grew" in text
     assert "| 30 | 70.0 | 70.0 | 1,000 | 9.00 |" in text
     assert "\nold\n" in text
     root = ElementTree.parse(tmp_path / "page" / "soak.svg").getroot()
@@ -63,11 +63,11 @@ def test_a_page_is_written_and_stays(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert "n2: first 70.0" in (root.findtext(f"{name}desc") or "")
 
     assert fill(page, results()) == 1  # a benchmark report keeps the soak section
-    assert "30,000 deeds" in page.read_text(encoding="utf-8")
+    assert "30,000 operations" in page.read_text(encoding="utf-8")
 
     file.write_bytes(json.encode(made([70.0], term=4)))
     assert main([str(file)]) == 1
-    assert "nobody had stopped: 1" in capsys.readouterr().err
+    assert "without a node failure: 1" in capsys.readouterr().err
     file.write_text("{}", encoding="ascii")
     assert main([str(file)]) == 1
-    assert "is not of `python3 -m bench.soak`" in capsys.readouterr().err
+    assert "is not a result of `python3 -m bench.soak`" in capsys.readouterr().err

@@ -60,7 +60,7 @@ def test_ratios_are_medians_over_pairs_and_above_one_if_the_checkout_is_better()
     found = results(figure("abc1234", 100, 200, 400, cpu=900), figure(OURS, 200, 600, 600, cpu=300))
     assert comparison(found, "abc1234").rows == [
         ["locks: leader, 64", "cycles/s", "200", "600", "2.00", "1.50 to 3.00", "3 of 3"],
-        ["", "µs of processors", "900", "300", "3.00", "3.00 to 3.00", "3 of 3"],
+        ["", "CPU µs", "900", "300", "3.00", "3.00 to 3.00", "3 of 3"],
     ]
 
 

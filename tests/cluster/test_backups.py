@@ -58,7 +58,7 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
     load.end()
     ring = ask(old.port, "PUT", "/v1/rings/cache/members/b", {})
     assert '"locks": 0' not in backup("show", str(file), "--json")
-    assert set(listed(old.port, "held-")) >= set(before), "the backup cost nobody anything"
+    assert set(listed(old.port, "held-")) >= set(before), "the backup must not fail any request"
 
     new = another()
     new.up("--restore", str(file))
@@ -106,7 +106,7 @@ def test_a_restore_that_was_interrupted_goes_on_and_never_begins_empty(
     assert "holds a cluster already" in new.refused("up", "--restore", str(file))
 
 
-def test_what_cannot_be_had_leaves_what_is_there(tmp_path: Path) -> None:
+def test_failed_backup_keeps_the_existing_file(tmp_path: Path) -> None:
     file = tmp_path / "kept.snap"
     file.write_bytes(b"an older one")
     backup("save", str(file), "--nodes", "127.0.0.1:1", code=69)

@@ -127,14 +127,14 @@ def test_an_interrupted_first_run_is_begun_anew_and_two_at_once_agree(tmp_path: 
     assert [process.returncode for process in both] == [0, 0], ends
     assert ends[0][0].split() == ["1.0", str(project.venv), "first"]
     assert ends[1][0].split() == ["1.0", str(project.venv), "second"]
-    assert not left_over.exists(), "what the killed run left was taken for whole"
+    assert not left_over.exists(), "a partial installation was reused"
     assert not (project.venv / installation.PARTIAL).exists()
     said = ends[0][1] + ends[1][1]
     assert said.count("[ 1/1] tinypin 1.0") == 1, "installed once"
     assert said.count("waiting for it") == 1
 
 
-def test_from_then_on_its_share_is_under_a_fifth_of_a_second(project: Project) -> None:
+def test_later_starts_cost_under_a_fifth_of_a_second(project: Project) -> None:
     code, _, err = project.run()
     assert (code, err) == (0, ""), "silent when there is nothing to do"
 
@@ -176,7 +176,7 @@ def test_changed_pins_are_installed_and_an_interrupted_change_is_repaired(projec
     code, out, err = project.run()
     assert code == 0, err
     assert out.split()[0] == "2.0"
-    assert (project.venv / "of-the-user").exists(), "an update keeps what else is there"
+    assert (project.venv / "of-the-user").exists(), "an update keeps other files"
 
 
 def test_the_environment_knows_the_project_from_any_folder(project: Project) -> None:
@@ -254,5 +254,5 @@ def test_where_venv_is_missing_the_package_is_named(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    with pytest.raises(environment.Unusable, match=rf"apt install python{version}-venv"):
+    with pytest.raises(environment.SetupError, match=rf"apt install python{version}-venv"):
         installation._install_venv_support()

@@ -6,17 +6,17 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from cluster.data.layout import Places
+from cluster.data.layout import ClusterLayout
 from cluster.supervision.control import LONGEST_PATH, ControlServer
 
 
-async def obey(order: dict[str, Any], say: Any) -> None:
+async def handle(order: dict[str, Any], say: Any) -> None:
     raise AssertionError(order)
 
 
 def test_a_socket_in_a_temporary_folder_leaves_nothing(tmp_path: Path) -> None:
     """If the data folder's path is too long for a socket, a temporary folder is used."""
-    server = ControlServer(Places(tmp_path / ("long" * LONGEST_PATH)), obey)
+    server = ControlServer(ClusterLayout(tmp_path / ("long" * LONGEST_PATH)), handle)
     folder = server.path.parent
     assert folder.parent != tmp_path
 

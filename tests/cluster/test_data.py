@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from cluster.data.folder import DataFolder, held
-from cluster.data.layout import NodePlace, Places, free_port, is_free
+from cluster.data.layout import ClusterLayout, NodeLayout, free_port, is_free
 from cluster.data.state import State
-from cluster.errors import Problem
+from cluster.errors import ClusterError
 from tests.cluster.harness import LocalCluster
 
 
@@ -54,7 +54,7 @@ def test_a_wiped_node_is_not_initialised(cluster: LocalCluster) -> None:
     cluster.up()
     assert "n2 runs" in cluster.refused("wipe", "2", "--yes")
     cluster.run("stop", "2")
-    assert "say --yes" in cluster.refused("wipe", "2")
+    assert "pass --yes" in cluster.refused("wipe", "2")
     cluster.run("wipe", "2", "--yes")
     assert "rejoin 2" in cluster.refused("start", "2")
 
@@ -65,7 +65,7 @@ def test_wipe_removes_what_up_made_and_nothing_else(cluster: LocalCluster) -> No
     (cluster.folder / "notes.txt").write_text("mine")
     (cluster.folder / "started").unlink()
     (cluster.folder / "leader").unlink()
-    assert "say --yes" in cluster.refused("wipe")
+    assert "pass --yes" in cluster.refused("wipe")
     cluster.run("wipe", "--yes")
     assert [entry.name for entry in cluster.folder.iterdir()] == ["notes.txt"]
     assert "nothing to wipe" in cluster.run("wipe", "--yes").stdout
@@ -77,17 +77,17 @@ class Folder:
     """A data folder without processes, for checking the nodes' start flags."""
 
     def __init__(self, folder: Path) -> None:
-        self.places = Places(folder / "cluster")
+        self.places = ClusterLayout(folder / "cluster")
 
     def start(self) -> dict[str, str]:
         with held(self.places, make=True) as folder:
             folder.prepare(folder.settle(None, None))
             return {node.id: self._flags(folder, node) for node in folder.nodes()}
 
-    def _flags(self, folder: DataFolder, node: NodePlace) -> str:
+    def _flags(self, folder: DataFolder, node: NodeLayout) -> str:
         try:
             return " ".join(folder.start_flags(node))
-        except Problem as problem:
+        except ClusterError as problem:
             return "rejoin" if "rejoin" in str(problem) else str(problem)
 
     def write(self, node: str, name: str = "journal/1") -> None:
@@ -176,7 +176,7 @@ def test_when_all_data_is_gone_nothing_starts(tmp_path: Path) -> None:
     folder.start()
     for node in ("n1", "n2", "n3"):
         shutil.rmtree(folder.places.folder / node)
-    with pytest.raises(Problem, match="all of it is gone"):
+    with pytest.raises(ClusterError, match="all of it is gone"):
         folder.start()
 
 
@@ -185,7 +185,7 @@ def test_data_without_its_state_is_not_taken_for_a_new_cluster(tmp_path: Path) -
     folder.start()
     folder.write("n2")
     folder.places.state.unlink()
-    with pytest.raises(Problem, match=r"holds data of n2 but no state\.json"):
+    with pytest.raises(ClusterError, match=r"holds data of n2 but no state\.json"):
         folder.start()
 
 
@@ -194,7 +194,7 @@ def test_a_damaged_state_is_one_sentence(tmp_path: Path, text: str) -> None:
     folder = Folder(tmp_path)
     folder.start()
     folder.places.state.write_text(text)
-    with pytest.raises(Problem, match="is damaged or of another version"):
+    with pytest.raises(ClusterError, match="is damaged or of another version"):
         folder.start()
 
 
@@ -203,7 +203,7 @@ def test_an_interrupted_wipe_must_be_finished(tmp_path: Path) -> None:
     folder.start()
     state = json.loads(folder.places.state.read_text())
     folder.places.state.write_text(json.dumps({**state, "wiping": True}))
-    with pytest.raises(Problem, match="wipe --yes"):
+    with pytest.raises(ClusterError, match="wipe --yes"):
         folder.start()
     with held(folder.places) as data:
         data.wipe()
@@ -211,7 +211,7 @@ def test_an_interrupted_wipe_must_be_finished(tmp_path: Path) -> None:
     assert State.read(folder.places.state) is None
 
 
-def test_ports_that_somebody_got_are_not_given_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reserved_ports_are_not_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ports stay reserved even while no node listens on them."""
     first, draw = free_port(3), random.randrange
     drawn = iter((first,))
@@ -223,7 +223,7 @@ def test_ports_that_somebody_got_are_not_given_again(monkeypatch: pytest.MonkeyP
 
 def test_a_users_settings_are_in_every_nodes_configuration(tmp_path: Path) -> None:
     """Settings are also merged into the generated sections."""
-    places = Places(tmp_path)
+    places = ClusterLayout(tmp_path)
     http = '[http]  # callers\nsimple_protocol = false\nhosts = ["a"]\n'
     places.settings.write_text(f"# mine\n{http}\n[raft]\nheartbeat = 0.1\n")
     with held(places, make=True) as folder:
@@ -239,5 +239,5 @@ def test_a_users_settings_are_in_every_nodes_configuration(tmp_path: Path) -> No
             assert config["raft"] == {"heartbeat": 0.1}
         for text in ("[http]\nport = 7\n", "[http"):
             places.settings.write_text(text)
-            with pytest.raises(Problem, match="cannot be added to the nodes"):
+            with pytest.raises(ClusterError, match="cannot be added to the nodes"):
                 folder.prepare(folder.known)

@@ -152,7 +152,7 @@ def view(node: str, leader: str | None, term: int, *problems: str) -> dict[str, 
         ),
     ],
 )
-def test_the_leader_s_view_is_shown_whoever_is_asked(
+def test_show_prefers_the_view_of_the_leader(
     monkeypatch: pytest.MonkeyPatch, views: list[dict[str, Any]], node: str, problems: list[str]
 ) -> None:
     answers = {f"http://{one['node']}:80": one for one in views}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import member
+from cluster.supervision import member
 from tests.cluster.harness import LocalCluster
 
 
@@ -51,7 +51,7 @@ def test_stop_start_pause_resume(cluster: LocalCluster) -> None:
     assert "there is no node 4; there are n1 to n3" in cluster.refused("stop", "4")
 
 
-@pytest.mark.parametrize("code", sorted(member.REFUSALS))
+@pytest.mark.parametrize("code", sorted(member.FATAL_EXITS))
 def test_a_node_that_refuses_stays_down_and_says_why(cluster: LocalCluster, code: int) -> None:
     cluster.folder.mkdir()
     (cluster.folder / "n2.exit").write_text(f"{code} data-damaged: journal/1 at byte 42")

@@ -112,7 +112,7 @@ def test_the_demo_interrupted_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_demo_fails_where_something_is_not_so(tmp_path: Path) -> None:
+def test_demo_fails_if_state_is_lost(tmp_path: Path) -> None:
     """The fake nodes elect a leader but store nothing."""
     environment = {**os.environ, "TMPDIR": str(tmp_path), PROGRAM: FAKE_PROGRAM}
     done = subprocess.run(

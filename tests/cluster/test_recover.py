@@ -39,7 +39,7 @@ def test_one_node_is_enough_for_a_new_cluster(cluster: LocalCluster) -> None:
     for other in ("n1", "n3"):
         shutil.rmtree(cluster.folder / other)
     assert "has no data" in cluster.refused("recover", "1", "--yes")
-    assert "say --yes" in cluster.refused("recover", "2")
+    assert "pass --yes" in cluster.refused("recover", "2")
 
     assert "a new cluster begins with n2" in cluster.run("recover", "2", "--yes").stdout
     cluster.up()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.http import NoAnswer, request
+from cluster.http import NoResponse, request
 from raftcoord.client import AsyncClient, Client, Misused
 from raftcoord.errors import Malformed
 from raftcoord.simple import DistributedLock
@@ -75,7 +75,7 @@ def test_the_authority_can_be_in_the_environment(
         pass
 
 
-def test_who_does_not_trust_it_or_speaks_no_tls_gets_nothing(secure: Secure) -> None:
+def test_clients_without_the_ca_or_tls_cannot_connect(secure: Secure) -> None:
     with Client(secure.urls) as client:
         with pytest.raises(Misused, match=r"is not trusted here: .*RAFTCOORD_CA"):
             client.lock("a").acquire()
@@ -83,7 +83,7 @@ def test_who_does_not_trust_it_or_speaks_no_tls_gets_nothing(secure: Secure) -> 
         Client(secure.urls[0].replace("https", "http"), ca=secure.ca)
     with pytest.raises(Malformed, match=r"nowhere\.pem cannot be used: No such file"):
         Client(secure.urls, ca="nowhere.pem")
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         asyncio.run(request(secure.cluster.port, "GET", "/v1/status"))
 
 

@@ -13,7 +13,7 @@ import sys
 
 import pytest
 
-from cluster.data.layout import DEFAULT_FOLDER, HOST, Places
+from cluster.data.layout import DEFAULT_FOLDER, HOST, ClusterLayout
 from cluster.environment import ROOT
 from cluster.processes import Identity
 from tests.cluster.harness import PATIENCE, LocalCluster, wait_for
@@ -72,13 +72,13 @@ def test_a_signal_that_comes_with_the_first_line_is_heeded(cluster: LocalCluster
     program = """
 import signal, sys
 from cluster.main import main
-from cluster.commands.up import Voice
-say = Voice.say
+from cluster.commands.up import EventOutput
+say = EventOutput.say
 def say_and_signal(self, line):
     say(self, line)
     if line.startswith("starting"):
         signal.raise_signal(signal.SIGTERM)
-Voice.say = say_and_signal
+EventOutput.say = say_and_signal
 sys.exit(main(sys.argv[1:]))
 """
     arguments = ["--data", str(cluster.folder), "--port", str(cluster.port)]
@@ -137,7 +137,7 @@ def test_a_command_that_is_named_works_on_this_cluster(cluster: LocalCluster) ->
     assert cluster.processes() == []
     up = f"start it with `{down.replace('down', 'up')}`"
     assert up in cluster.refused("stop", "2")
-    assert Places(DEFAULT_FOLDER).command("down") == "python3 -m cluster down"
+    assert ClusterLayout(DEFAULT_FOLDER).command("down") == "python3 -m cluster down"
 
 
 def test_detached_a_failure_reaches_the_terminal(cluster: LocalCluster) -> None:
@@ -212,7 +212,7 @@ def run_python(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_a_file_in_place_of_the_folder_is_named(cluster: LocalCluster) -> None:
     cluster.folder.touch()
     for arguments in (("up",), ("logs",), ("wipe", "--yes"), ("status",), ("down",)):
-        assert f"{cluster.folder} is no folder" in cluster.refused(*arguments)
+        assert f"{cluster.folder} is not a folder" in cluster.refused(*arguments)
 
 
 def test_only_processes_that_are_surely_ours_are_ended(cluster: LocalCluster) -> None:
@@ -241,7 +241,7 @@ def test_a_folder_with_a_long_name_works(cluster: LocalCluster) -> None:
     assert cluster.status()["leader"] is not None
 
 
-def test_nodes_are_not_told_what_was_meant_for_another(cluster: LocalCluster) -> None:
+def test_nodes_do_not_inherit_raftcoord_variables(cluster: LocalCluster) -> None:
     cluster.environment["RAFTCOORD_HTTP_PORT"] = "1"
     cluster.up()
     pid = cluster.node("n1")["pid"]

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from cluster.commands.up import PROGRAM
-from cluster.http import NoAnswer, Reply
+from cluster.http import NoResponse, Reply
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import answered
@@ -51,7 +51,7 @@ def revision(cluster: LocalCluster) -> int:
     """Return the highest revision of the nodes that respond."""
     found = [0]
     for number in NUMBERS:
-        with suppress(NoAnswer):
+        with suppress(NoResponse):
             found.append(ask(cluster, number, "GET", "/v1/status").body["revision"])
     return max(found)
 
@@ -92,7 +92,7 @@ class Load:
                     release = {"owner": f"w{turn}", "token": taken.body["token"]}
                     for _ in range(2):  # the second is rejected, and the state stores that
                         ask(self._cluster, number, "POST", "/v1/locks/job/release", release)
-            except NoAnswer:
+            except NoResponse:
                 continue
 
     def goes_on(self) -> None:

@@ -11,7 +11,7 @@ SLOW = 2.0
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_bytes_that_nobody_meant(name: str) -> None:
+def test_target_survives_malformed_input(name: str) -> None:
     count, slowest = play(TARGETS[name], INPUTS)
     assert count >= INPUTS / 2
     assert slowest < SLOW
